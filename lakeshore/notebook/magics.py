@@ -20,8 +20,8 @@ from lakeshore.notebook import commands, completion, first_line
 from lakeshore.notebook.arguments import HelpWanted
 from lakeshore.notebook.auto.mode import Redirect, auto_of
 from lakeshore.notebook.debugging import restore_debugger, watch_debugger
+from lakeshore.notebook.interrupts import repeating_lost_interrupts
 from lakeshore.notebook.line_commands import LineCommands
-from lakeshore.notebook.lost_interrupts import repeating_lost_interrupts
 from lakeshore.notebook.planes import TAB_SECONDS, impatient, plane_of
 from lakeshore.notebook.run.session import session_of
 from lakeshore.notebook.syntax_errors import restore_syntax_errors, show_syntax_error
@@ -134,7 +134,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         try:
             return self._run_cell(redirect.options, None, body)
         except KernelVariable as variable:
-            redirect.kernel_variable = variable.name
+            redirect.kernel_variable = str(variable)
             return None
 
     def _run_here(self, body: str) -> _Raised | None:

@@ -3,10 +3,18 @@
 from __future__ import annotations
 
 import os
+import re
 from typing import Any
 
 from lakeshore import settings
 from lakeshore.planes.place import environment_id, machine_id, working_folder
+
+MOST_CHARACTERS = 100_000
+"""Maximum length of the source recorded with one job."""
+SUBMIT_CHARACTERS = 2_000_000
+"""Maximum total length for all jobs of one submission. Each job still keeps `FEWEST_CHARACTERS`."""
+FEWEST_CHARACTERS = 400
+_ADDRESS = re.compile(r"(\w+://)[^\s'\"]+")
 
 
 def notebook_path(shell: Any) -> str | None:
@@ -21,8 +29,8 @@ def notebook_path(shell: Any) -> str | None:
     return path if isinstance(path, str) and path.isprintable() and path.endswith(".ipynb") else None
 
 
-def origin(shell: Any, *, number: str, source: str) -> dict[str, Any]:
-    """Return the ``origin`` option of a job that a cell submits.
+def origin(shell: Any, *, number: str, source: str, n_jobs: int = 1) -> dict[str, Any]:
+    """Return the ``origin`` option of the `n_jobs` jobs that a cell submits.
 
     Parameters
     ----------
@@ -34,8 +42,20 @@ def origin(shell: Any, *, number: str, source: str) -> dict[str, Any]:
     return {
         "notebook": notebook_path(shell),
         "cell": number,
-        "source": source,
+        "source": recorded(source, n_jobs),
         "folder": working_folder(),
         "machine": machine_id(),
         "environment": environment_id(),
     }
+
+
+def recorded(text: str, n_jobs: int = 1) -> str:
+    """Return the source to record with each of `n_jobs` jobs. The first line of `text` is the magic line."""
+    header, newline, body = text.partition("\n")
+    # A plane URL may contain a password, and a webhook URL is itself a secret.
+    text = (_ADDRESS.sub(r"\1…", header) + newline + body).rstrip()
+    text = text.encode("utf-8", "backslashreplace").decode()
+    limit = min(MOST_CHARACTERS, max(FEWEST_CHARACTERS, SUBMIT_CHARACTERS // max(1, n_jobs)))
+    if len(text) <= limit:
+        return text
+    return f"{text[:limit]}\n# … {len(text) - limit:,} more characters were not recorded"

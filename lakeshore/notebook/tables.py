@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import html
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 NO_MATH: Final = "mathjax_ignore tex2jax_ignore"
@@ -25,8 +25,6 @@ class Table(list[dict[str, Any]]):
         The rows. They may have keys that are not displayed.
     columns : iterable of str
         The keys to display.
-    formats : mapping of str to callable
-        For each column, a function that formats its values. The default is `plain`.
     empty : str
         The text to display if there are no rows.
     shown : sequence of mapping, optional
@@ -37,13 +35,13 @@ class Table(list[dict[str, Any]]):
         self,
         rows: Iterable[Mapping[str, Any]],
         columns: Iterable[str],
-        formats: Mapping[str, Callable[[Any], str]] | None = None,
         *,
         empty: str = "none",
         shown: Sequence[Mapping[str, Any]] = (),
     ) -> None:
         super().__init__(dict(row) for row in rows)
-        self._columns, self._formats, self._empty = list(columns), formats or {}, empty
+        self._columns = list(columns)
+        self._empty = empty
         # Keyed by identity, because the user may sort this list or remove rows. Holding a row keeps its
         # identity from being reused.
         self._shown = {id(row): (row, cells) for row, cells in zip(self, shown, strict=False)}
@@ -54,10 +52,9 @@ class Table(list[dict[str, Any]]):
 
     def cells(self) -> list[list[str]]:
         """Return the text of all cells, starting with the row of headings."""
-        formats = [(name, self._formats.get(name, plain)) for name in self._columns]
         heads = [name.replace("_", " ") for name in self._columns]
         rows = (self._shown.get(id(row), (row, row))[1] for row in self)
-        return [heads, *([write(row.get(name)) for name, write in formats] for row in rows)]
+        return [heads, *([plain(row.get(name)) for name in self._columns] for row in rows)]
 
     def __repr__(self) -> str:
         if not self:

@@ -13,9 +13,8 @@ import functools
 import shlex
 import signal
 import sys
-import threading
 import traceback
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from types import CodeType
 from typing import TYPE_CHECKING, Any
@@ -25,8 +24,9 @@ from IPython.core.extensions import ExtensionManager
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.auto.local import is_exempt, without_header
 from lakeshore.notebook.auto.requests import Requests
+from lakeshore.notebook.interrupts import handling_interrupts
+from lakeshore.notebook.origin import recorded
 from lakeshore.notebook.planes import plane_of
-from lakeshore.notebook.recorded_source import recorded
 from lakeshore.patching import Patches
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
@@ -208,7 +208,8 @@ class Auto:
         call = f"get_ipython().run_cell_magic('lakeshore', {_line(redirect.options)!r}, {part.body!r})"
         self.redirect = redirect
         try:
-            with _interruptible():
+            # In a cell that awaits, ipykernel's handler only notifies its event loop.
+            with handling_interrupts(signal.default_int_handler):
                 return await run_code(compile(call, "<lakeshore auto>", "exec"), result)
         finally:
             self.redirect = None
@@ -230,16 +231,3 @@ def _is_reloading() -> bool:
     """Return whether ``%reload_ext`` is running, which calls the same hook as ``%unload_ext``."""
     frames = traceback.walk_stack(sys._getframe())
     return any(frame.f_code is ExtensionManager.reload_extension.__code__ for frame, _ in frames)
-
-
-@contextlib.contextmanager
-def _interruptible() -> Iterator[None]:
-    """Let an interrupt raise in the block. In a cell that awaits, ipykernel only notifies its event loop."""
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGINT, handler)

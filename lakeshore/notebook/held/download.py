@@ -18,7 +18,7 @@ from lakeshore.cells.resident.request import is_value_name
 from lakeshore.errors import ContentError, PlaneUnavailable, TransportError, VariableTooLarge
 from lakeshore.metrics.memory import memory_limit
 from lakeshore.notebook.held.ledger import Claim, Fetched, Group, Ledger
-from lakeshore.notebook.run.interrupts import uninterrupted
+from lakeshore.notebook.interrupts import uninterrupted
 from lakeshore.notebook.run.notes import listed
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.content.progress import Bar

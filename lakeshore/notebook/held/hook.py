@@ -68,19 +68,16 @@ class StatementHook:
             with tolerating("tell the worker about deleted variables"):
                 deletions.report(self.ledger)
 
+    def _is_users_cell(self, result: Any) -> bool:
+        return result is not None and self._requests is not None and self._requests.is_users_cell(result.info)
+
     def _wrapped(self, run_code: _RunCode) -> _RunCode:
         return self._with_notes(self._prepared(self._with_files(run_code)))
 
     def _with_notes(self, run_code: _RunCode) -> _RunCode:
         @functools.wraps(run_code)
         async def with_notes(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
-            requests = self._requests
-            if (
-                not self._unloaded
-                or result is None
-                or requests is None
-                or not requests.is_users_cell(result.info)
-            ):
+            if not self._unloaded or not self._is_users_cell(result):
                 return await run_code(code, result, **kwargs)
             assert self.ledger is not None
             if self._told_cell is not result.info:
@@ -128,9 +125,7 @@ class StatementHook:
             was_in_statement = ledger.is_in_statement
             try:
                 # A magic such as `%%capture` runs further statements, which belong to its cell.
-                self._is_in_cell = was_in_cell or (
-                    result is not None and self._requests.is_users_cell(result.info)
-                )
+                self._is_in_cell = was_in_cell or self._is_users_cell(result)
                 if not self._prepare(ledger, code, result):
                     return True  # IPython's value for a statement that has failed
                 has_failed = await run_code(code, result, **kwargs)

@@ -176,7 +176,10 @@ class Claim:
         return any(code.co_filename in self.ledger.tool_files for code in _callers())
 
     def is_inspected(self) -> bool:
-        """Return whether questions about the value's type must be answered without fetching it."""
+        """Return whether questions about the value's type must be answered without fetching it.
+
+        That is so if the value cannot be fetched, and if a tool such as the completer is asking.
+        """
         if not self._is_absent:
             return False
         is_in_cell = self.ledger.is_in_statement or threading.current_thread() is not threading.main_thread()
@@ -221,7 +224,7 @@ def _callers() -> Iterator[CodeType]:
 
 def _is_for_tooltip() -> bool:
     """Return whether the kernel is computing help or completions. VS Code calls these methods in a thread."""
-    return any(code.co_name in ("do_inspect", "do_complete") for code in _callers())
+    return any(code.co_qualname.endswith(("Kernel.do_inspect", "Kernel.do_complete")) for code in _callers())
 
 
 class Fetched(NamedTuple):
@@ -418,10 +421,8 @@ class Ledger:
         with self.lock:
             needed = {group for claim in self.claims() for group in self.groups_for(claim)}
             for group in self.groups.values():
-                description = group.description
-                if description["lost"] and not self.shell.user_ns.keys().isdisjoint(
-                    description["changed_names"]
-                ):
+                names = group.description["changed_names"]
+                if group.description["lost"] and not self.shell.user_ns.keys().isdisjoint(names):
                     needed.add(group)
             self.groups = {group.version: group for group in self.with_needed(needed)}
 

@@ -6,7 +6,7 @@ import math
 import operator
 import os
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from lakeshore.cells.descriptions import length_in, shape_in
 
@@ -14,39 +14,12 @@ DETAILS: Final = frozenset({"dtype", "dtypes", "ndim", "size", "nbytes", "device
 """The attributes that variable views look for besides the shape. For them, a placeholder has none."""
 
 
-class Claim(Protocol):
-    """The value that a placeholder stands for."""
-
-    def resolve(self) -> Any:
-        """Return the value, fetching it if necessary."""
-        ...
-
-    def describe(self) -> str:
-        """Return a description for which nothing is fetched."""
-        ...
-
-    def summary(self) -> str:
-        """Return the value's type, with its shape or length if the job has recorded one."""
-        ...
-
-    def is_asked_by_tool(self) -> bool:
-        """Return whether a tool, such as a variable view, is looking at a value that has not been fetched."""
-        ...
-
-    def is_inspected(self) -> bool:
-        """Return whether questions about the value's type must be answered without fetching it.
-
-        That is so if the value cannot be fetched, and if a tool such as the completer is asking.
-        """
-        ...
-
-
 class Placeholder:
-    """Forwards every use to a value that is fetched on first use."""
+    """Forwards every use to a value, which its `ledger.Claim` fetches on first use."""
 
     __slots__ = ("__claim", "__weakref__")
 
-    def __init__(self, claim: Claim) -> None:
+    def __init__(self, claim: Any) -> None:
         object.__setattr__(self, "_Placeholder__claim", claim)
 
     def __getattribute__(self, name: str) -> Any:

@@ -9,12 +9,13 @@ from __future__ import annotations
 import contextlib
 import sys
 from types import CodeType
-from typing import Any, Final
+from typing import Final
 
 from lakeshore.analysis import bytecode, dynamic, effects
 from lakeshore.analysis.parsing import WORD
 from lakeshore.cells.reachable import notebook_code, parts_of
 from lakeshore.errors import LakeshoreError
+from lakeshore.notebook.auto.requests import current_request, is_execution
 from lakeshore.notebook.held.ledger import Ledger
 from lakeshore.notebook.held.placeholder import DETAILS, Placeholder, claim_of
 
@@ -34,7 +35,7 @@ def prepare(ledger: Ledger, code: CodeType, *, is_cell: bool) -> bool:
     is_cell : bool
         Whether the statement is of a cell, rather than of a request by a tool such as a variable inspector.
     """
-    if not is_cell and _is_execute_request(ledger.shell):
+    if not is_cell and is_execution(current_request(ledger.shell)):
         ledger.tool_files.add(code.co_filename)
         if DETAILS.isdisjoint(code.co_names):
             return False
@@ -60,12 +61,6 @@ def prepare(ledger: Ledger, code: CodeType, *, is_cell: bool) -> bool:
     if not _only_shows(code, names):
         ledger.hide(ledger.shell.user_ns if reads_any else reached)
     return True
-
-
-def _is_execute_request(shell: Any) -> bool:
-    """Return whether the front end has sent code, unlike when a widget's callback runs some."""
-    kernel: Any = getattr(shell, "kernel", None)
-    return hasattr(kernel, "get_parent") and kernel.get_parent("shell").get("msg_type") == "execute_request"
 
 
 def variables_of(ledger: Ledger, code: CodeType) -> tuple[set[str], set[str]]:

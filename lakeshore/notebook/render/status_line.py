@@ -32,6 +32,11 @@ def block_html(content: str) -> str:
     return f'<div class="lakeshore-run" role="status" style="{_LINE}">{inner}</div>'
 
 
+def remark_html(text: str) -> str:
+    """Return one sentence in the style of a status line."""
+    return block_html(note_html(Remark(text)))
+
+
 def line_html(state: State, line: str, notes: Iterable[str]) -> str:
     """Return a line with the dot of its state, and its notes."""
     dot = f'<span style="color:{_COLOURS.get(state, "inherit")}">●</span>'

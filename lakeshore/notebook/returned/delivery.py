@@ -109,9 +109,8 @@ class Delivery:
         stored = self._job.stored
         wanted = []
         try:
-            for name in sorted(
-                filter(is_returnable, stored.removed), reverse=True
-            ):  # files before their folder
+            # In this order, files come before their folder.
+            for name in sorted(filter(is_returnable, stored.removed), reverse=True):
                 with self._handling(name):
                     self._remove(name)
             for name in filter(is_returnable, stored.created):

@@ -20,9 +20,9 @@ from lakeshore.notebook.held import download
 from lakeshore.notebook.held.commands import release_at_exit
 from lakeshore.notebook.held.job_results import JobResults
 from lakeshore.notebook.held.ledger import Ledger, Link
+from lakeshore.notebook.interrupts import uninterrupted
 from lakeshore.notebook.run import results
 from lakeshore.notebook.run.inputs import Inputs
-from lakeshore.notebook.run.interrupts import uninterrupted
 from lakeshore.notebook.run.restore import restore_inputs
 from lakeshore.notebook.run.session import session_of
 from lakeshore.operations.stored import Ending

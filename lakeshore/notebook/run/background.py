@@ -14,9 +14,8 @@ from lakeshore.notebook.run.resend import lacked_paths
 from lakeshore.notebook.tables import say
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import name_of
-from lakeshore.planes.contract import JobRow, Plane
+from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL
-from lakeshore.text import timestamp
 
 _UNCHANGING: Final = (*ATOMS, ModuleType, FunctionType, type)
 
@@ -38,11 +37,6 @@ def lacked_files(plane: Plane, id: str) -> list[str]:
     facts = StoredFacts(plane, id)
     facts.read()
     return lacked_paths(facts)
-
-
-def attached_note(row: JobRow) -> str:
-    """Return the note for a cell that has reused a job."""
-    return f"attached to job {row['id']} from {timestamp(row['submitted_at'])}"
 
 
 def show(plane: Plane, queue: str, ids: list[str], notes: list[str], *, notifies: bool) -> None:

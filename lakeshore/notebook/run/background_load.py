@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Any, Final
 
-from lakeshore import wire
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.request import FORMATS, cell_of
 from lakeshore.cells.settings import environment
 from lakeshore.cells.stored import Stored
-from lakeshore.errors import UnpackError
 from lakeshore.functions.transport import check_runtime
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
+from lakeshore.notebook.job_refs import envelope_of
 from lakeshore.notebook.run import lookups
 from lakeshore.notebook.run.apply_result import ledger_of
 from lakeshore.notebook.run.in_place import InPlace
@@ -51,12 +50,8 @@ class BackgroundLoad:
     def of(cls, shell: Any, plane: Plane, id: str) -> BackgroundLoad | None:
         """Return the load of a job, or None if it is no cell that has run in the background."""
         row = plane.get(id)
-        data = plane.envelope(id)
-        if row is None or data is None:
-            return None
-        try:
-            envelope = wire.Envelope.from_bytes(data, copy=False)
-        except UnpackError:  # a plain payload
+        envelope = envelope_of(plane, id)
+        if row is None or envelope is None:
             return None
         if "background" not in envelope.cfg and id not in session_of(shell).unloaded.marks:
             return None

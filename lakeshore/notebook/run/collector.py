@@ -99,9 +99,8 @@ class Collector:
             # `loss.backward()` changes parameters that the cell does not name, if the worker has the graph.
             for name, value in self._variables.items():
                 is_wanted = name in self.packer.probes or name in self.job_inputs.claims
-                if not (
-                    is_wanted or name.startswith("_") or name in _OF_IPYTHON
-                ) and self.job_inputs.has_leaves(name, value):
+                is_internal = name.startswith("_") or name in _OF_IPYTHON
+                if not (is_wanted or is_internal) and self.job_inputs.has_leaves(name, value):
                     self._want(name)
         self._want_named_modules(code)
         self._want_changed_modules()

@@ -20,12 +20,12 @@ from lakeshore.errors import (
     InvocationCancelled,
     InvocationFailed,
     LakeshoreError,
+    TransportError,
     VariableGone,
 )
 from lakeshore.notebook import fetch, job_refs
 from lakeshore.notebook.debugging import attach_frames
 from lakeshore.notebook.origin import origin
-from lakeshore.notebook.recorded_source import recorded
 from lakeshore.notebook.run import background, lookups, page_notice, resend
 from lakeshore.notebook.run import code as cell_code
 from lakeshore.notebook.run.apply_result import Result, ResultApplier, ledger_of
@@ -52,7 +52,7 @@ from lakeshore.reuse.kernel_jobs import CellKey
 from lakeshore.reuse.repeats import role_of
 from lakeshore.shipping.project import Wanted
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import nearest, some
+from lakeshore.text import nearest, some, timestamp
 from lakeshore.wire.large import LARGE
 from lakeshore.wire.parcel_records import ERROR, FRAMES, VALUE
 
@@ -95,7 +95,7 @@ class Run:
         self._shell.user_ns["_lakeshore"] = id
         if self._options.background:
             if earlier is not None:
-                self.notes.insert(0, background.attached_note(earlier.row))
+                self.notes.insert(0, f"attached to job {id} from {timestamp(earlier.row['submitted_at'])}")
             self.show_in_background(cell, [id], changeable, digests_of(inputs.cell))
             return None
 
@@ -167,13 +167,13 @@ class Run:
         if options.background or options.grid or not loads:
             wanted.can_ask = False
         last_job = self._session.unloaded.last_job_of(key)
-        if last_job is not None and host.placement() is not None:  # nobody has followed it to its end
+        is_hosted = host.placement() is not None
+        if last_job is not None and is_hosted:  # nobody has followed it to its end
             wanted.add(background.lacked_files(plane, last_job))
-        job_options = JobOptions.on(plane)._replace(
-            allowed=options.env, may_retry=options.retries != 0, is_automatic=is_automatic, wanted=wanted
-        )
+        may_retry = options.retries != 0
+        job_options = JobOptions(options.env, may_retry, is_hosted, is_automatic, wanted=wanted)
         source = body if is_automatic else f"{header}\n{body}"
-        place = origin(shell, number=number, source=recorded(source, 1))
+        place = origin(shell, number=number, source=source)
         if isinstance(key.id, str):
             place["cell_id"] = key.id
         self._ledger.tidy()
@@ -310,11 +310,7 @@ class Run:
             return Result(stored.ending, stored.parcel, snapshot=None)
         if not row["fence"] or row["state"] == State.SUCCEEDED:  # it never started, or needs no note
             return None
-        found = last_snapshot(self._ledger.link(self._plane, self._queue), row, self.notes)
-        if found is None:
-            return None
-        head, parcel = found
-        return Result(head.ending, lambda: parcel, head.state)
+        return last_snapshot(self._ledger.link(self._plane, self._queue), row, self.notes)
 
 
 class _LeftBehind:
@@ -379,7 +375,7 @@ def _error(row: JobRow, stored: Stored, applied: Applied, inputs: Inputs) -> Bas
             "job's output for the reason."
         )
     if stored.has_lacked_files:
-        raise resend.error_of(row)
+        raise TransportError(InvocationFailed.from_row(row).message)  # it names the files
     lines: list[str] = []
     if stored.ending is not None:
         lines += stored.ending.get("traceback", ())

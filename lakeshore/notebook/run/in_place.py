@@ -18,11 +18,11 @@ from lakeshore.cells.settings import process_settings
 from lakeshore.cells.shell import register_sources
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import CaptureError
+from lakeshore.notebook.interrupts import uninterrupted
 from lakeshore.notebook.run import code as cell_code
 from lakeshore.notebook.run.apply_result import Result, ResultApplier, ledger_of
 from lakeshore.notebook.run.holders import REPLACED, old_holders
 from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect_reachable
-from lakeshore.notebook.run.interrupts import uninterrupted
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.numbering import Numbering, digests_of, number_like
 from lakeshore.notebook.run.restore import restore_in_place
@@ -80,7 +80,7 @@ class InPlace:
         """Return what the job's code would get from the notebook now."""
         cell = self._job.cell
         code = cell_code.read(self._shell, cell["code"], filename=cell["file"], flags=0, has_header=False)
-        options = JobOptions.on(self._job.plane)._replace(is_hosted=False)  # no file is sent
+        options = JobOptions(is_hosted=False)  # no file is sent
         try:
             inputs = collect_reachable(self._ledger, self._link, code, cell["count"], options)
         except CaptureError:  # a variable can no longer be pickled

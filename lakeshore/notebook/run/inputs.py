@@ -8,7 +8,6 @@ import linecache
 import os
 import site
 import sys
-import warnings
 from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path, PurePath
@@ -17,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.bytecode import string_constants
 from lakeshore.analysis.modules import namespace_of
-from lakeshore.analysis.parsing import compile_tree, parse_source
+from lakeshore.analysis.parsing import parse_source
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer, Parcel, references_digest
 from lakeshore.cells.pickling.table import Table, without_collections
@@ -34,10 +33,6 @@ from lakeshore.notebook.run.collector import Collector
 from lakeshore.notebook.run.hashes import kernel_seed
 from lakeshore.notebook.run.modules import Modules
 from lakeshore.notebook.run.session import session_of
-from lakeshore.notebook.submit.source import FUTURES
-from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Plane
-from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import machine_id
 from lakeshore.reuse.cell_identity import identify_inputs, identify_variable
 from lakeshore.reuse.clock_use import clock_of
@@ -59,12 +54,10 @@ class JobOptions(NamedTuple):
 
     Attributes
     ----------
-    allowed : list of str
+    allowed : collection of str
         Environment variables to store with the job even if they look like credentials.
     may_retry : bool
         Whether the job is retried after an error.
-    is_local : bool
-        Whether all workers are on this machine.
     is_hosted : bool
         Whether the plane is that of an agent, whose jobs get the files that they name.
     is_automatic : bool
@@ -75,28 +68,16 @@ class JobOptions(NamedTuple):
         The files that the cell's earlier jobs have lacked on a host.
     """
 
-    allowed: list[str]
-    may_retry: bool
-    is_local: bool
-    is_hosted: bool
+    allowed: Collection[str] = ()
+    may_retry: bool = False
+    is_hosted: bool = False
     is_automatic: bool = False
     without: frozenset[str] = frozenset()
     wanted: Wanted | None = None
 
-    @classmethod
-    def on(cls, plane: Plane) -> JobOptions:
-        """Return the options of a job without flags."""
-        found = capabilities(plane)
-        is_local = found.path is not None or found.in_memory
-        return cls([], may_retry=False, is_local=is_local, is_hosted=host_of(plane).placement() is not None)
-
 
 class KernelVariable(Exception):
-    """Raised under ``%lakeshore auto`` for a cell that needs a variable which cannot leave the kernel."""
-
-    def __init__(self, name: str) -> None:
-        super().__init__(name)
-        self.name = name
+    """Raised under ``%lakeshore auto`` with the name of a needed variable that cannot leave the kernel."""
 
 
 @dataclass(slots=True)
@@ -172,7 +153,7 @@ def collect(
     """
     file = shell.compile.cache(code.text, count)
     namespace = shell.user_ns
-    table = Table(namespace, shares_files=options.is_local)
+    table = Table(namespace, shares_files=job_inputs.link.is_local)
     own = Modules.of(shell, code)
     collector = Collector(shell, table, job_inputs, own.origins)
     lookups = collector.collect(code, options.without)
@@ -227,7 +208,7 @@ def collect(
         identity["shipment"] = shipment.identity()
         own.ship(shipment, identity)
         modules = {}
-    elif not options.is_local:
+    elif not job_inputs.link.is_local:
         modules |= own.sources(loaded_sources(Path.cwd(), mentioned, python))
     cell = Cell(
         format=HELD_FORMAT if job_inputs.groups else FORMAT,
@@ -271,7 +252,7 @@ def collect(
         cell=cell,
         private=private,
         shipment=shipment,
-        used=_used_modules(code, collector, job_inputs, shell.compile.flags & FUTURES),
+        used=_used_modules(code, collector, job_inputs),
         references=packer.references,
         job_inputs=job_inputs,
         last_changes=lineage.variables.last_changes({*collector.firm, *job_inputs.claims}),
@@ -312,16 +293,14 @@ def _check_sent(required: Collection[str], left: dict[str, str], code: Code) -> 
         )
 
 
-def _used_modules(code: Code, collector: Collector, job_inputs: JobInputs, flags: int) -> set[str]:
+def _used_modules(code: Code, collector: Collector, job_inputs: JobInputs) -> set[str]:
     """Return `Inputs.used`. Library settings and the notebook's other imports are optional on the worker."""
     probes = [
         probe
         for name, probe in collector.packer.probes.items()
         if name in collector.firm and (Kind.VARIABLE.includes(name) or Kind.MODULE.includes(name))
     ]
-    with warnings.catch_warnings(action="ignore"):  # they were shown when the cell was read
-        own = compile_tree(code.tree, flags)
-    codes = [own, *(each for probe in probes for each in probe.codes)]
+    codes = [code.compiled, *(each for probe in probes for each in probe.codes)]
     pickled = {name for probe in probes for name in probe.used if name in sys.modules}
     held = (group.description["code"]["used"] for group in job_inputs.groups)
     pickled.update(name for used in held for name in used if name in sys.modules)
@@ -336,7 +315,7 @@ def _environment_at_start() -> dict[str, str]:
         return dict(os.environ)
 
 
-def _environment(lineage: Lineage, allowed: list[str]) -> environment.Changes:
+def _environment(lineage: Lineage, allowed: Collection[str]) -> environment.Changes:
     """Return the environment variables that the notebook has set, plus those in `allowed`."""
     changes = environment.changes(_environment_at_start(), lineage.set_by_imports)
     return changes | {name: os.environ.get(name) for name in allowed}

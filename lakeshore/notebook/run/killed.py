@@ -5,24 +5,25 @@ from __future__ import annotations
 from typing import Final
 
 from lakeshore import settings
-from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.resume import inspection
-from lakeshore.cells.resume.inspection import Latest
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.held.download import free_memory
 from lakeshore.notebook.held.ledger import Link
+from lakeshore.notebook.run.apply_result import Result
 from lakeshore.planes.contract import JobRow
 from lakeshore.text import size
 
 _UNCHANGED: Final = "the job stored no variables, so the notebook's variables are unchanged"
 
 
-def last_snapshot(link: Link, row: JobRow, notes: list[str]) -> tuple[Latest, Parcel] | None:
+def last_snapshot(link: Link, row: JobRow, notes: list[str]) -> Result | None:
     """Return the snapshot that the notebook should apply, or None. Add a note that says which."""
     id = row["id"]
+    # A larger snapshot is only loaded if the user asks for it.
+    most_bytes = free_memory() if link.is_local else settings.large_variable_bytes()
     try:
         head = inspection.latest(link.plane, id)
-        if head is not None and head.size_bytes > _most_bytes(link):
+        if head is not None and head.size_bytes > most_bytes:
             notes.append(
                 f"{_UNCHANGED}. To get those of its {head.describe(row)}, which has "
                 f"{size(head.size_bytes)}, run %lakeshore load {id}"
@@ -37,11 +38,4 @@ def last_snapshot(link: Link, row: JobRow, notes: list[str]) -> tuple[Latest, Pa
         return None
     head, parcel = found
     notes.append(f"the job stored no final variables, so the notebook has those of its {head.describe(row)}")
-    return head, parcel
-
-
-def _most_bytes(link: Link) -> int:
-    """Return the size up to which a snapshot is loaded although the user has not asked for it."""
-    if link.is_local:
-        return free_memory()
-    return settings.large_variable_bytes()
+    return Result(head.ending, lambda: parcel, head.state)

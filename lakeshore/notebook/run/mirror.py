@@ -15,15 +15,18 @@ from typing import Any, Final
 
 from lakeshore.charts.controls import has_controls, script
 from lakeshore.locks import Lock
+from lakeshore.notebook.auto.requests import current_request
 from lakeshore.notebook.panels.busy_kernel import answer_new_pages, page_id
-from lakeshore.notebook.panels.surface import ENDED_VIEWS, Display, can_ask, shows_notices
+from lakeshore.notebook.panels.surface import ENDED_VIEWS, Display, can_ask, shows_notices, widget_bundle
 from lakeshore.notebook.render.panel import BLANK
+from lakeshore.notebook.render.status_line import remark_html
 from lakeshore.notebook.run.transcript import Transcript
 
 _LONG_SECONDS: Final = 10.0
 """The widgets of shorter cells are closed first, since a saved notebook is unlikely to have them."""
 _BYTES_PER_SECOND: Final = 400_000
 """Every update has the whole output, so a longer output is updated less often."""
+_EMPTY: Final = {"image/png": BLANK}
 _CHILD: Final = ".jp-OutputArea-child"
 HIDING: Final = (
     f'<style class="lk-mirrored">{_CHILD}:not(:has(.lakeshore-cell)):has(+{_CHILD} .lk-mirrored)'
@@ -36,10 +39,8 @@ _ended: list[Mirror] = []
 
 def can_mirror(shell: Any) -> bool:
     """Return whether the running cell comes from a page like JupyterLab's."""
-    if page_id(shell) is None or not can_ask(shell):
-        return False
-    has_cell_id = bool(shell.kernel.get_parent("shell").get("metadata", {}).get("cellId"))
-    return has_cell_id and shows_notices()
+    has_cell_id = bool(current_request(shell).get("metadata", {}).get("cellId"))
+    return has_cell_id and can_ask(shell) and shows_notices()
 
 
 class Mirror:
@@ -47,20 +48,15 @@ class Mirror:
 
     Parameters
     ----------
-    render : callable
-        Returns the HTML for a remark.
     on_seen : callable
         Called if the page that ran the cell confirms that it has shown the end.
     """
 
-    def __init__(
-        self, shell: Any, id: str, render: Callable[[str], str], on_seen: Callable[[], None]
-    ) -> None:
+    def __init__(self, shell: Any, id: str, on_seen: Callable[[], None]) -> None:
         from lakeshore_widgets import CellView
 
         self._shell = shell
         self._id = id
-        self._render = render
         self._on_seen = on_seen
         self._page = page_id(shell)
         self._lock = Lock()  # a new page is answered in another thread
@@ -83,14 +79,7 @@ class Mirror:
             self._transcript = Transcript()
             self._has_new_outputs = True
         self._display = Display()
-        self._display.show(self._bundle())
-
-    def _bundle(self) -> dict[str, Any]:
-        bundle: dict[str, Any] = {"image/png": BLANK}
-        if not self._has_ended:
-            reference = {"model_id": self._view.model_id, "version_major": 2, "version_minor": 0}
-            bundle["application/vnd.jupyter.widget-view+json"] = reference
-        return bundle
+        self._display.show(_EMPTY if self._has_ended else _EMPTY | widget_bundle(self._view))
 
     def add(self, item: dict[str, Any]) -> None:
         """Record an item of the job's log."""
@@ -112,7 +101,7 @@ class Mirror:
         if not self._is_requested:
             return
         with self._lock:
-            self._view.show_status(self._status + "".join(map(self._render, self._remarks())))
+            self._view.show_status(self._status + "".join(map(remark_html, self._remarks())))
             if has_controls(self._status):
                 self._view.run_script(script())
             now = time.monotonic()
@@ -144,7 +133,7 @@ class Mirror:
                 self._has_new_outputs = True
         self._send()
         self._view.on_removed(self._on_removed)
-        self._display.replace(self._bundle(), last=True)
+        self._display.replace(_EMPTY, last=True)
         if len(_ended) >= ENDED_VIEWS:
             oldest = min(_ended, key=lambda mirror: mirror._is_needed)
             _ended.remove(oldest)

@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore.cells.stored import Stored
-from lakeshore.errors import InvocationFailed, TransportError
 from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import JobRow
@@ -30,8 +29,3 @@ def is_repeatable(row: JobRow, stored: Stored, inputs: Inputs) -> bool:
     if has_started and inputs.job_inputs.groups:  # it may have changed variables that only its worker has
         return False
     return (row["finished_at"] or 0.0) - (row["started_at"] or 0.0) < _MOST_SECONDS or not has_started
-
-
-def error_of(row: JobRow) -> TransportError:
-    """Return the error that names what a job has lacked."""
-    return TransportError(InvocationFailed.from_row(row).message)

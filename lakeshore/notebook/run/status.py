@@ -15,7 +15,7 @@ from lakeshore.notebook.panels.busy_kernel import page_id
 from lakeshore.notebook.panels.surface import Display, WidgetSurface, publish, surface
 from lakeshore.notebook.render.panel import cell_html
 from lakeshore.notebook.render.state import PanelState
-from lakeshore.notebook.render.status_line import block_html, line_html, note_html
+from lakeshore.notebook.render.status_line import block_html, line_html, note_html, remark_html
 from lakeshore.notebook.render.text import usage_text
 from lakeshore.notebook.run.mirror import HIDING, Mirror, can_mirror
 from lakeshore.notebook.run.notes import Remark
@@ -46,7 +46,7 @@ def show_remark(shell: Any, text: str) -> None:
     if getattr(shell, "kernel", None) is None:
         sys.stdout.write(f"{plain}\n")
         return
-    publish({"text/html": _remark_html(text), "text/plain": plain})
+    publish({"text/html": remark_html(text), "text/plain": plain})
 
 
 def place_text(hardware: Hardware, agent: str | None) -> str:
@@ -62,10 +62,6 @@ def place_text(hardware: Hardware, agent: str | None) -> str:
     for name, count in Counter(hardware["accelerators"]).items():
         names.append(name if count == 1 else f"{count} x {name}")
     return visible(f"{host} ({', '.join(names) or 'CPU'})")
-
-
-def _remark_html(text: str) -> str:
-    return block_html(note_html(Remark(text)))
 
 
 class Status:
@@ -134,7 +130,7 @@ class Status:
     def _publish(self, bundle: dict[str, str], *, last: bool) -> None:
         if not self._shown and self._row["state"] not in TERMINAL and can_mirror(self._shell):
             on_seen = partial(self._jobs.note_page, self._id, None)
-            self._mirror = Mirror(self._shell, self._id, _remark_html, on_seen)
+            self._mirror = Mirror(self._shell, self._id, on_seen)
         published = bundle
         if self._mirror is not None:
             published = {**bundle, "text/html": bundle["text/html"] + HIDING}

@@ -31,7 +31,6 @@ from lakeshore.functions.capture import LargeCaptureWarning, UndefinedNameWarnin
 from lakeshore.functions.thunk import Thunk, thunk
 from lakeshore.notebook import detached_workers, job_refs, whole
 from lakeshore.notebook.origin import origin
-from lakeshore.notebook.recorded_source import recorded
 from lakeshore.notebook.submit import hints, planner, result_calls, seeds, source
 from lakeshore.notebook.submit.duplicates import duplicate_note
 from lakeshore.notebook.submit.following import existing_key_note, follow, variables_hint
@@ -180,7 +179,7 @@ def _warn_of_local_work(plan: planner.Plan) -> None:
 
 
 def _record_origin(shell: Any, calls: list[Call], number: str, text: str) -> None:
-    place = origin(shell, number=number, source=recorded(text, len(calls)))
+    place = origin(shell, number=number, source=text, n_jobs=len(calls))
     for call in calls:
         call.cfg["origin"] = place
 
@@ -363,7 +362,7 @@ def _warnings_as_lines() -> Iterator[None]:
             if issubclass(
                 category, (EnvironmentWarning, LargeCaptureWarning, NotifyWarning, UndefinedNameWarning)
             ):
-                say([message])
+                say([str(message)])
             else:
                 show_others(message, category, *place, **more)
 
@@ -576,7 +575,7 @@ def _content(plan: planner.Plan, envelope: wire.Envelope) -> tuple[Any, ...]:
 def _show_dry_run(plan: planner.Plan, calls: list[Call], options: argparse.Namespace, plane: Plane) -> None:
     from IPython.display import display
 
-    rows: list[tuple[str, str, str, int, str]] = []
+    rows: list[tuple[str, str, str, str, str]] = []
     for call in calls:
         job = _thunk(call, plan, options)
         split = Split(lambda: True)  # measures large data without copying it
@@ -585,13 +584,13 @@ def _show_dry_run(plan: planner.Plan, calls: list[Call], options: argparse.Names
         captured_bytes = sum(map(size_of, set(fn.get("content", ()))))
         if "blob" in fn:
             function_bytes = len(fn["blob"]) + captured_bytes
-            rows.append((call.name, plan.label, "by value", function_bytes, fn["runtime"]["python"]))
+            rows.append((call.name, plan.label, "by value", size(function_bytes), fn["runtime"]["python"]))
             captures = transport.capture_report(call.fn)
-            rows += [(name, "captured", kind, n_bytes, "") for name, kind, n_bytes in captures]
+            rows += [(name, "captured", kind, size(n_bytes), "") for name, kind, n_bytes in captures]
         else:
-            rows.append((call.name, plan.label, f"reference {fn['module']}:{fn['qualname']}", 0, ""))
+            rows.append((call.name, plan.label, f"reference {fn['module']}:{fn['qualname']}", size(0), ""))
         n_arguments = len(call.args) + len(call.kwargs)
         argument_bytes = len(envelope.args) + len(envelope.kwargs) + split.size - captured_bytes
-        rows.append(("arguments", str(n_arguments), "packed", argument_bytes, ""))
+        rows.append(("arguments", str(n_arguments), "packed", size(argument_bytes), ""))
     columns = ("name", "what", "type", "size", "python")
-    display(Table((dict(zip(columns, row, strict=True)) for row in rows), columns, {"size": size}))
+    display(Table((dict(zip(columns, row, strict=True)) for row in rows), columns))

@@ -34,6 +34,7 @@ def jobs(nb, monkeypatch, tmp_path):
     [
         ("", "x = 1\nx"),
         ("", "for input, target in [(1, 2)]:\n    print(input)\nprint(input)"),
+        ("import pdb\nclass Config: pass\ncfg = Config()\ncfg.stop = pdb.set_trace", "train(cfg)"),
         ("input = [1]", "len(input)"),
         ("", "def ask():\n    return input()\ntrained = 1"),
         ("", "import getpass\ngetpass.getuser()"),
@@ -69,6 +70,8 @@ def test_ordinary_cells_are_jobs(nb, jobs, before, cell):
             "input",
         ),
         ("class Chat:\n    def ask(self): return input()\nchat = Chat()", "chat.ask()", "input"),
+        ("import functools\n@functools.cache\ndef ask(): return input()", "ask()", "input"),
+        ("import functools\nask = functools.partial(max, key=lambda _: input())", "ask([1])", "input"),
         ("import getpass as g", "if len(''): g.getpass()", "input"),
         ("def f():\n    import getpass\n    getpass.getpass()", "if len(''): f()", "input"),
         ("", "if len(''): breakpoint()", "debugger"),

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from lakeshore.notebook.lost_interrupts import repeating_lost_interrupts
+from lakeshore.notebook.interrupts import repeating_lost_interrupts
 
 
 class Interrupted:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from lakeshore import SyncQueue, thunk, wire
-from lakeshore.notebook.recorded_source import SUBMIT_CHARACTERS, recorded
+from lakeshore.notebook.origin import SUBMIT_CHARACTERS, recorded
 
 DEFINE = "__session__ = '/home/ada/mnist.ipynb'\ndef f(x=0):\n    return x"
 

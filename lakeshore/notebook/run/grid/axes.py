@@ -5,7 +5,6 @@ from __future__ import annotations
 import ast
 import contextlib
 import dataclasses
-import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -26,6 +25,7 @@ from lakeshore.notebook.run.grid import places
 from lakeshore.notebook.run.grid.effects import Effect
 from lakeshore.notebook.run.grid.reach import Reach
 from lakeshore.notebook.submit.source import FUTURES
+from lakeshore.notebook.tables import say
 from lakeshore.text import one_line
 
 MOST_JOBS: Final = 1000
@@ -231,7 +231,7 @@ def _values_of(name: str, source: str, namespace: dict[str, Any]) -> list[Value]
     """Evaluate the list of an axis, without repeated values."""
 
     def note(sentence: str) -> None:
-        sys.stdout.write(f"lakeshore: {sentence}\n")
+        say([sentence])
 
     try:
         calls = read_calls(

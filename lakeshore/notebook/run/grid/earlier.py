@@ -6,9 +6,9 @@ import copy
 from typing import Any
 
 from lakeshore.cells.pickling.table import without_collections
+from lakeshore.notebook.interrupts import uninterrupted
 from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.notebook.run.inputs import Inputs
-from lakeshore.notebook.run.interrupts import uninterrupted
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.restore import restore_inputs
 from lakeshore.notebook.run.session import session_of

@@ -1,7 +1,4 @@
-"""Repeat an interrupt that Python has discarded because it arrived while a finalizer was running.
-
-See https://docs.python.org/3/library/sys.html#sys.unraisablehook.
-"""
+"""Control what an interrupt does while lakeshore's code runs in the kernel."""
 
 from __future__ import annotations
 
@@ -13,14 +10,36 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
+from typing import Any
 
 _DELAY_SECONDS = 0.05
 """Lets the main thread leave the finalizer. If it is in another one by then, the interrupt is repeated."""
 
 
 @contextlib.contextmanager
+def handling_interrupts(handler: Any) -> Iterator[None]:
+    """Use another handler of SIGINT in the block. Only the main thread gets interrupts."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    original = signal.signal(signal.SIGINT, handler)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, original)
+
+
+def uninterrupted() -> contextlib.AbstractContextManager[None]:
+    """Ignore interrupts in the block, so that none leaves the notebook's objects half updated."""
+    return handling_interrupts(signal.SIG_IGN)
+
+
+@contextlib.contextmanager
 def repeating_lost_interrupts() -> Iterator[None]:
-    """Make one interrupt enough to end the block."""
+    """Repeat an interrupt that Python has discarded because it arrived while a finalizer was running.
+
+    See https://docs.python.org/3/library/sys.html#sys.unraisablehook.
+    """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
