@@ -77,15 +77,13 @@ def _numbers_of(failed: Parcel, whole: Parcel, table: Table) -> list[int]:
 
 def _references(parcel: Parcel) -> Iterator[int]:
     """Yield the numbers by which the pickles of a parcel refer to other objects, without loading them."""
-    position = 0
-    for record in parcel.records:
+    for _, parts in parcel.by_record():
         number = None
-        for opcode, argument, _ in pickletools.genops(bytes(parcel.parts[position])):
+        for opcode, argument, _ in pickletools.genops(bytes(parts[0])):
             if opcode.name == "BINPERSID" and number:  # 0 is the namespace
                 yield number
             if opcode.name != "FRAME":
                 number = argument if opcode.name.startswith("BININT") else None
-        position += len(record.sizes)
 
 
 def _describe(results: JobResults, ending: Ending, failed: Parcel) -> HeldGroup:

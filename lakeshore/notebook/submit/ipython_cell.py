@@ -77,9 +77,7 @@ def submit_cell(
 
 def _refuse_results(parcel: Parcel) -> None:
     """Reject a variable that holds a `result_of`, since the cell would get the placeholder."""
-    parts = iter(parcel.parts)
-    for record in parcel.records:
-        pickled, *_ = [next(parts) for _ in record.sizes]
+    for record, (pickled, *_) in parcel.by_record():
         if wire.results_in(bytes(pickled)):
             raise UsageError(
                 f"`{label_of(record.name)}` contains a result_of(...), which does not work in a cell that "
