@@ -7,14 +7,14 @@ earlier statement, so it is not called again. That is only right if the snapshot
 from __future__ import annotations
 
 import contextlib
-import sys
 from types import MethodType
 from typing import Any, Final
 
-from lakeshore.analysis.modules import MAIN_MODULES, is_own, is_users_definition
+from lakeshore.analysis.modules import is_users_definition, is_users_module
 from lakeshore.cells.resume.features import CLASSES, SUPPORT, Usage
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.integrations import libraries
+from lakeshore.integrations.registry import package_of
 
 _CLASSES: Final = (
     # These change only objects.
@@ -58,9 +58,8 @@ def check(manager: Any, where: str) -> None:
 
 def _is_known_function(generator: Any) -> bool:
     module = generator.gi_frame.f_globals.get("__name__", "")
-    package, _, _ = module.partition(".")
-    is_users = module in MAIN_MODULES or is_own(sys.modules.get(module))
-    return is_users or any(generator.__qualname__ in each.managers for each in SUPPORT.for_module(package))
+    known = SUPPORT.for_module(package_of(module))
+    return is_users_module(module) or any(generator.__qualname__ in each.managers for each in known)
 
 
 def _is_known_class(manager: Any) -> bool:

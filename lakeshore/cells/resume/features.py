@@ -40,12 +40,15 @@ class Support(NamedTuple):
         Yields the module and the name of each global that calls have changed, and that must be saved.
     has_graph : callable, optional
         Returns whether one of some objects has a graph for computing gradients.
+    caveat : callable, optional
+        Returns a note if the library now has state that no snapshot can have, and otherwise None.
     """
 
     managers: Collection[str] = ()
     reduce_generator: Reducer | None = None
     changed_globals: Callable[[], Iterable[tuple[str, str]]] = tuple
     has_graph: Callable[[Iterable[Any]], bool] | None = None
+    caveat: Callable[[], str | None] = lambda: None
 
 
 class Mode(NamedTuple):

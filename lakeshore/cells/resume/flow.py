@@ -114,21 +114,19 @@ class Callees(Protocol):
         ...
 
 
+@dataclass(slots=True)
 class _Releasing:
     """Frees some slots at the end of a block."""
 
-    __slots__ = ("_held", "_keys")
-
-    def __init__(self, held: dict[int, Any], keys: tuple[int, ...]) -> None:
-        self._held = held
-        self._keys = keys
+    held: dict[int, Any]
+    keys: tuple[int, ...]
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, *exc_info: object) -> None:
-        for key in self._keys:
-            self._held.pop(key, None)
+        for key in self.keys:
+            self.held.pop(key, None)
 
 
 class Flow:
@@ -213,16 +211,13 @@ class Flow:
                 return tree
             body = self._timed = Body(Rewritten(), Site(point))
         activation = self._activations.pop(0) if self.is_skipping else None
-        rewritten = self._rewrite(tree.body, 0, activation)
+        rewritten = rewrite(tree.body, 0, self._keys, activation.target if activation else None)
         new = ast.Module(list(map(with_fast_flags, rewritten.statements)), [])
         if _compiles(new):
             body.rewritten = rewritten
             tree = new
         self._register(body, activation)
         return tree
-
-    def _rewrite(self, statements: list[ast.stmt], depth: int, activation: Activation | None) -> Rewritten:
-        return rewrite(statements, depth, self._keys, None if activation is None else activation.target)
 
     def _register(self, body: Body, activation: Activation | None) -> None:
         rewritten = body.rewritten
@@ -331,7 +326,9 @@ class Flow:
 
     def _compile(self, site: Site, definition: Definition, activation: Activation | None) -> Body:
         depth = site.point.place.depth
-        rewritten = self._rewrite(definition.node.body, depth, activation)
+        rewritten = rewrite(
+            definition.node.body, depth, self._keys, activation.target if activation else None
+        )
         body = Body(rewritten, site, definition.code, cells_key=next(self._keys))
         restored = () if activation is None else (activation.variables, activation.cells)
         slot = f"{HELD}[{body.cells_key}]"

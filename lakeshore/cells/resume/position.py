@@ -133,17 +133,16 @@ def activations(
     frames: list[StoredFrame], values: Mapping[str, Any], namespace: dict[str, Any]
 ) -> list[Activation]:
     """Return what `Flow.resume` needs, given the loaded values of a snapshot's parcel."""
-    return [_activation(frames, index, values, namespace) for index in range(len(frames))]
+    return [_activation(stored, index, values, namespace) for index, stored in enumerate(frames)]
 
 
 def _activation(
-    frames: list[StoredFrame], index: int, values: Mapping[str, Any], namespace: dict[str, Any]
+    stored: StoredFrame, index: int, values: Mapping[str, Any], namespace: dict[str, Any]
 ) -> Activation:
     def chosen(labels: list[str]) -> dict[str, Any]:
         names = {label: _name_of(index, label) for label in labels}
         return {label: values[name] for label, name in names.items() if name in values}
 
-    stored = frames[index]
     target = Target(stored["statement"], stored["is_in_call"])
     activation = Activation(target, chosen(stored["slots"]))
     code = values.get(_name_of(index, "the code"))

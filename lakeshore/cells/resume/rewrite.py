@@ -25,6 +25,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, TypeVar
 
+from lakeshore.analysis.scopes import DEFINITIONS
+
 FLOW: Final = "__lakeshore_flow__"
 HELD: Final = "__lakeshore_held__"
 OPEN: Final = "__lakeshore_open__"
@@ -36,7 +38,6 @@ DUE: Final = tuple(f"__lakeshore_due_{depth}__" for depth in range(MOST_DEPTH + 
 CELL_MAGIC: Final = "run_cell_magic"
 
 _LOOPS: Final = (ast.For, ast.While)
-_DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _BUILTIN_NAMES: Final = frozenset(dir(builtins))
 _BUILTIN_METHODS: Final = frozenset({*dir(list), *dir(dict), *dir(set), *dir(str)})
 
@@ -184,7 +185,7 @@ def _gets_point(loop: ast.For | ast.While, depth: int) -> bool:
 
 
 def _may_take_long(statement: ast.stmt) -> bool:
-    if isinstance(statement, _DEFINITIONS):
+    if isinstance(statement, DEFINITIONS):
         return False
     return any(isinstance(node, (ast.Call, *_LOOPS)) for node in ast.walk(statement))
 

@@ -11,7 +11,7 @@ from types import BuiltinFunctionType, EllipsisType, FunctionType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
-from lakeshore.cells.resume.process.addresses import Address
+from lakeshore.cells.resume.process.addresses import Address, is_same
 from lakeshore.cells.settings import environment, process_settings
 from lakeshore.integrations.registry import package_of
 from lakeshore.patching import Patches
@@ -59,11 +59,6 @@ class Omission(NamedTuple):
 
     package: str
     times: int
-
-
-def is_same(first: object, second: object) -> bool:
-    """Return whether assigning one value in place of the other changes nothing."""
-    return first is second or (type(first) in ATOMS and type(first) is type(second) and first == second)
 
 
 def _leaves(value: Any, level: int = 0) -> Iterator[Any]:

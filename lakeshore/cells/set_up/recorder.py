@@ -17,14 +17,14 @@ from lakeshore.analysis.modules import is_users_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.scopes import DEFINITIONS
 from lakeshore.analysis.side_effects import Dotted
-from lakeshore.cells.resume.process.addresses import Address, address_of
+from lakeshore.cells.resume.process.addresses import Address, address_of, is_same
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors
 from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.set_up import effects, statements
 from lakeshore.cells.set_up.effects import Probe
-from lakeshore.cells.set_up.record import current, is_same
+from lakeshore.cells.set_up.record import current
 from lakeshore.cells.set_up.statements import Arguments, Part
-from lakeshore.cells.settings.base import RECORDERS, used_names
+from lakeshore.cells.settings.base import RECORDERS, loaded_functions, used_names
 from lakeshore.integrations.imports import patched
 from lakeshore.integrations.registry import package_of
 from lakeshore.patching import Patches, tolerating
@@ -43,6 +43,8 @@ _UNKNOWN: Final = object()
 _recorded: set[int] = set()
 _imported: dict[str, Address] = {}
 """The origin of each variable that ``from ... import`` has assigned. A list does not know its module."""
+_assignable: set[Address] = set()
+"""The attributes that any code seen so far may assign. That code may be deep within a large variable."""
 
 
 @contextlib.contextmanager
@@ -120,6 +122,24 @@ def _address_of(name: Dotted, code: Code) -> Address | None:
     return None
 
 
+def _assigned_by(codes: list[Code]) -> set[Address]:
+    """Return the attributes of libraries that code may assign, and add them to `_assignable`."""
+    found = (_address_of(name, each) for each in codes for name in each.effects.assigned)
+    addresses = {address for address in found if address is not None and effects.is_tracked(address)}
+    _assignable.update(addresses)
+    return addresses
+
+
+def _assigned_by_any_code() -> set[Address]:
+    """Return the attributes to watch if a statement may run code that the search has not found."""
+    for function in list(loaded_functions):
+        loaded_functions.discard(function)
+        if is_users_module(home_of(function)):
+            _assigned_by(UserCode([Code(function.__code__, function.__globals__)]).codes)
+    # A computed attribute, such as a bound method, would always seem to have changed.
+    return {address for address in _assignable if is_same(address.read(), address.read())}
+
+
 def _packages_used_by(codes: list[Code]) -> set[str]:
     """Return the packages that code imports, and those of the globals that it reads."""
     modules = set(bytecode.arguments_of([each.code for each in codes], {"IMPORT_NAME"}))
@@ -148,15 +168,18 @@ class _Watch:
         self._reached = own
         self._parts: list[Part] = []
         self._inner: set[Address] = set()
+        unseen: set[Address] = set()
         if not isinstance(statement, DEFINITIONS):  # it does not run the functions that it refers to
             code = UserCode(own)
             self._reached = code.codes
             self._parts = list(statements.parts_of(statement, self._locate))
             self._inner = set(self._inner_calls())
             used_names.update(code.identifiers)
+            if not code.is_complete:
+                unseen = _assigned_by_any_code()
         subjects = {part.subject for part in self._parts} | self._inner
         self._probes = {subject: Probe(subject) for subject in subjects}
-        self._before = {address: address.read() for address in self._assigned()}
+        self._before = {address: address.read() for address in _assigned_by(self._reached) | unseen}
         # The user has followed the advice of a note, or has never needed it.
         self._made_up = {each for each in subjects if current.missing.pop(_label_of(each), None)}
         if not isinstance(statement, DEFINITIONS):
@@ -190,13 +213,6 @@ class _Watch:
             return None
         return _address_of(Dotted(variable, (), is_local=False), self._own[0])
 
-    def _assigned(self) -> Iterator[Address]:
-        for each in self._reached:
-            for name in each.effects.assigned:
-                address = _address_of(name, each)
-                if address is not None and effects.is_tracked(address):
-                    yield address
-
     def _inner_calls(self) -> Iterator[Address]:
         """Yield the functions of libraries that the user's own functions may call for their effect."""
         for each in self._reached:
@@ -228,11 +244,11 @@ class _Watch:
         statement = self._statement
         self._is_harmless &= time.monotonic() - self._started < _LONGEST_SECONDS
         parts = self._parts
-        assigned = list(self._before)
+        assigned = set(self._before)
         imports = bytecode.arguments_of([each.code for each in self._own], {"IMPORT_NAME"})
         if imports or len(sys.modules) != self._n_modules:  # it may have changed what it has just imported
             parts = list(statements.parts_of(statement, self._locate))
-            assigned = list(self._assigned())
+            assigned |= _assigned_by(self._reached)
         for address in assigned:
             before = self._before.get(address, _UNKNOWN)
             if not is_same(before, address.read()):

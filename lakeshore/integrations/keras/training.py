@@ -157,7 +157,7 @@ class KerasTraining(Training):
         if progress.data_epoch is not None:
             adapter._epoch = progress.data_epoch
         if self._data.steps_per_epoch or type(adapter).__name__ not in _REPEATABLE_ADAPTERS:
-            self.listener.note(
+            self.listener.session.note(
                 f"Keras has read its data from the start in epoch {progress.epoch + 1}, so the batches may "
                 "differ from those of an uninterrupted run"
             )

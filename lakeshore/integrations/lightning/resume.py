@@ -8,6 +8,7 @@ epoch. It is only used if the trainer itself could not be saved.
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib
 import os
 import sys
@@ -26,10 +27,12 @@ from lakeshore.cells.resume.frameworks.training import (
     library_class,
     replaced,
 )
+from lakeshore.errors import DispatchError
 from lakeshore.integrations import libraries
 from lakeshore.integrations.base import Needs
 from lakeshore.integrations.stored_names import stored_as
 
+_WRITTEN: Final = "training file"
 _PRIVATE: Final = {
     "trainer.trainer:Trainer.": "_fit_impl _run_stage _teardown",
     "trainer.call:": "_call_callback_hooks _call_lightning_module_hook _call_teardown_hook",
@@ -248,14 +251,24 @@ class LightningTraining(Training):
         return original(loop, fetcher)
 
     def _write_file(self, original: Callable[..., Any], callback: Any, trainer: Any, filepath: str) -> Any:
-        if not os.path.lexists(filepath):
-            self.listener.note_new_file(filepath)
+        """Record for later attempts a file that the latest snapshot does not know."""
+        session = self.listener.session
+        if (session.serial or session.checkpoint) and not os.path.lexists(filepath):
+            with contextlib.suppress(DispatchError):  # a later attempt then chooses another name
+                session.sink.remember({_WRITTEN: filepath, "number": self.listener.number})
         return original(callback, trainer, filepath)
+
+    @functools.cached_property
+    def _earlier_files(self) -> set[str]:
+        """The files that this call has created in earlier attempts."""
+        remembered = self.listener.session.sink.remembered()
+        records = (each for each in remembered if type(each) is dict and _WRITTEN in each)
+        return {record[_WRITTEN] for record in records if record["number"] == self.listener.number}
 
     def _is_name_taken(self, original: Callable[..., Any], callback: Any, filepath: str, trainer: Any) -> Any:
         """Let a step that runs again replace its own checkpoint, instead of adding one that ends in "-v1"."""
         is_kept = any(filepath in each.best_k_models for each in self._callbacks("ModelCheckpoint"))
-        if filepath in self.listener.earlier_files and not is_kept:
+        if filepath in self._earlier_files and not is_kept:
             return False
         return original(callback, filepath, trainer)
 
@@ -263,7 +276,7 @@ class LightningTraining(Training):
         for callback in self._callbacks("ModelCheckpoint"):
             best = callback.best_model_path
             if best and "://" not in best and not Path(best).exists():
-                self.listener.note(
+                self.listener.session.note(
                     f"Lightning's best checkpoint, {best}, was written by an earlier attempt and no "
                     "longer exists"
                 )

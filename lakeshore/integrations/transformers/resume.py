@@ -254,7 +254,7 @@ class TransformersTraining(Training):
         is_too_far = variables.get("update_step", 0) > self._step
         is_other_loop = self._counters and "tr_loss" not in variables
         if variables.get("epoch") != self._epoch or is_too_far or is_other_loop:
-            self.listener.start_again("this version of Trainer cannot continue at the saved step")
+            self.listener.session.start_again("this version of Trainer cannot continue at the saved step")
         if self._counters:
             loop.write(self._counters)
         elif "tr_loss" in variables:
@@ -266,7 +266,9 @@ class TransformersTraining(Training):
             loop.write({"step": variables["steps_skipped"] - 1, "steps_skipped": 0})
         is_uneven = self._n_batches % self._trainer.args.gradient_accumulation_steps != 0
         if "total_batched_samples" in variables and self._epoch and is_uneven:
-            self.listener.start_again("its snapshot lacks the count of batches that Transformers 4.46 needs")
+            self.listener.session.start_again(
+                "its snapshot lacks the count of batches that Transformers 4.46 needs"
+            )
 
     def _arrive(self) -> None:
         """Give the trainer the state that it had at the saved step."""
@@ -279,15 +281,17 @@ class TransformersTraining(Training):
         if saved.checkpoint is not None:
             self._load(saved.checkpoint)
         if "_tr_loss" not in vars(trainer) and not self._counters:
-            self.listener.note(
+            self.listener.session.note(
                 "this version of Trainer restarts its running loss, so logged losses may differ"
             )
         if any(map(_is_connected, trainer.callback_handler.callbacks)):
-            self.listener.note("the experiment tracker of Trainer was set up again, and may show a new run")
+            self.listener.session.note(
+                "the experiment tracker of Trainer was set up again, and may show a new run"
+            )
         if saved.iterators is not None:
             (self._batches,) = saved.iterators
         elif self._step > 0:
-            self.listener.note(
+            self.listener.session.note(
                 f"Trainer has read its data again up to step {trainer.state.global_step}. The results differ "
                 "from an uninterrupted run if the dataset or the collator is random"
             )
@@ -369,7 +373,7 @@ class TransformersTraining(Training):
     def _check_best_checkpoint(self) -> None:
         best = self._trainer.state.best_model_checkpoint
         if best is not None and not Path(best).is_dir():
-            self.listener.note(
+            self.listener.session.note(
                 f"Trainer could not use its best checkpoint, because {best} was written by an earlier "
                 "attempt and no longer exists"
             )

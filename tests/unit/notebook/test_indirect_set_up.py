@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from lakeshore.cells.resume.process.addresses import Address
+from lakeshore.cells.set_up import recorder
 from lakeshore.cells.set_up.record import current
 
 DEFINITIONS = """
@@ -33,6 +34,9 @@ class Pipeline:
             "steps = {'rows': [[n] for n in range(50_000)], 'hooks': {'a': (allow,)}}",
             "steps['hooks']['a'][0]()",
         ),
+        ("steps = [[n] for n in range(50_000)] + [allow]", "steps[-1]()"),
+        ("steps = [0] * 50_000 + [lambda: setattr(calendar, 'EPOCH', 7)]", "steps[-1]()"),
+        ("import own_steps\nsteps = [0] * 50_000 + [own_steps.Step()]", "steps[-1].run()"),
         ("steps = {allow: 1}", "[step() for step in steps]"),
         ("steps = collections.deque([lambda: allow()])", "steps.pop()()"),
         ("steps = [lambda: setattr(calendar, 'EPOCH', 7)]", "steps[0]()"),
@@ -57,6 +61,7 @@ def test_the_assignment_is_recorded(nb, monkeypatch, tmp_path, holder, call):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(calendar, "EPOCH", 1970, raising=False)
     monkeypatch.setattr(current, "originals", {})
+    monkeypatch.setattr(recorder, "_assignable", set())
     try:
         nb(DEFINITIONS + holder)
         nb(call)

@@ -9,6 +9,7 @@ import csv
 import gc
 import io
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any, Final
 
 from lakeshore.cells.resume.aspects import Rebuild
@@ -38,15 +39,8 @@ def reduce(obj: Any) -> Rebuild | None:
     return Rebuild(_reader, (source, options, obj.line_num))
 
 
-class _Output:
-    """A file, of which a writer keeps only this method."""
-
-    def __init__(self, write: Any) -> None:
-        self.write = write
-
-
 def _writer(write: Any, options: dict[str, Any]) -> Any:
-    return csv.writer(_Output(write), **options)
+    return csv.writer(SimpleNamespace(write=write), **options)  # it keeps only this method of a file
 
 
 class _Lines:

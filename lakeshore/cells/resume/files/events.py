@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import io
 import os
 import re
@@ -48,7 +49,7 @@ class Observer:
         self._handlers: dict[str, Callable[..., None]] = {
             "open": self._open,
             "os.remove": self._remove,
-            "os.rmdir": self._remove_folder,
+            "os.rmdir": functools.partial(self._remove, is_of_folder=True),
             "os.mkdir": self._make_folder,
             "os.rename": self._rename,
             "os.link": self._link,
@@ -175,9 +176,6 @@ class Observer:
         if _is_followed(path):
             self._remains.before_removal(path, is_of_folder=is_of_folder)
             self._unlink(path)
-
-    def _remove_folder(self, given: Any, folder_descriptor: int) -> None:
-        self._remove(given, folder_descriptor, is_of_folder=True)
 
     def _unlink(self, path: str) -> None:
         if self.log is not None and paths.version_of(path) is not None:

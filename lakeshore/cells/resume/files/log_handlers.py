@@ -12,6 +12,7 @@ from pathlib import Path
 
 from lakeshore.analysis.modules import is_users_definition
 from lakeshore.cells.resume.aspects import Aspect
+from lakeshore.cells.settings import loggers
 
 _Handlers = dict[str, list[logging.FileHandler]]
 
@@ -36,12 +37,11 @@ class LogHandlers(Aspect):
 def file_handlers() -> _Handlers:
     """Return the user's handlers that write to files, by the name of their logger."""
     found = {}
-    for name, logger in {"": logging.root, **logging.root.manager.loggerDict}.items():
-        if isinstance(logger, logging.Logger):
-            of_files = [each for each in logger.handlers if isinstance(each, logging.FileHandler)]
-            handlers = list(filter(_is_carried, of_files))
-            if handlers:
-                found[name] = handlers
+    for name, logger in loggers.by_name().items():
+        of_files = [each for each in logger.handlers if isinstance(each, logging.FileHandler)]
+        handlers = list(filter(_is_carried, of_files))
+        if handlers:
+            found[name] = handlers
     return found
 
 

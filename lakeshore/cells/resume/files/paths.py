@@ -31,6 +31,12 @@ def version_of(path: str | Path) -> Version | None:
     return Version(*FileVersion.of(found).portable)
 
 
+def size_of(path: str) -> int:
+    """Return the size of a file or link, or 0 if there is none."""
+    version = version_of(path)
+    return 0 if version is None else version.size_bytes
+
+
 def is_folder(path: str) -> bool:
     """Return whether a path is a directory, and not a link to one."""
     return stat.S_ISDIR(mode_of(path))

@@ -13,7 +13,7 @@ from typing import TypedDict
 from lakeshore.analysis.bytecode import identifiers
 from lakeshore.analysis.modules import is_fixed_path, is_standard_or_ours
 from lakeshore.cells.resume.aspects import Session
-from lakeshore.cells.resume.files.paths import entries_under, is_folder, shown, version_of
+from lakeshore.cells.resume.files.paths import entries_under, is_folder, shown, size_of, version_of
 
 
 class StoredRemains(TypedDict):
@@ -176,13 +176,8 @@ class Remains:
 
 def _has_content(path: str) -> bool:
     if is_folder(path):
-        return any(map(_size_of, entries_under(path)))
-    return _size_of(path) > 0
-
-
-def _size_of(path: str) -> int:
-    version = version_of(path)
-    return 0 if version is None else version.size_bytes
+        return any(map(size_of, entries_under(path)))
+    return size_of(path) > 0
 
 
 def _callers() -> Iterator[FrameType]:

@@ -20,7 +20,7 @@ def reduce(obj: Any) -> Rebuild | None:
     if type(obj) is tempfile.TemporaryDirectory:
         return _reduce_folder(obj)
     if type(obj) is tempfile._TemporaryFileWrapper:
-        return _reduce_file(obj)
+        return Rebuild(_file, (obj.file, obj.name, dict(vars(obj._closer))))
     return None
 
 
@@ -40,10 +40,6 @@ def _folder(attributes: dict[str, Any], arguments: tuple[Any, ...], options: dic
     vars(folder).update(attributes)
     folder._finalizer = weakref.finalize(folder, folder._cleanup, *arguments, **options)
     return folder
-
-
-def _reduce_file(file: Any) -> Rebuild:
-    return Rebuild(_file, (file.file, file.name, dict(vars(file._closer))))
 
 
 def _file(inner: Any, name: str, of_closer: dict[str, Any]) -> Any:

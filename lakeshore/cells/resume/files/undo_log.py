@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
 from lakeshore import posix
-from lakeshore.cells.resume.files.paths import is_folder, version_of
+from lakeshore.cells.resume.files.paths import is_folder, size_of, version_of
 from lakeshore.tracking.reads import Reads
 
 MOST_FILES: Final = 500
@@ -137,7 +137,7 @@ class UndoLog:
         file = self._file(path)
         if file is None:
             return
-        size_bytes = _size_of(path)
+        size_bytes = size_of(path)
         if file.recorded.isdisjoint(("extended", "replaced")):
             file.kept_bytes = size_bytes
             self._record("extended", path, file)
@@ -148,7 +148,7 @@ class UndoLog:
         file = self._file(path)
         if file is None:
             return
-        size_bytes = _size_of(path)
+        size_bytes = size_of(path)
         if "created" not in file.recorded:
             kept_bytes = file.kept_bytes if "extended" in file.recorded else size_bytes
             if position < kept_bytes:
@@ -197,7 +197,7 @@ class UndoLog:
         """Attribute a file's present size to the job, but no further growth that is not announced."""
         file = self._files.get(path)
         if file is not None and file.limit == ANY_SIZE:
-            file.limit = _size_of(path)
+            file.limit = size_of(path)
             write_limit(str(self.folder), file.number, file.limit)
 
     def _file(self, path: str) -> _File | None:
@@ -212,7 +212,7 @@ class UndoLog:
         if not self._files:
             with contextlib.suppress(OSError):  # the files then have neither backups nor limits
                 self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        file = _File(number=len(self._files), limit=_size_of(path))
+        file = _File(number=len(self._files), limit=size_of(path))
         self._files[path] = file
         write_limit(str(self.folder), file.number, file.limit)
         return file
@@ -225,7 +225,7 @@ class UndoLog:
     def _set_limit(self, path: str, file: _File, limit: int) -> None:
         if file.limit in (ANY_SIZE, SHARED):
             return
-        file.limit = SHARED if _size_of(path) > file.limit else limit
+        file.limit = SHARED if size_of(path) > file.limit else limit
         write_limit(str(self.folder), file.number, file.limit)
 
     def _back_up(self, path: str, backup: Path, way: Way) -> bool:
@@ -243,11 +243,6 @@ class UndoLog:
             with self._reads.copying(path), contextlib.suppress(OSError):
                 shutil.copy2(path, backup, follow_symlinks=False)
         return False
-
-
-def _size_of(path: str) -> int:
-    version = version_of(path)
-    return 0 if version is None else version.size_bytes
 
 
 def _detach(path: str) -> None:

@@ -12,6 +12,7 @@ import io
 import os
 import weakref
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from lakeshore.cells.resume.files import text_files
@@ -22,6 +23,7 @@ _LAST_STANDARD_STREAM: Final = 2
 _GENERATIONS: Final = 3
 
 
+@dataclass(slots=True)
 class Writers:
     """The open files of the process.
 
@@ -35,19 +37,13 @@ class Writers:
         Receives a file that has been written, or is about to be closed.
     """
 
-    def __init__(
-        self,
-        before_write: Callable[[io.FileIO, Any], None],
-        before_escape: Callable[[io.FileIO], None],
-        after_write: Callable[[io.FileIO], None],
-    ) -> None:
-        self._after_write = after_write
-        self._before_write = before_write
-        self._before_escape = before_escape
-        self._files: weakref.WeakSet[io.FileIO] = weakref.WeakSet()
-        self._searched: weakref.WeakSet[io.FileIO] = weakref.WeakSet()
-        self._wrappers: weakref.WeakSet[Any] = weakref.WeakSet()
-        self._has_searched = False
+    before_write: Callable[[io.FileIO, Any], None]
+    before_escape: Callable[[io.FileIO], None]
+    after_write: Callable[[io.FileIO], None]
+    _files: weakref.WeakSet[io.FileIO] = field(default_factory=weakref.WeakSet)
+    _searched: weakref.WeakSet[io.FileIO] = field(default_factory=weakref.WeakSet)
+    _wrappers: weakref.WeakSet[Any] = field(default_factory=weakref.WeakSet)
+    _has_searched: bool = False
 
     def adopt_opening(self) -> None:
         """Observe the file whose audit event is running.
@@ -84,16 +80,13 @@ class Writers:
 
     def flush(self) -> None:
         """Write all buffered data to the files."""
-        if not self._has_searched or any(file not in self._searched for file in self.open_files()):
+        unsearched = [file for file in list(self._files) if file not in self._searched]
+        if not self._has_searched or any(_raw_of(file) for file in unsearched):
             self.search()
         for wrapper in list(self._wrappers):
             if _raw_of(wrapper) is not None:
                 with contextlib.suppress(OSError):  # the cell gets the error when it flushes or closes
                     _flush(wrapper)
-
-    def open_files(self) -> Iterable[io.FileIO]:
-        """Return the observed files that are still open."""
-        return [file for file in list(self._files) if _raw_of(file) is not None]
 
     def release(self) -> None:
         """Stop observing."""
@@ -104,17 +97,17 @@ class Writers:
 
     def _adopt(self, file: io.FileIO) -> None:
         def write(data: Any, /) -> int | None:
-            self._before_write(file, data)
+            self.before_write(file, data)
             n_bytes = io.FileIO.write(file, data)
-            self._after_write(file)
+            self.after_write(file)
             return n_bytes
 
         def close() -> None:
-            self._after_write(file)
+            self.after_write(file)
             io.FileIO.close(file)
 
         def fileno() -> int:
-            self._before_escape(file)
+            self.before_escape(file)
             return descriptor_of(file)
 
         self._files.add(file)

@@ -2,27 +2,24 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import time
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 from lakeshore.cells import generators
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.flow import Point
 from lakeshore.cells.resume.frameworks.fingerprints import Fingerprint
-from lakeshore.cells.resume.frameworks.training import Invocation, Saved, Training
+from lakeshore.cells.resume.frameworks.training import Invocation, Listener, Saved, Training
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.rewrite import MOST_DEPTH
-from lakeshore.errors import DispatchError
 
 _LONG_EPOCH_SECONDS: Final = 600.0
 """After this long without an exact snapshot, one for which the framework must read its data again will do."""
-_WRITTEN: Final = "training file"
 
 
 class Saver:
-    """The `Listener` of a training.
+    """Runs a training, and saves it when its loop offers that.
 
     Parameters
     ----------
@@ -40,7 +37,9 @@ class Saver:
     def __init__(
         self, session: Session, kind: type[Training], call: Invocation, number: int, point: Point | None
     ) -> None:
-        self.training = kind(call, self)
+        between_epochs = functools.partial(self._offer, is_in_epoch=False)
+        between_steps = functools.partial(self._offer, is_in_epoch=True)
+        self.training = kind(call, Listener(session, number, between_epochs, between_steps))
         self.saving: Saved | None = None
         self._session = session
         self._number = number
@@ -58,7 +57,7 @@ class Saver:
         obstacle = self._obstacle()
         if obstacle is not None:
             if training.saved is not None:  # the call would train the restored model from the first step
-                self.start_again(obstacle)
+                self._session.start_again(obstacle)
             self._session.expect_obstacle(obstacle)
             return training.call()
         if training.saved is None:
@@ -96,36 +95,21 @@ class Saver:
             self._drop_checkpoint()
             # The next attempt could not use a checkpoint either, and the job might never end.
             self._fingerprint = None
-            self.note(
+            self._session.note(
                 f"{self._name} started from its first step, because its initial weights, data or arguments "
                 "differ from those of the earlier attempt. Set the random seeds before the model is created"
             )
             return
         self.training.saved = saved
-        self.note(
+        self._session.note(
             f"{self._name} continued from a checkpoint without the cell's variables, so code before it "
             "may have run again. Whatever its callbacks, data or model had changed outside that checkpoint "
             "may differ from an uninterrupted run"
         )
 
-    def note(self, text: str) -> None:
-        """Tell the user how the resumed training may differ."""
-        self._session.note(text)
-
-    def start_again(self, reason: str) -> NoReturn:
-        """End this process, since the call cannot continue from its saved state."""
-        self._session.start_again(reason)
-
-    def between_epochs(self) -> None:
-        """Save the training if that is due."""
-        self._offer(self._depth + 1, is_in_epoch=False)
-
-    def between_steps(self) -> None:
-        """Save the training if that is due. The end of a short epoch is due earlier."""
-        self._offer(self._depth + 2, is_in_epoch=True)
-
-    def _offer(self, depth: int, *, is_in_epoch: bool) -> None:
-        depth = min(depth, MOST_DEPTH)
+    def _offer(self, *, is_in_epoch: bool) -> None:
+        """Save the training if that is due. The end of a short epoch is due earlier than its steps."""
+        depth = min(self._depth + (2 if is_in_epoch else 1), MOST_DEPTH)
         if self._session.is_due(depth):
             save = functools.partial(self._save, depth, is_in_epoch=is_in_epoch)
             if self._session.try_to_save(save, depth):
@@ -184,17 +168,3 @@ class Saver:
             )
         saved = saved._replace(checkpoint=self.training.checkpoint())
         return self._session.save_checkpoint(saved, self._number, self._fingerprint.value)
-
-    def note_new_file(self, path: str) -> None:
-        """Record that the framework is about to create a file that the latest snapshot does not know."""
-        if self._session.serial or self._session.checkpoint:
-            with contextlib.suppress(DispatchError):  # a later attempt then chooses another name
-                self._session.sink.remember({_WRITTEN: path, "number": self._number})
-
-    @functools.cached_property
-    def earlier_files(self) -> frozenset[str]:
-        """The files that this call has created in earlier attempts."""
-        records = (
-            each for each in self._session.sink.remembered() if type(each) is dict and _WRITTEN in each
-        )
-        return frozenset(record[_WRITTEN] for record in records if record["number"] == self._number)

@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import inspect
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, ClassVar, Final, NamedTuple, NoReturn, Protocol
+from typing import Any, ClassVar, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, generators
+from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.features import intercept
 from lakeshore.integrations import libraries, registry
 from lakeshore.integrations.base import Role
@@ -61,33 +62,21 @@ class Saved(NamedTuple):
                 generators.GENERATORS[name].put(module, state)
 
 
-class Listener(Protocol):
-    """What a training reports to."""
+class Listener(NamedTuple):
+    """What a training reports to.
 
-    def between_epochs(self) -> None:
-        """Save the training if that is due."""
-        ...
+    Attributes
+    ----------
+    number : int
+        The number of training calls that the cell has made before.
+    between_epochs, between_steps : callable
+        Save the training if that is due and possible.
+    """
 
-    def between_steps(self) -> None:
-        """Save the training if that is due, and possible in the middle of an epoch."""
-        ...
-
-    def note(self, text: str) -> None:
-        """Tell the user how the resumed training may differ."""
-        ...
-
-    def start_again(self, reason: str) -> NoReturn:
-        """End this process, since the call cannot continue from its saved state."""
-        ...
-
-    def note_new_file(self, path: str) -> None:
-        """Record for later attempts that the framework is about to create a file."""
-        ...
-
-    @property
-    def earlier_files(self) -> frozenset[str]:
-        """The files that this call has created in earlier attempts."""
-        ...
+    session: Session
+    number: int
+    between_epochs: Callable[[], None]
+    between_steps: Callable[[], None]
 
 
 class Training:

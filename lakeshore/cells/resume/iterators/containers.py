@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import collections
-import functools
 import gc
 import operator
 import os
 import pathlib
 from collections.abc import Callable, Iterator
+from functools import cache, partial
 from typing import Any, Final
 
 from lakeshore.cells.resume.aspects import Rebuild
@@ -60,12 +60,8 @@ def _are_same(first: Any, second: Any) -> bool:
 
 def _look_up(mapping: dict[Any, Any], keys: list[Any], view: str) -> Iterator[Any]:
     """Return an iterator that reads each value when its turn comes. It consists of built-in types."""
-    values = map(functools.partial(dict.__getitem__, mapping), keys)
+    values = map(partial(dict.__getitem__, mapping), keys)
     return values if view == "values" else zip(keys, values, strict=True)
-
-
-def _reduce_entry(entry: os.DirEntry[Any]) -> Rebuild:
-    return Rebuild(_find_entry, (entry.path,))
 
 
 def _find_entry(path: Any) -> Any:
@@ -74,7 +70,7 @@ def _find_entry(path: Any) -> Any:
     return _listing(directory).get(path) or pathlib.Path(os.fsdecode(path))
 
 
-@functools.cache
+@cache
 def _listing(directory: Any) -> dict[Any, os.DirEntry[Any]]:
     try:
         with os.scandir(directory) as entries:
@@ -88,16 +84,12 @@ def forget_listings() -> None:
     _listing.cache_clear()
 
 
-def _for_dict(view: str, *, is_reversed: bool) -> Callable[[Any], Rebuild | None]:
-    return functools.partial(_reduce_dict_iterator, view=view, is_reversed=is_reversed)
-
-
 REDUCERS: Final[dict[type, Callable[[Any], Rebuild | None]]] = {
-    type(iter({}.values())): _for_dict("values", is_reversed=False),
-    type(iter({}.items())): _for_dict("items", is_reversed=False),
-    type(reversed({}.values())): _for_dict("values", is_reversed=True),
-    type(reversed({}.items())): _for_dict("items", is_reversed=True),
+    type(iter({}.values())): partial(_reduce_dict_iterator, view="values", is_reversed=False),
+    type(iter({}.items())): partial(_reduce_dict_iterator, view="items", is_reversed=False),
+    type(reversed({}.values())): partial(_reduce_dict_iterator, view="values", is_reversed=True),
+    type(reversed({}.items())): partial(_reduce_dict_iterator, view="items", is_reversed=True),
     type(iter(collections.OrderedDict())): _reduce_ordered_iterator,
-    os.DirEntry: _reduce_entry,
+    os.DirEntry: lambda entry: Rebuild(_find_entry, (entry.path,)),
 }
 """The reducer of each type."""

@@ -57,13 +57,10 @@ def _counting(original: Callable[..., Iterator[Any]], call: _Call) -> Iterator[A
         yield item
 
 
-def is_counted(generator: Any) -> bool:
-    """Return whether a generator comes from one of the patched functions."""
-    return generator.gi_code is _counting.__code__
-
-
-def reduce(generator: Any) -> Rebuild:
-    """Reduce such a generator to the call that has made it, and the number of items to skip."""
+def reduce(generator: Any) -> Rebuild | None:
+    """Reduce such a generator to its call and the number of items to skip. Return None for any other."""
+    if generator.gi_code is not _counting.__code__:
+        return None
     variables = suspended.read(generator).variables
     return Rebuild(_call_again, (variables["call"], variables.get("taken", 0)))
 

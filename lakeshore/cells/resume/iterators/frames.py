@@ -25,11 +25,10 @@ def reduce_generator(generator: Any, namespace: dict[str, Any]) -> Rebuild:
     """Reduce a generator in any state. `namespace` is that of the cell."""
     if generator.gi_frame is None:
         return Rebuild(_finished, ())
-    if counted.is_counted(generator):
-        return counted.reduce(generator)
     module = str(generator.gi_frame.f_globals.get("__name__"))
-    for support in SUPPORT.for_module(module):
-        rebuild: Rebuild | None = support.reduce_generator and support.reduce_generator(generator)
+    of_library = [each.reduce_generator for each in SUPPORT.for_module(module) if each.reduce_generator]
+    for reduce in (counted.reduce, *of_library):
+        rebuild: Rebuild | None = reduce(generator)
         if rebuild is not None:
             return rebuild
     subject = f"the generator `{generator.__qualname__}`"

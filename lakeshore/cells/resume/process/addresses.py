@@ -54,15 +54,18 @@ class Address(NamedTuple):
 
     def write(self, value: object) -> None:
         """Assign the value, or delete it if it is `ABSENT`. This may raise any error."""
-        present = self.read()
-        is_equal = type(value) in ATOMS and type(present) is type(value) and present == value
-        if present is value or is_equal:  # a setter may have side effects
+        if is_same(self.read(), value):  # a setter may have side effects
             return
         owner = self.parent.follow()
         if value is ABSENT:
             delattr(owner, str(self.steps[-1]))
         else:
             setattr(owner, str(self.steps[-1]), value)
+
+
+def is_same(first: object, second: object) -> bool:
+    """Return whether assigning one value in place of the other changes nothing."""
+    return first is second or (type(first) in ATOMS and type(first) is type(second) and first == second)
 
 
 def address_of(name: Dotted, code: Code) -> Address | None:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
-from types import FrameType, ModuleType
+import traceback
+from collections.abc import Iterator, Sequence
+from types import ModuleType
 from typing import Any, Final, TypedDict
 
 from blake3 import blake3
@@ -16,17 +17,14 @@ from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.analysis.side_effects import BareCall
 from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.features import SUPPORT
 from lakeshore.cells.resume.process.addresses import address_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users
 from lakeshore.cells.set_up.record import current
 from lakeshore.integrations import registry
 from lakeshore.integrations.base import Role
-from lakeshore.integrations.features import Feature
 from lakeshore.integrations.registry import facts_of
 from lakeshore.text import duration, some
-
-CAVEATS: Final = Feature[Callable[[], str | None]]("set_up")
-"""Functions that return a note if their library now has state that no snapshot can have."""
 
 _WITHOUT_LOST_STATE: Final = (
     # They show or write something, wait, or free memory.
@@ -87,9 +85,9 @@ class Caveats(Aspect):
             )
         if self._has_booster and not code.identifiers.isdisjoint({"update", "boost"}):
             notes.append("a booster was restored without its random state, so its further rounds may differ")
-        for caveat in CAVEATS.active():
+        for support in SUPPORT.active():
             with ignoring_errors():
-                if note := caveat():
+                if note := support.caveat():
                     notes.append(note)
         if not _PROCESS_CLOCKS.isdisjoint(code.identifiers):
             notes.append("the cell resumed in a new process, so its measurements of CPU time are wrong")
@@ -168,11 +166,9 @@ def _order_of(items: Any) -> bytes | None:
 
 def _running_line(namespace: dict[str, Any]) -> int:
     """Return the line that the cell itself runs, or the code within its magic."""
-    frame: FrameType | None = sys._getframe()
-    while frame is not None:
+    for frame, line in traceback.walk_stack(sys._getframe()):
         if frame.f_globals is namespace and frame.f_code.co_name == "<module>":
-            return frame.f_lineno or sys.maxsize
-        frame = frame.f_back
+            return line or sys.maxsize
     return sys.maxsize
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -31,6 +32,7 @@ class Finding(NamedTuple):
     is_certain: bool
 
 
+@dataclass(slots=True)
 class _Owner:
     """A module or a class, and what was found in it.
 
@@ -42,14 +44,11 @@ class _Owner:
         The classes that it defines, if it is a module.
     """
 
-    __slots__ = ("address", "classes", "findings", "known", "names")
-
-    def __init__(self, address: Address, names: Mapping[str, Any]) -> None:
-        self.address = address
-        self.names = names
-        self.known: dict[str, Any] | None = None
-        self.classes: list[_Owner] = []
-        self.findings: list[Finding] = []
+    address: Address
+    names: Mapping[str, Any]
+    known: dict[str, Any] | None = None
+    classes: list[_Owner] = field(default_factory=list)
+    findings: list[Finding] = field(default_factory=list)
 
     def is_unchanged(self) -> bool:
         try:  # it compares identical values at once, in C

@@ -8,7 +8,7 @@ import functools
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
-from types import CodeType, FunctionType, MethodType, ModuleType
+from types import CodeType, FunctionType, GetSetDescriptorType, MethodType, ModuleType, NoneType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore.analysis import bytecode, dynamic, imports, parsing
@@ -30,6 +30,8 @@ if TYPE_CHECKING:  # it imports cloudpickle, which `%load_ext lakeshore` should 
     from lakeshore.cells.resume.aspects import Session
 
 _MAGICS: Final = frozenset({"run_cell_magic", "run_line_magic"})
+_WITHOUT_CODE: Final = (NoneType, GetSetDescriptorType)
+"""Most parts of a function or a class are of these types, and need no search."""
 _MOST_WRAPPERS: Final = 16
 _MOST_OBJECTS: Final = 3000
 """How many objects are examined within one variable. Each plain statement waits for this."""
@@ -66,6 +68,8 @@ class UserCode:
     ----------
     caches : list
         The functions among them that are decorated with `functools.lru_cache`.
+    is_complete : bool
+        False if a variable was too large to search, so that it may hold other code.
     """
 
     def __init__(self, codes: list[Code]) -> None:
@@ -83,11 +87,13 @@ class UserCode:
             value = self._waiting.pop()
             if type(value) is str:
                 self._words.add(value)
-            with contextlib.suppress(Exception):  # a metaclass may raise anything
-                for kind, objects in search.by_class([value]):
-                    self._add_objects(kind, objects)
+            elif not issubclass(type(value), _WITHOUT_CODE):
+                with contextlib.suppress(Exception):  # a metaclass may raise anything
+                    for kind, objects in search.by_class([value]):
+                        self._add_objects(kind, objects)
             if not self._waiting:
                 self._add_looked_up()
+        self.is_complete = search.is_complete
 
     @classmethod
     def of_cell(cls, session: Session) -> UserCode:

@@ -2,10 +2,11 @@
 
 import sys
 
-from lakeshore.cells.resume.process.caveats import CAVEATS
+from lakeshore.cells.resume.features import SUPPORT, Support
 from lakeshore.integrations.base import Needs
 
 _CONTEXT = "tensorflow.python.eager.context"
+_NEEDS = Needs("tell whether a seed is set", [f"{_CONTEXT}:global_seed"])
 
 
 def _random_state() -> str | None:
@@ -14,4 +15,4 @@ def _random_state() -> str | None:
     return "TensorFlow's operations keep random states that cannot be saved, so they will differ"
 
 
-CAVEATS.add(_CONTEXT, _random_state, Needs("tell whether a seed is set", [f"{_CONTEXT}:global_seed"]))
+SUPPORT.add(_CONTEXT, Support(caveat=_random_state), _NEEDS)
