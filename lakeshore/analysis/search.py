@@ -152,12 +152,12 @@ class Search:
         if base is dict and any(map(dict.__contains__, containers, repeat("__name__"))):
             containers = list(filter(self._may_enter, containers))
         if self._limit == math.inf or max(map(base.__len__, containers), default=0) <= _SHORT:
-            return gc.get_referents(*containers)
+            return _referents(base, containers)
         parts = []
         for container in containers:
             length = base.__len__(container)
             if length <= _SHORT:
-                parts += gc.get_referents(container)
+                parts += _referents(base, [container])
                 continue
             if base is dict:
                 parts += self._now_or_later(iter(dict.values(container)), length)
@@ -197,6 +197,13 @@ class Search:
             if len(taken) >= n_total:
                 break
         return taken
+
+
+def _referents(base: type, containers: list[Any]) -> list[Any]:
+    parts = gc.get_referents(*containers)
+    if sys.version_info >= (3, 13) and base is dict:  # only an instance reports the values of its `__dict__`
+        parts += chain.from_iterable(map(dict.values, containers))
+    return parts
 
 
 def _target_of(reference: Any) -> object:

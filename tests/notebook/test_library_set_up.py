@@ -8,6 +8,7 @@ pytestmark = pytest.mark.slow
 LIBRARY = """
 LEVEL = 0
 LIMIT = 0
+DEPTH = 0
 api_key = None
 _state = {"mode": "plain"}
 
@@ -40,8 +41,8 @@ def test_set_up_is_copied_or_named_and_never_done_twice(tmp_path):
 
         k.ok("def allow():\n    library.LIMIT = 7\nsteps = [allow]", "for step in steps:\n    step()")
         assert k.ok(RUN + "library.LIMIT") == "7"
-        k.ok("steps = [0] * 50_000 + [lambda: setattr(library, 'LIMIT', 8)]", RUN + "steps[-1]()")
-        assert k.ok("library.LIMIT") == "8"
+        k.ok("steps = [0] * 50_000 + [lambda: setattr(library, 'DEPTH', 8)]", RUN + "steps[-1]()")
+        assert k.ok("library.DEPTH") == "8"
 
         k.ok("library.init()\nlibrary.api_key = 'secret'")
         assert NOTE not in k.run(RUN + "csv.field_size_limit()").text

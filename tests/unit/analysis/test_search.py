@@ -173,3 +173,9 @@ def test_paths_are_replaced_in_arrays_tables_and_slots(holder, namespace):
     MovedValues(Move("/old/project", "/new")).to_host(value)
     path = value.item if holder == "Mixed(p)" else np.asarray(value).item()
     assert path == "/new/a.csv"
+
+
+def test_the_attributes_of_an_instance_are_found_without_it():
+    instance = type("Box", (), {})()
+    instance.item = []
+    assert any(each is instance.item for each in Search().through([vars(instance)]))
