@@ -19,7 +19,6 @@ import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar, Token
 from pathlib import Path, PurePath
-from types import TracebackType
 from typing import Any, NamedTuple, cast
 
 from lakeshore import hooks, settings
@@ -491,9 +490,7 @@ class _Entered:
         self._token = _CURRENT.set(self._context)
         return self._context
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         # An abandoned generator is closed late, possibly in another context or in a scope entered since. So
         # only restore the previous context if the current one is this context or a scope inside it.
         context = _CURRENT.get()
@@ -528,27 +525,13 @@ class BodyContext:
             _CURRENT.set(outer)
 
 
-def job_context(
-    *,
-    prefix: str,
-    root: Path | str | None,
-    invocation_id: str | None,
-    attempt: int = 1,
-    fence: int = 0,
-    on_progress: Callable[[float, float | None, str | None], None] | None = None,
-    on_display: Callable[[object], None] | None = None,
-    on_missing: Callable[[str, Path], bool] | None = None,
-    on_checkpoint: Callable[[object, list[str]], None] | None = None,
-    on_resume: Callable[[Any], Any] | None = None,
-    cancelled: Callable[[], bool] | None = None,
-    stopping: Callable[[], bool] | None = None,
-    on_log: Callable[[Mapping[Any, Any]], None] | None = None,
-) -> _Entered:
+def job_context(*, prefix: str, root: Path | str | None, attempt: int = 1, **options: Any) -> _Entered:
     """Return a context manager that activates a job's context. The worker calls this.
 
-    If `root` is None, the working directory is used. `on_missing` receives a root-relative key and the path
-    of its missing file, and either downloads the file or returns False. `on_checkpoint` receives the value
-    and the written keys that it contains, relative to the root. `on_resume` receives the default value.
+    If `root` is None, the working directory is used. The options are those of `RunContext`. `on_missing`
+    receives a root-relative key and the path of its missing file, and either downloads the file or returns
+    False. `on_checkpoint` receives the value and the written keys that it contains, relative to the root.
+    `on_resume` receives the default value.
 
     Raises
     ------
@@ -559,23 +542,7 @@ def job_context(
     inner = check_prefix(prefix)
     if inner:
         inside(base, inner, "prefix", prefix)
-    return _Entered(
-        RunContext(
-            prefix=inner,
-            root=base,
-            invocation_id=invocation_id,
-            attempt=attempt,
-            fence=fence,
-            on_progress=on_progress,
-            on_display=on_display,
-            on_missing=on_missing,
-            on_checkpoint=on_checkpoint,
-            on_resume=on_resume,
-            cancelled=cancelled,
-            stopping=stopping,
-            on_log=on_log,
-        )
-    )
+    return _Entered(RunContext(prefix=inner, root=base, attempt=attempt, **options))
 
 
 def child() -> _Entered:
@@ -632,10 +599,8 @@ class scope:
         self._entered.append(_Entered(outer._below(prefix, root, fresh=False)))
         return self._entered[-1].__enter__()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._entered.pop().__exit__(kind, error, trace)
+    def __exit__(self, *_: object) -> None:
+        self._entered.pop().__exit__()
 
 
 def stamped(path: Path) -> str:

@@ -153,6 +153,15 @@ class UnknownInvocation(DispatchError):
     code = "unknown_invocation"
 
 
+def job_not_found(id: str, action: str = "") -> UnknownInvocation:
+    """Return the error for an unknown job id. The message starts with `action`, if there is one."""
+    start = f"{action}: " if action else ""
+    return UnknownInvocation(
+        f"{start}job {id!r} not found. Check the id, and check that you are using the store or control plane "
+        "that the job was submitted to."
+    )
+
+
 class InvocationFailed(DispatchError):
     """The job failed.
 

@@ -10,10 +10,10 @@ import time
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import chain, islice, repeat
-from typing import Any, Final, NamedTuple, Self, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.errors import Detached, JobCancelled, UnknownInvocation
+from lakeshore.errors import Detached, JobCancelled, job_not_found
 from lakeshore.functions.reference import by_reference
 from lakeshore.functions.source import kind_of, label_of
 from lakeshore.functions.thunk import Thunk, thunk
@@ -113,10 +113,7 @@ class Executor(concurrent.futures.Executor):
             If the job does not exist on this plane.
         """
         if self.queue.plane.get(check_id(id)) is None:
-            raise UnknownInvocation(
-                f"job {id!r} not found. Check the id, and check that you are using the store or control "
-                "plane that the job was submitted to."
-            )
+            raise job_not_found(id)
         return self._watcher.follow(id)
 
     def map(
@@ -245,9 +242,6 @@ class Executor(concurrent.futures.Executor):
                 concurrent.futures.wait(futures)
             except KeyboardInterrupt:
                 raise Detached.of(*(future.id for future in futures if not future.done())) from None
-
-    def __enter__(self) -> Self:
-        return self
 
     def __exit__(self, kind: type[BaseException] | None, error: object, trace: object) -> None:
         self.shutdown(wait=kind is None or not issubclass(kind, KeyboardInterrupt))

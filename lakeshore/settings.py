@@ -97,9 +97,7 @@ class Settings:
     cache: Path | None = None  # LAKESHORE_CACHE: where a worker keeps downloaded content; absolute
     cache_bytes: int = _CACHE_BYTES  # LAKESHORE_CACHE_SIZE
     token_file: Path | None = None  # --token-file: read again if the server rejects the token
-    hold: float | None = (
-        None  # LAKESHORE_HOLD: the seconds for which a worker keeps an idle notebook's objects
-    )
+    hold: float | None = None  # LAKESHORE_HOLD: how long a worker keeps an idle notebook's objects
     space_wait: float = _SPACE_WAIT_SECONDS  # LAKESHORE_SPACE_WAIT: how long a result waits for disk space
 
     @property

@@ -255,10 +255,9 @@ def timestamp(at: float, *, utc: bool = False, tz: str | None = None) -> str:
     at = _in_calendar(at)
     if tz is not None and tz != "UTC":
         import zoneinfo  # only schedules need it
-        from datetime import datetime
 
         with contextlib.suppress(zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
-            return datetime.fromtimestamp(at, zoneinfo.ZoneInfo(tz)).isoformat(" ", "seconds")
+            return dt.datetime.fromtimestamp(at, zoneinfo.ZoneInfo(tz)).isoformat(" ", "seconds")
     if utc or tz is not None:
         return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(at))
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))

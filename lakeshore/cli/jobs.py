@@ -39,7 +39,7 @@ from lakeshore.operations.mismatch import inventories_of
 from lakeshore.operations.senders import check_one_notebook
 from lakeshore.operations.status import limits_of, limits_text
 from lakeshore.operations.summary import JobSummary, describe, summarize
-from lakeshore.operations.why import Why, explain, shell_command
+from lakeshore.operations.why import explain, shell_command
 from lakeshore.operations.why import why as why_row
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
@@ -125,7 +125,7 @@ def list_jobs(
     row_only = capabilities(plane).remote is not None and len(rows) > _MAX_REMOTE_SUMMARIES
     output.print_jobs(_summaries(plane, rows, row_only=row_only))
     if len(rows) == limit and sys.stderr.isatty():
-        typer.echo(f"lakeshore: for older jobs, add --before {rows[-1]['id']}", err=True)
+        output.note(f"for older jobs, add --before {rows[-1]['id']}")
     if not rows:
         _say_if_unknown(plane, queue)
     shown = {queue} if queue else {row["queue"] for row in rows if row["state"] == State.QUEUED}
@@ -133,13 +133,13 @@ def list_jobs(
         if name in shown:
             status = "is paused. Run:" if limits.paused else f"has limits: {limits_text(limits)}. See:"
             command = shell_command("resume" if limits.paused else "limit", name)
-            typer.echo(f"lakeshore: queue {visible(name)!r} {status} {visible(command)}", err=True)
+            output.note(f"queue {visible(name)!r} {status} {visible(command)}")
     return None
 
 
 def _say_if_unknown(plane: Plane, queue: str | None) -> None:
     if queue is not None and (note := queue_not_found(plane, queue)):
-        typer.echo(f"lakeshore: {visible(note)}", err=True)
+        output.note(visible(note))
 
 
 def _summaries(plane: Plane, rows: list[JobRow], *, row_only: bool = False) -> list[JobSummary]:
@@ -175,13 +175,13 @@ def show(plane: Plane, ref: Id, json: Json = False) -> None:
     answer(fields, lambda _: output.print_job(job.fields(reason, "lakeshore")), json=json)
 
 
-def _problem_of(plane: Plane, id: str) -> Why | None:
-    """Return what blocks a job, or None if nothing does, the job has finished, or the plane fails."""
+def _after_timeout(plane: Plane, id: str, advice: str) -> str:
+    """Return the end of a timeout's message: what blocks the job, or else the advice on how to continue."""
     with contextlib.suppress(DispatchError):
         why = options.for_this_plane(explain(plane, id))
         if why.cause not in _UNBLOCKED:
-            return why
-    return None
+            return f": {why}"
+    return f". The job is still queued or running. {advice}"
 
 
 @with_plane
@@ -227,7 +227,7 @@ def _seconds(timeout: str | None) -> float | None:
 def wait_for(plane: Plane, id: str, timeout: float | None, *, quiet: bool) -> bytes:
     """Wait for a job's packed result, and display the job's progress on a terminal."""
     patient_plane = patient(plane)
-    has_bar, read_progress = sys.stderr.isatty() and not quiet, progress_of(patient_plane, id)
+    has_bar = sys.stderr.isatty() and not quiet
     with progress_bar(id, quiet=quiet) as show_progress:
         try:
             return wait.wait_for(
@@ -237,29 +237,23 @@ def wait_for(plane: Plane, id: str, timeout: float | None, *, quiet: bool) -> by
                 watch=wait.Watch(plane, lambda plane, row: options.for_this_plane(why_row(plane, row))),
                 on_stall=_print_stall,
                 interval=_REFRESH_SECONDS if has_bar else math.inf,
-                on_wake=(lambda: show_progress(*read_progress())) if has_bar else None,
+                on_wake=(lambda: show_progress(*progress_of(patient_plane, id))) if has_bar else None,
             )
         except WaitTimeout:
-            problem = _problem_of(plane, id)
-            advice = f". The job is still queued or running. To keep waiting, run: lakeshore result {id}"
-            state = advice if problem is None else f": {problem}"
+            state = _after_timeout(plane, id, f"To keep waiting, run: lakeshore result {id}")
             raise WaitTimeout(f"result: job {id} did not finish within {timeout:g} s{state}") from None
 
 
 def _print_stall(id: str, reason: str) -> None:
-    typer.echo(f"lakeshore: waiting for {id}: {visible(reason)}", err=True)
+    output.note(f"waiting for {id}: {visible(reason)}")
 
 
-def progress_of(plane: Plane, id: str) -> Callable[[], tuple[float, float | None, str | None]]:
-    """Return a function that reads a job's latest progress, or its state if the job reports no progress."""
-
-    def read() -> tuple[float, float | None, str | None]:
-        if (progress := status_of(plane, id).progress) is None:
-            row = plane.get(id)
-            return 0.0, None, None if row is None else row["state"]
-        return _finite(progress.done) or 0.0, _finite(progress.total), progress.note
-
-    return read
+def progress_of(plane: Plane, id: str) -> tuple[float, float | None, str | None]:
+    """Return a job's latest progress, or its state if the job reports no progress."""
+    if (progress := status_of(plane, id).progress) is None:
+        row = plane.get(id)
+        return 0.0, None, None if row is None else row["state"]
+    return _finite(progress.done) or 0.0, _finite(progress.total), progress.note
 
 
 def _finite(number: float | None) -> float | None:
@@ -274,7 +268,7 @@ def stream(plane: Plane, ref: Id, since: Since = -1, timeout: Timeout = None, js
     with _reading(values, "stream", "yielded"):
         for value in values:
             if run is not None and values.run != run:
-                typer.echo(f"lakeshore: job {values.id} restarted (attempt {values.attempt}):", err=True)
+                output.note(f"job {values.id} restarted (attempt {values.attempt}):")
             run = values.run
             output.print_line(value, json=json)
 
@@ -312,9 +306,7 @@ def logs(
             row = None if json else plane.get(id)
             if row is not None and row["state"] == State.FAILED:
                 reason = visible(str(row["error"]).partition("\n")[0])
-                typer.echo(
-                    f"lakeshore: the job failed: {reason}. For details, run: lakeshore result {id}", err=True
-                )
+                output.note(f"the job failed: {reason}. For details, run: lakeshore result {id}")
     finally:
         for err in coloured:
             typer.echo(output.RESET, nl=False, err=err)
@@ -347,12 +339,7 @@ def _reading(values: Stream, command: str, did: str) -> Iterator[None]:
     except WaitTimeout:
         id = values.id
         since = f" --since {values.cursor}" if values.cursor >= 0 else ""
-        problem = _problem_of(values.plane, id)
-        state = (
-            f". The job is still queued or running. To keep reading, run: lakeshore {command} {id}{since}"
-            if problem is None
-            else f": {problem}"
-        )
+        state = _after_timeout(values.plane, id, f"To keep reading, run: lakeshore {command} {id}{since}")
         raise WaitTimeout(f"timed out: job {id} {did} nothing new for {values.timeout:g} s{state}") from None
 
 
@@ -363,7 +350,7 @@ def warnings_as_messages() -> Iterator[None]:
         warnings.simplefilter("always")
         # While Python exits, it applies the filters of the last warning, and would report the open plane.
         warnings.simplefilter("ignore", ResourceWarning)
-        warnings.showwarning = lambda message, *_: typer.echo(f"lakeshore: {message}", err=True)
+        warnings.showwarning = lambda message, *_: output.note(message)
         yield
 
 
@@ -568,5 +555,5 @@ def find_id(plane: Plane, ref: str) -> str:
     """
     ids = _find(plane, ref)
     if len(ids) > 1:
-        typer.echo(f"lakeshore: {len(ids)} jobs are named {ref!r}; using the newest, {ids[0]}", err=True)
+        output.note(f"{len(ids)} jobs are named {ref!r}; using the newest, {ids[0]}")
     return ids[0]

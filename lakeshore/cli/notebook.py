@@ -97,7 +97,7 @@ def _follow(plane: Plane, id: str, worker: _OwnWorker, *, json: bool) -> None:
     """Print a job's output until the job finishes. On a terminal, also show which cell is running."""
     plane = patient(plane)
     entries = Stream(plane, id, timeout=_LOOK_SECONDS, journal=f"{id}.log", raises=False)
-    read_progress, shown = progress_of(plane, id), 0.0
+    shown = 0.0
     watch = Watch(plane, lambda plane, row: for_this_plane(why(plane, row)))
     coloured: set[bool] = set()
     while True:
@@ -110,9 +110,9 @@ def _follow(plane: Plane, id: str, worker: _OwnWorker, *, json: bool) -> None:
             if (row := plane.get(id)) is not None and row["state"] == State.QUEUED:
                 worker.start()
             if reason := watch.check(id):
-                typer.echo(f"lakeshore: waiting for {id}: {reason}", err=True)
+                output.note(f"waiting for {id}: {reason}")
         if sys.stderr.isatty() and not json:
-            done, total, cell = read_progress()
+            done, total, cell = progress_of(plane, id)
             if total and cell and done + 1 != shown:
                 shown = done + 1
                 typer.echo(f"[{shown:g}/{total:g}] {visible(cell)}", err=True)

@@ -20,6 +20,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pprint import pformat
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
+import typer
+
 from lakeshore.errors import LakeshoreError
 from lakeshore.inventory import Inventory
 from lakeshore.operations.mismatch import inventory_cells
@@ -61,6 +63,11 @@ def answer(data: Any, text: str | Callable[[Any], None], *, json: bool) -> None:
 
 def _print(text: str) -> None:
     print(visible(text))  # noqa: T201 - as above
+
+
+def note(text: object) -> None:
+    """Print a message from lakeshore itself on stderr."""
+    typer.echo(f"lakeshore: {text}", err=True)
 
 
 def explain(error: Exception) -> str:
@@ -277,10 +284,9 @@ def _plain(value: Any) -> Any:
 
 @functools.cache  # once for each type, also in a long stream
 def _say_as_text(kind: str) -> None:
-    print(  # noqa: T201 - as above
-        f"lakeshore: {visible(kind)} cannot be converted to JSON, so it is printed as a string. To get the "
-        "object, call q.result(ID) in Python.",
-        file=sys.stderr,
+    note(
+        f"{visible(kind)} cannot be converted to JSON, so it is printed as a string. To get the object, call "
+        "q.result(ID) in Python."
     )
 
 

@@ -90,12 +90,11 @@ def limit(
         _check_queue(plane, queue)
         actions.limit(plane, queue, running=running, per_minute=per_minute, name=name, clear=none)
         if name is not None and (note := unknown_name(plane, queue, name)):
-            typer.echo(f"lakeshore: {visible(note)}", err=True)
+            output.note(visible(note))
         if none and name is None and SyncQueue(queue, dispatch=plane).limits().names:
-            typer.echo(
-                "lakeshore: removed the limits for the whole queue. The limits for individual job names "
-                "still apply. To remove them, run this command with --name NAME --none for each job name.",
-                err=True,
+            output.note(
+                "removed the limits for the whole queue. The limits for individual job names "
+                "still apply. To remove them, run this command with --name NAME --none for each job name."
             )
     _answer_limits(plane, queue, json=json)
 
@@ -110,7 +109,7 @@ def _check_queue(plane: Plane, name: str) -> None:
                     "applies to a whole queue. If you meant to resume the job from its checkpoint, run: "
                     f"lakeshore requeue {name} --resume"
                 )
-        typer.echo(f"lakeshore: {visible(note)}", err=True)
+        output.note(visible(note))
 
 
 def _answer_limits(plane: Plane, queue: str, done: str | None = None, *, json: bool) -> None:

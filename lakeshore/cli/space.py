@@ -156,7 +156,7 @@ def prune(
 def _report_unknown(plane: Plane) -> None:
     with contextlib.suppress(DispatchError):  # the server is too old, or the token is a worker's
         if n_bytes := capabilities(plane).delete_unknown_files(0, dry_run=True, quick=True):
-            typer.echo(f"lakeshore: {describe_unknown(n_bytes)}; {DELETE_UNKNOWN}", err=True)
+            output.note(f"{describe_unknown(n_bytes)}; {DELETE_UNKNOWN}")
 
 
 def _prune_unknown(plane: Plane, older_than: float, dry_run: bool, json: bool) -> None:

@@ -296,10 +296,9 @@ def _delay_interrupt() -> Iterator[None]:
 
     def handle(number: int, frame: FrameType | None) -> None:
         signal.signal(signal.SIGINT, old)
-        typer.echo(
-            "lakeshore: Ctrl-C was ignored, because the copy has been verified and the move is almost "
-            "complete. Press Ctrl-C again to abort anyway",
-            err=True,
+        output.note(
+            "Ctrl-C was ignored, because the copy has been verified and the move is almost "
+            "complete. Press Ctrl-C again to abort anyway"
         )
 
     old = signal.getsignal(signal.SIGINT)
@@ -394,9 +393,8 @@ def backup(
             "PostgreSQL, run: pg_dump --schema=lakeshore --format=custom --file=FILE"
         )
     with (
-        handling_signals(
-            lambda number, _: sys.exit(128 + number), signal.SIGTERM
-        ),  # removes the partial copy
+        # Exiting through an exception removes the partial copy.
+        handling_signals(lambda number, _: sys.exit(128 + number), signal.SIGTERM),
         options.opened() as plane,
         progress_bar("copying", quiet=json) as show,
     ):

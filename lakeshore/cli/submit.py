@@ -220,7 +220,7 @@ def submit(
                 )
             if schedule.name in queues:
                 replaced = f"{schedule.name!r} of queue {queues[schedule.name]!r}"
-                typer.echo(f"lakeshore: replaced the schedule {replaced}", err=True)
+                output.note(f"replaced the schedule {replaced}")
             _say_without_worker(plane, queue)
             row = schedule_row(plane, schedule)
             return output.answer(
@@ -252,14 +252,14 @@ def _note_doubts(call: Thunk) -> None:
 
     assert isinstance(call.fn, Notebook)
     for doubt in check_effect(call.fn.content, call.kwargs):
-        _note(doubt)
+        output.note(doubt)
 
 
 def _say_without_worker(plane: Plane, queue: str) -> None:
     """Warn if no worker serves the queue, which may mean that its name is misspelled."""
     with contextlib.suppress(DispatchError):  # the job is stored in any case
         if (problem := without_worker(plane, queue)) is not None:
-            _note(for_this_plane(problem))
+            output.note(for_this_plane(problem))
 
 
 def _load(function: str) -> Callable[..., Any]:
@@ -297,10 +297,6 @@ def _load(function: str) -> Callable[..., Any]:
     return found  # type: ignore[no-any-return]
 
 
-def _note(sentence: object) -> None:
-    typer.echo(f"lakeshore: {sentence}", err=True)
-
-
 def make_calls(
     function: Callable[..., Any],
     arg: list[str] | None,
@@ -319,11 +315,11 @@ def make_calls(
     arguments: dict[str, str] = {}
     for name, text in (read_value(parse_assignment, each, "--arg") for each in arg or ()):
         if name in arguments:  # the last value wins, so that a wrapper script's arguments can be overridden
-            _note(f"-a {name} is given twice; the last value is used")
+            output.note(f"-a {name} is given twice; the last value is used")
         arguments[name] = text
     grids = [read_value(parse_assignment, each, "--grid") for each in grid or ()]
     try:
-        calls = read_calls(function, list(arguments.items()), grids, note=_note)
+        calls = read_calls(function, list(arguments.items()), grids, note=output.note)
         if not is_local:
             calls = [{name: _without_enum(value) for name, value in kwargs.items()} for kwargs in calls]
         return [thunk(function, **kwargs).with_any_arguments() for kwargs in calls]

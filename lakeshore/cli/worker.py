@@ -63,10 +63,7 @@ def start(
         environments = read_value(gpu_environments, gpus, "--gpus")
     elif workers > 1 and (visible := visible_gpus()):
         shared = f"{len(visible)} {plural(len(visible), 'GPU')}"
-        typer.echo(
-            f"lakeshore: {workers} workers will share {shared}. To start one worker per GPU, use --gpus all",
-            err=True,
-        )
+        output.note(f"{workers} workers will share {shared}. To start one worker per GPU, use --gpus all")
     arguments = _daemon_arguments(context.args, context.command)
     environments *= workers
     limits = thread_limits(len(environments) * _processes_of_daemon(arguments))

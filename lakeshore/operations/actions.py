@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable, UnknownInvocation
+from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable, job_not_found
 from lakeshore.ids import new_id
 from lakeshore.operations.find import rows_of
 from lakeshore.operations.senders import is_generated
@@ -148,10 +148,7 @@ def rename(plane: Plane, id: str, name: str) -> None:
     """
     row = plane.get(id)
     if row is None:
-        raise UnknownInvocation(
-            f"rename: job {id!r} not found. Check the id, and check that you are using the store or control "
-            "plane that the job was submitted to."
-        )
+        raise job_not_found(id, "rename")
     add = []
     if name != name_of(plane, id):
         add.append(check_new_name(name))

@@ -62,10 +62,11 @@ def destinations(plane: Plane, queue: str) -> list[Destination]:
     if not workers or any(map(is_like_this_process, workers)):
         return []
     # An automatic worker only accepts the jobs of its own environment.
-    return [destination_of(worker) for worker in workers if not _is_automatic(worker)]
+    return [destination_of(worker) for worker in workers if not is_automatic(worker)]
 
 
-def _is_automatic(worker: DescribedWorker) -> bool:
+def is_automatic(worker: DescribedWorker) -> bool:
+    """Return whether a worker was started for the jobs of one environment."""
     share = share_of(worker.worker_id)
     return share is not None and share.environment is not None
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from lakeshore import wire
@@ -203,7 +204,7 @@ class RecentJobs:
         n_jobs = n_bytes = 0
         size = 1
         while True:
-            batch = dict(each for _, each in zip(range(size), _unplaced(rows, placed), strict=False))
+            batch = dict(islice(_unplaced(rows, placed), size))
             if not batch:
                 return
             if n_jobs >= SEARCHED_JOBS or n_bytes >= SEARCHED_BYTES:

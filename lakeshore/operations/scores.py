@@ -57,10 +57,8 @@ def metrics_text(metrics: Mapping[str, Metric]) -> str:
 
 def progress_text(progress: Progress, elapsed: float | None = None) -> str:
     """Describe progress. `elapsed` is the job's run time, from which the remaining time may be estimated."""
-    fraction, unit = (
-        progress.fraction,
-        f" {EPOCHS}" if progress.is_captured and progress.note == EPOCHS else "",
-    )
+    fraction = progress.fraction
+    unit = f" {EPOCHS}" if progress.is_captured and progress.note == EPOCHS else ""
     done = number(round(progress.done, 1) if progress.is_captured else progress.done)
     if fraction is None:
         words = [done]

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, TypeVar
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
 
 from lakeshore.errors import NotSupported
 from lakeshore.operations.frames import newest_of
@@ -14,7 +14,6 @@ from lakeshore.planes.workers import PRESENT_SECONDS, is_gone
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import plural
 
-T = TypeVar("T")
 _ROWS_AT_ONCE: Final = 400
 
 
@@ -38,7 +37,10 @@ def changed_rows(
 
 def needs_of(plane: Plane, id: str) -> list[Need]:
     """Return all dependencies of a job, including the finished ones."""
-    return _or_empty(lambda: capabilities(plane).needs(id), [])
+    try:
+        return capabilities(plane).needs(id)
+    except NotSupported:  # an older control plane
+        return []
 
 
 def open_needs(plane: Plane, id: str) -> list[Need]:
@@ -63,7 +65,10 @@ def origin_of(plane: Plane, id: str) -> str:
 
 def limits_of(plane: Plane, queue: str | None = None) -> dict[str, Limits]:
     """Return the limits of one queue or of all queues, by queue name. Queues without limits are omitted."""
-    return _or_empty(lambda: capabilities(plane).limits(queue), {})
+    try:
+        return capabilities(plane).limits(queue)
+    except NotSupported:  # an older control plane
+        return {}
 
 
 def queue_limits(plane: Plane, queue: str) -> Limits:
@@ -85,11 +90,3 @@ def _numbers(limits: Limits | NameLimits) -> list[str]:
     if limits.per_minute is not None:
         parts.append(f"{limits.per_minute:g} a minute")
     return parts
-
-
-def _or_empty(read: Callable[[], T], empty: T) -> T:
-    """Return the result of `read`, or `empty` if the plane is too old to support the method."""
-    try:
-        return read()
-    except NotSupported:
-        return empty

@@ -10,7 +10,7 @@ import re
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore import wire
 from lakeshore.errors import NotSupported, UnpackError
@@ -358,21 +358,13 @@ def with_readable_times(row: Mapping[str, Any]) -> dict[str, Any]:
     return {**row, **{name: f"{timestamp(row[name])} ({age(row[name])})" for name in times}}
 
 
-class HasEnvelopes(Protocol):
-    """The part of a plane that returns envelopes."""
-
-    def envelope(self, inv_id: str) -> bytes | None:
-        """Return the submitted bytes, or None if the job does not exist."""
-        ...
-
-
-def name_of(plane: HasEnvelopes, id: str) -> str | None:
+def name_of(plane: Plane, id: str) -> str | None:
     """Return a job's name or its function's name, or None for a plain payload or an unreadable envelope."""
     envelope = listed_envelope(plane, id)
     return None if envelope is None else envelope.name or None
 
 
-def listed_envelope(plane: HasEnvelopes, id: str) -> wire.Envelope | None:
+def listed_envelope(plane: Plane, id: str) -> wire.Envelope | None:
     """Return a job's envelope, or an outline if it is large. Return None for a plain payload."""
     return outlined(plane.envelope(id) or b"")
 

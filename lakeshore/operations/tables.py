@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore.charts.columns import differing
-from lakeshore.errors import NotSupported, UnknownInvocation
+from lakeshore.errors import NotSupported, job_not_found
 from lakeshore.metrics.numbers import EXACT_POINTS, Metric
 from lakeshore.operations.best_values import ExtremesReader
 from lakeshore.operations.metrics import JobMetrics
@@ -54,7 +54,7 @@ def curves(plane: Plane, ids: Jobs) -> pandas.DataFrame:
     job_ids = _ids_of(ids)
     for id in job_ids:
         if plane.get(id) is None:
-            raise _not_found(id)
+            raise job_not_found(id, "cannot build the table")
         reader = JobMetrics(plane, id, limit=sys.maxsize, reads_scalars=True)
         reader.poll()
         metrics = list(reader.curves.values())
@@ -125,13 +125,6 @@ def _ids_of(jobs: Jobs) -> list[str]:
     return list(dict.fromkeys(str(job["id"]) if isinstance(job, Mapping) else job for job in jobs))
 
 
-def _not_found(id: str) -> UnknownInvocation:
-    return UnknownInvocation(
-        f"cannot build the table: job {id!r} not found. Check the id, and check that you are using the "
-        "store or control plane that the job was submitted to."
-    )
-
-
 def ranking_of(plane: Plane, ids: Sequence[str], rank: str | None, metric: str | None) -> Ranking:
     """Rank jobs as `table` does. Without `rank` and `metric`, jobs that have no order are no error."""
     jobs = _read(plane, ids)
@@ -145,7 +138,7 @@ def _read(plane: Plane, ids: Sequence[str]) -> list[SweepJob]:
         sweep.poll()
     for job in sweep.jobs.values():
         if job.row is None:
-            raise _not_found(job.id)
+            raise job_not_found(job.id, "cannot build the table")
     return list(sweep.jobs.values())
 
 

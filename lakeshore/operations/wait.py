@@ -6,6 +6,7 @@ other than one result, such as a stream or an event loop, uses a `Watch` to repo
 
 from __future__ import annotations
 
+import contextlib
 import math
 import re
 import time
@@ -49,7 +50,8 @@ def stalled(plane: Plane, id: str, explain: Explain | None = None) -> str | None
     plane = plane if remote is None else remote.with_timeout(_DIAGNOSIS_SECONDS)
     waits: list[str] = []
     deadline = time.monotonic() + _DIAGNOSIS_SECONDS
-    try:
+    # The plane may be unavailable, or too old for a diagnosis. The wait reports its own errors.
+    with contextlib.suppress(DispatchError):
         while (row := plane.get(id)) is not None:
             reason = (explain or explain_row)(plane, row)
             if reason.cause != "waits":
@@ -63,10 +65,6 @@ def stalled(plane: Plane, id: str, explain: Explain | None = None) -> str | None
                 break
             waits.append(reason.text)
             id = needs[0].id
-    except (
-        DispatchError
-    ):  # The plane is unavailable or too old for a diagnosis. The wait reports its own errors.
-        pass
     return None
 
 

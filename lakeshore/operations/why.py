@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final, Literal
 
 from lakeshore import settings
-from lakeshore.errors import UnknownInvocation
+from lakeshore.errors import job_not_found
 from lakeshore.operations.find import recent_names
 from lakeshore.operations.holders import holders
 from lakeshore.operations.metrics import status_of
@@ -139,10 +139,7 @@ def explain(plane: Plane, id: str) -> Why:
     """
     row = plane.get(id)
     if row is None:
-        raise UnknownInvocation(
-            f"job {id!r} not found. Check the id, and check that you are using the store or control plane "
-            "that the job was submitted to."
-        )
+        raise job_not_found(id)
     return explain_row(plane, row)
 
 

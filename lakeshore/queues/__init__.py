@@ -1,1 +1,1 @@
-"""Queues: the surface people use over a plane."""
+"""The queues, streams and topics of the Python API."""

@@ -63,7 +63,8 @@ def _threaded(
         return await _in_thread(bound, *args, **kwargs)
 
     summary = (method.__doc__ or "").partition("\n")[0]
-    call.__doc__ = f"{summary} See `SyncQueue.{name}`."
+    has_reference = "see `" in summary.lower()
+    call.__doc__ = summary if has_reference else f"{summary} See `SyncQueue.{name}`."
     call.__module__ = __name__
     call.__qualname__ = f"Queue.{name}"
     return call
@@ -120,6 +121,8 @@ class Queue:
     unschedule = _threaded(SyncQueue.unschedule)
     count = _threaded(SyncQueue.count)
     workers = _threaded(SyncQueue.workers)
+    ack = _threaded(SyncQueue.ack)
+    nack = _threaded(SyncQueue.nack)
     post = _threaded(SyncQueue.post)
 
     async def submit_many(
@@ -201,16 +204,6 @@ class Queue:
                 raise
             if job is not None:
                 return job
-
-    async def ack(self, job: Job, result: Any = None) -> None:
-        """Mark a claimed job as succeeded. See `Job.ack`."""
-        await _in_thread(job.ack, result)
-
-    async def nack(
-        self, job: Job, error: str | BaseException, *, retry: bool = True, delay: float = 0.0
-    ) -> None:
-        """Queue a claimed job for a retry, or mark it as failed. See `Job.nack`."""
-        await _in_thread(job.nack, error, retry=retry, delay=delay)
 
     @contextlib.asynccontextmanager
     async def working(self, *, wait: float = 0.0, lease: float = 30.0) -> AsyncIterator[Job | None]:

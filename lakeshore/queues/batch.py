@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Callable, Mapping, Set
 from dataclasses import replace
@@ -80,10 +81,9 @@ class Batch:
             return
         store = None if self._use is None else capabilities(self.plane).content_store
         if store is not None and self._use is not None:
-            try:  # noqa: SIM105 - for the comment
+            # After an error, a prune releases it. Until then, a new submit resumes the upload.
+            with contextlib.suppress(DispatchError):
                 store.release(self._use)
-            except DispatchError:  # a prune releases it later; until then, a new submit resumes the upload
-                pass
 
     def note(self, fn: dict[str, Any]) -> None:
         """Record what a job that was just packed uses, given its envelope's `fn`."""

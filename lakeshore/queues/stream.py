@@ -145,10 +145,8 @@ class Stream:
             raise StopIteration
         try:
             return *frame, self._take(*frame)
-        except (
-            PlaneUnavailable,
-            KeyboardInterrupt,
-        ):  # while reading content: the next call retries this frame
+        except (PlaneUnavailable, KeyboardInterrupt):
+            # Reading the content has failed, so the next call retries this frame.
             self._frames = None
             raise
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal, Never
 
 from lakeshore import hooks, settings, wire
 from lakeshore.context import current
-from lakeshore.errors import Detached, DispatchError, UnknownInvocation, UnpackError
+from lakeshore.errors import Detached, DispatchError, UnpackError, job_not_found
 from lakeshore.keys import KeyNotFound, inside, join
 from lakeshore.operations.wait import packed_result
 from lakeshore.planes import files
@@ -259,10 +259,7 @@ class SyncQueue:
         """
         data = self.plane.envelope(check_id(id))
         if data is None:
-            raise UnknownInvocation(
-                f"fetch: job {id!r} not found. Check the id, and check that you are using the store or "
-                "control plane that the job was submitted to."
-            )
+            raise job_not_found(id, "fetch")
         try:
             prefix = wire.Envelope.from_bytes(data).prefix
         except UnpackError:  # a plain payload, for a program that uses `claim`

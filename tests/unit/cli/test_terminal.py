@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -125,8 +124,7 @@ def test_a_bar_shows_whatever_a_job_tells(store: Path) -> None:
     from lakeshore.cli import jobs
 
     with Dispatch(str(store)) as plane:
-        look: Callable[[], object] = jobs.progress_of(plane, "good")
-        assert look() == (0.0, None, EVIL)
+        assert jobs.progress_of(plane, "good") == (0.0, None, EVIL)
 
 
 @pytest.mark.parametrize(
