@@ -12,7 +12,7 @@ from lakeshore.operations.members import Members
 from lakeshore.operations.status import changed_rows
 from lakeshore.operations.summary import outlined
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.workers import has_died, id_prefix, is_traceable
+from lakeshore.planes.workers import has_died, is_traceable, local_pid
 from lakeshore.text import one_line
 from lakeshore.wire.origin import Origin
 
@@ -40,7 +40,7 @@ class Sender(NamedTuple):
     @property
     def is_other_kernel(self) -> bool:
         """Whether the kernel is another one that still runs, so that it is not this one before a restart."""
-        is_this_kernel = self.kernel.startswith(id_prefix(os.getpid()))
+        is_this_kernel = local_pid(self.kernel) == os.getpid()
         return is_traceable(self.kernel) and not is_this_kernel and not has_died(self.kernel)
 
     @property
