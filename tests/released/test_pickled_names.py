@@ -14,7 +14,7 @@ PICKLED = {
     "analysis.suspended": "Position fill",
     "cells.arrays": "fill_tensor make_array make_mapped make_tensor make_view",
     "cells.bulks.slices": "load load_array",
-    "cells.bulks.transfer": "load_bulk",
+    "cells.bulks.transfer": "Loaded load_bulk",
     "cells.devices.reducers": "make_device make_generator make_storage",
     "cells.job": "run_cell",
     "cells.module_state": "imported_function own_module reset_places set_places",
