@@ -282,7 +282,7 @@ def _execute(
                 sys.stderr.write(f"lakeshore: {text}\n")
     before = _Before(shell, table)
     lookups = LookupWatch(cell.get("lookups"), table.namespace)
-    with accesses.unobserved():
+    with accesses.unobserved(), without_collections():
         inferred = infer_inputs(cell, table.namespace)
         reads = Reads(
             write_uses, inferred.places.files | inferred.places.missing, uses_times=inferred.uses_times
