@@ -27,7 +27,7 @@ Cells under ``%%lakeshore run``
    A variable of a held group is the same if the group's content and its base are, whether or not a kernel
    has fetched it. A group that changes its base, and a variable that was not stored, count by the version.
 
-4. **The surroundings** have changed if an environment variable that the notebook set or the code names
+4. **The settings** have changed if an environment variable that the notebook set or the code names
    differs, or the version of an imported package, or the source of one of the user's modules that the code
    leads to or the job has used. So they have if a setting differs that affects results. Any other library
    setting is unsure, and so are the set-up code of an unused module (`analysis.module_source`) and another

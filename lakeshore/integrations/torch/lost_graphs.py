@@ -73,5 +73,6 @@ def _function(step: str) -> Any:
     methods = {"forward": staticmethod(_forward), "backward": staticmethod(_backward)}
     base = sys.modules["torch"].autograd.Function
     function: Any = type(base)("LostGraph", (base,), methods)
-    function._backward_cls.__name__ = step  # the repr of the tensor shows it
+    if hasattr(function, "_backward_cls"):
+        function._backward_cls.__name__ = step  # the repr of the tensor shows it
     return function

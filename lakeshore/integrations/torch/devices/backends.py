@@ -6,9 +6,13 @@ import sys
 from collections.abc import Iterable
 from typing import Any, Final
 
+from lakeshore.integrations.base import Needs
+from lakeshore.patching import report_once
+
 CPU: Final = "cpu"
 _GPU_TYPES: Final = ("cuda", "mps", "xpu")
 _NOT_ON_MPS: Final = ("torch.float64", "torch.complex128")
+_EXTENSIONS: Final = Needs("use the devices of extensions", ["torch:_C._get_privateuse1_backend_name"])
 
 
 def type_of(device: str) -> str:
@@ -18,6 +22,9 @@ def type_of(device: str) -> str:
 
 def gpu_types() -> list[str]:
     """Return the types of GPU that PyTorch knows, including one that an extension has registered."""
+    if problem := _EXTENSIONS.problem("torch"):
+        report_once(f"{problem}.")
+        return list(_GPU_TYPES)
     return [*_GPU_TYPES, sys.modules["torch"]._C._get_privateuse1_backend_name()]
 
 

@@ -174,4 +174,7 @@ def can_have(obj: Any) -> bool:
     torch = sys.modules["torch"]
     if not issubclass(type(obj), torch.Tensor) or torch.nn.parameter.is_lazy(obj):
         return False
-    return torch._C._has_storage(obj) and not torch._C._functorch.is_functorch_wrapped_tensor(obj)
+    try:
+        return torch._C._has_storage(obj) and not torch._C._functorch.is_functorch_wrapped_tensor(obj)
+    except AttributeError:  # without these private names, only the tensors within `vmap` are misjudged
+        return obj.layout is torch.strided
