@@ -1,7 +1,7 @@
 """Large containers behave as in a plain kernel, also in a worker's live process and after a restart."""
 
 import pytest
-from running import RUN, project
+from running import HOLD, RUN, project
 from tangles import notebook_for
 
 pytestmark = pytest.mark.slow
@@ -113,3 +113,17 @@ def test_a_job_changes_each_record_of_the_notebook_in_place(kernel, shape):
     kernel.ok(RUN + "new = []\nfor row in rows: meta(row)['new'] = new")
     kernel.ok(RUN + "for i, row in enumerate(rows): meta(row)['n'] = i")
     assert kernel.ok("kept, kept['new'] is new, row is rows[-1]") == "({'n': 7, 'new': []}, True, True)"
+
+
+@pytest.mark.parametrize("shape", ["dicts", "instances"])
+def test_aliases_survive_a_fetch_between_an_interrupt_and_the_attachment(kernel, shape):
+    hold(kernel, f"rows = {SHAPES[shape]}; first = rows[0]")
+    for name in ("runs", "go"):
+        (kernel.folder / name).unlink(missing_ok=True)
+    cell = RUN + HOLD + "for row in rows: meta(row)['n'] += 1"
+    assert kernel.run(cell, then=kernel.manager.interrupt_kernel).error == "Detached"
+    kernel.ok("late = rows[1]")
+    seen = kernel.run(cell, then=(kernel.folder / "go").touch, once="attached")
+    assert "`late` still holds the old object" in seen.text
+    assert kernel.ok("meta(first), first is rows[0]") == "({'n': 1}, True)"
+    assert kernel.ok(RUN + "first is rows[0], type(first) in (dict, Row)") == "(True, True)"

@@ -111,6 +111,7 @@ def _apply_all(ledger: Ledger, groups: list[Group], parcels: list[Parcel], claim
     namespace = ledger.shell.user_ns
     before = {claim: held_digest_of(ledger, claim) for claim in claims if not is_value_name(claim.name)}
     values: dict[Claim, Any] = {}
+    origins: dict[Claim, tuple[str, tuple[int, ...]]] = {}
     problems = []
     for group, parcel in zip(groups, parcels, strict=True):
         own = [claim for claim in ledger.claims() if claim.group is group and group.is_stored(claim.name)]
@@ -126,13 +127,17 @@ def _apply_all(ledger: Ledger, groups: list[Group], parcels: list[Parcel], claim
             problems += failed
             continue
         values.update((claim, loaded[claim.name]) for claim in own)
+        origins |= dict.fromkeys(own, (group.version, tuple(map(id, group.base))))
         # The process may have freed a deleted variable, and then cannot number the other objects.
         is_whole = len(own) == len(loaded) or not group.link.uses_gpu
         _mark_fetched(group, table, is_whole=is_whole)
     ledger.settle(values)
     for claim, digest in before.items():
         if claim.group is None and not claim.needs:
-            ledger.fetched[claim.name] = Fetched(digest, fast_digest(claim.value, namespace))
+            version, base_ids = origins.get(claim, (None, ()))
+            ledger.fetched[claim.name] = Fetched(
+                digest, fast_digest(claim.value, namespace), version, base_ids
+            )
     if problems:
         raise TransportError(
             f"the notebook cannot load {', '.join(problems)}. Install what is missing, or start this cell "

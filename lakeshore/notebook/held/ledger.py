@@ -228,10 +228,15 @@ def _is_for_tooltip() -> bool:
 
 
 class Fetched(NamedTuple):
-    """A variable as it was fetched: its `VariableIdentity.held` before, and a fast digest afterwards."""
+    """A variable as it was fetched: its `VariableIdentity.held` before, and a fast digest afterwards.
+
+    It has the `version` of its group, and only the ids of that group's base, which must not be kept alive.
+    """
 
     held: bytes
     digest: bytes | None
+    version: str | None
+    base_ids: tuple[int, ...]
 
 
 class Ledger:

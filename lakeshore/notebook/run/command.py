@@ -25,6 +25,7 @@ from lakeshore.errors import (
 )
 from lakeshore.notebook import fetch, job_refs
 from lakeshore.notebook.debugging import attach_frames
+from lakeshore.notebook.held.unfetch import hold_as_for
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.run import background, lookups, page_notice, resend
 from lakeshore.notebook.run import code as cell_code
@@ -32,6 +33,7 @@ from lakeshore.notebook.run.apply_result import Result, ResultApplier, ledger_of
 from lakeshore.notebook.run.attach import Attachment
 from lakeshore.notebook.run.flags import mistaken_queue_notes
 from lakeshore.notebook.run.grid.command import GridRun
+from lakeshore.notebook.run.holders import REPLACED, old_holders
 from lakeshore.notebook.run.inputs import Inputs, JobOptions, collect_reachable
 from lakeshore.notebook.run.killed import last_snapshot
 from lakeshore.notebook.run.marks import marks_at_start
@@ -217,7 +219,8 @@ class Run:
             id = earlier.row["id"]
             self._queue = earlier.row["queue"]  # `--attach` may name a job of another queue
             outdated = lookups.outdated_spares(earlier, inputs.cell, namespace)
-            if inputs.job_inputs.fetch_as_for(earlier.cell) or outdated:
+            is_held_again = not self._options.background and self._hold_again(earlier, inputs)
+            if inputs.job_inputs.fetch_as_for(earlier.cell) or outdated or is_held_again:
                 inputs = self.collect(cell._replace(options=cell.options._replace(without=outdated)))
             # They are no inputs of that job, so its values must not replace them.
             inputs.names = [name for name in inputs.names if name not in earlier.unused]
@@ -226,6 +229,13 @@ class Run:
         self.notes += attachment.notes + inputs.notes
         inputs.parcel.parts.clear()  # the pickles may be large, and the job may run for hours
         return id, inputs, earlier
+
+    def _hold_again(self, earlier: Earlier, inputs: Inputs) -> bool:
+        """Undo the fetching of variables that an earlier job got as held. Return whether there were any."""
+        dropped = hold_as_for(earlier.cell, self._ledger, inputs.job_inputs.link)
+        mutable = [obj for obj in dropped if id(obj) in inputs.table.numbers]
+        self.notes += old_holders(mutable, self._shell.user_ns, REPLACED)
+        return bool(dropped)
 
     def show_in_background(
         self,

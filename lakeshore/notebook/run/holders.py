@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.reachable import parts_of
+from lakeshore.notebook.held.placeholder import Placeholder
 from lakeshore.notebook.run.notes import listed
 
 REPLACED: Final = "was replaced by the object loaded from the job"
@@ -21,7 +22,9 @@ def old_holders(
     names = []
     for name, value in variables_in(namespace).items():
         is_history = name.startswith("_") or name in ("In", "Out")
-        if not is_history and any(id(obj) in wanted for obj in parts_of([value], namespace)):
+        if is_history or type(value) is Placeholder:
+            continue
+        if any(id(obj) in wanted for obj in parts_of([value], namespace)):
             names.append(name)
     if not names:
         return []
