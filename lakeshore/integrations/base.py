@@ -136,7 +136,7 @@ class Needs(NamedTuple):
         The private names that it uses, as ``"module:attribute"`` or ``"module:Class.attribute"``. Their
         modules must be imported by the time that the feature is used.
     since : str, optional
-        The oldest version of the library with which it works, such as ``"2.1"``.
+        The oldest ``__version__`` of the library with which it works, such as ``"2.1"``.
     """
 
     action: str
@@ -149,7 +149,7 @@ class Needs(NamedTuple):
         library = f"{package} {version}" if version else package
         if version and self.since and _release(version) < _release(self.since):
             return f"lakeshore cannot {self.action} with {library}. Upgrade it to {self.since} or later"
-        for name in self.names:
+        for name in [self.names] if isinstance(self.names, str) else self.names:
             if not _exists(name):
                 return f"lakeshore cannot {self.action}, because {library} has no `{name.replace(':', '.')}`"
         return None

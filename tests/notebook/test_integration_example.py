@@ -37,6 +37,8 @@ def test_objects_and_settings_travel_in_both_directions(installed):
     k.ok("import tides\ngauge = tides.Gauge('Brest')\nfor unit in ['ft']: getattr(tides, 'set_unit')(unit)")
     k.ok(RUN + "label = gauge.label()\nother = tides.Gauge('Dover')\ntides.set_unit('cm')")
     assert k.ok("label, other.label()") == "('Brest (ft)', 'Dover (cm)')"
+    k.ok("gauge.depths = [1]", RUN + "gauge.station = 'Cork'; gauge.depths.append(2)")
+    assert k.ok("gauge.label(), gauge.depths") == "('Cork (cm)', [1, 2])"
 
 
 def test_a_renamed_private_name_stops_only_its_feature(installed):
