@@ -77,12 +77,10 @@ def pack_group(
         packer.add(UPDATES, updates)
     for name, value in values.items():
         packer.add(name, value)
-    if any(
-        bulk.slices and bulk.is_shared for probe in packer.probes.values() for bulk in probe.bulks.values()
-    ):
-        return pack_group(
-            base, values, updates, like
-        )  # it is pickled object by object, so each must be known
+    bulks = (bulk for probe in packer.probes.values() for bulk in probe.bulks.values())
+    if any(bulk.slices and bulk.is_shared for bulk in bulks):
+        # It is pickled object by object, so each must be known.
+        return pack_group(base, values, updates, like)
     return Packed(packer.pack(first=(UPDATES,)), table, packer.refused, packer.left_behind)
 
 

@@ -14,5 +14,5 @@ def _put_options(printer: Any, options: dict[str, Any]) -> None:
 SETTINGS.add(
     "sympy.printing.printer",
     Setting("SymPy printing", lambda m: dict(m.Printer._global_settings), _put_options),
-    Needs("copy the options for printing", ["sympy.printing.printer:Printer._global_settings"]),
+    Needs("copy the SymPy printing options", ["sympy.printing.printer:Printer._global_settings"]),
 )
