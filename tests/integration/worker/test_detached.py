@@ -236,9 +236,9 @@ def test_a_detached_worker_takes_all_jobs_and_is_started_once(plane, workers, tm
     started = workers.start(plane, "q", detach=True)
     assert (started.pid, started.kind, started.state, started.root) == (pid, "detached", "running", root)
     assert workers.start(plane, "q", detach=True) is started
-    wanted = {"threads": 1, "process": False, "detach": True}
-    assert workers.difference(started, root=None, **wanted) is None
-    assert "worker start q --detach --root /b" in workers.difference(started, root="/b", **wanted)
+    assert workers.difference(started, workers.Options(detach=True)) is None
+    elsewhere = workers.Options(detach=True, root="/b")
+    assert "worker start q --detach --root /b" in workers.difference(started, elsewhere)
     assert SyncQueue("q", dispatch=plane).call(thunk(abs, -2), timeout=60) == 2
     assert not detached_workers.ensure(plane, "q")
 

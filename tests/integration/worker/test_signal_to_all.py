@@ -47,6 +47,7 @@ def job_for(case, ready):
         return subprocess.run(script, shell=True).returncode
 
     def script_ends_politely():
+        time.sleep(8)  # after a normal exit, a job waits for the signal for 5 % of its run time
         return os.system(f"trap 'exit 0' TERM; touch {ready}; while :; do sleep 0.1; done")
 
     def pool_breaks():
