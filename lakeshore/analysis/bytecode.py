@@ -79,6 +79,11 @@ def positional_parameters(code: CodeType) -> tuple[str, ...]:
     return code.co_varnames[: code.co_argcount]
 
 
+def local_names(code: CodeType) -> tuple[str, ...]:
+    """Return the names of a function's parameters, and of its variables that no inner function uses."""
+    return code.co_varnames
+
+
 def named_parameters(code: CodeType) -> tuple[str, ...]:
     """Return the names of a function's parameters, without ``*args`` and ``**kwargs``."""
     return code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]

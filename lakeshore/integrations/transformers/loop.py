@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from types import FrameType
 from typing import Any, Final
 
+from lakeshore.analysis.bytecode import local_names
 from lakeshore.analysis.function_copies import locals_of
 
 POSITION: Final = frozenset({"epoch", "steps_trained_in_current_epoch", "num_update_steps_per_epoch"})
@@ -24,7 +25,7 @@ POSITION: Final = frozenset({"epoch", "steps_trained_in_current_epoch", "num_upd
 
 def _frame() -> FrameType | None:
     frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
-    return next((frame for frame in frames if POSITION.issubset(frame.f_code.co_varnames)), None)
+    return next((frame for frame in frames if POSITION.issubset(local_names(frame.f_code))), None)
 
 
 def read() -> dict[str, Any]:

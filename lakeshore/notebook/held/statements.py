@@ -37,7 +37,7 @@ def prepare(ledger: Ledger, code: CodeType, *, is_cell: bool) -> bool:
     """
     if not is_cell and is_execution(current_request(ledger.shell)):
         ledger.tool_files.add(code.co_filename)
-        if DETAILS.isdisjoint(code.co_names):
+        if DETAILS.isdisjoint(bytecode.identifiers(code)):
             return False
     else:
         ledger.tool_files.discard(code.co_filename)  # ipykernel names code after its text

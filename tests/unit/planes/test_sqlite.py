@@ -162,8 +162,8 @@ def test_a_large_journal_is_read_in_bounded_steps(tmp_path: Path) -> None:
     steps: list[int] = []
     batch = plane._batch
 
-    def counted(tx, journal, cursor):  # type: ignore[no-untyped-def]
-        frames, finished = batch(tx, journal, cursor)
+    def counted(*arguments):  # type: ignore[no-untyped-def]
+        frames, finished = batch(*arguments)
         steps.append(len(frames))
         return frames, finished
 

@@ -86,7 +86,8 @@ def before(tmp_path: Path) -> Path:
     if packed.returncode:
         pytest.skip("needs the history of the repository")
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as tar:
-        tar.extractall(tmp_path / "before", filter="data")
+        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
+        tar.extractall(tmp_path / "before")
     return tmp_path / "before"
 
 
