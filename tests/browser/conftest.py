@@ -168,6 +168,11 @@ class Front:
         self.page.wait_for_function(KERNEL_IDLE, timeout=timeout * 1000)
 
 
+def wait_for_text(area: Any, text: str) -> None:
+    """Wait until a user can see the text. A live panel also has a hidden copy for the saved notebook."""
+    area.get_by_text(text).locator("visible=true").first.wait_for()
+
+
 def under_load(milliseconds: float) -> float:
     """Scale a time limit by the load on the machine."""
     return milliseconds * max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))

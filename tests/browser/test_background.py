@@ -7,6 +7,7 @@ from importlib.util import find_spec
 import pytest
 from playwright.sync_api import expect
 
+from tests.browser.conftest import wait_for_text
 from tests.browser.test_notices import RECORD, shown
 from tests.browser.test_run import DATA, EVALUATION, MODEL, TRAINING, Project, project  # noqa: F401 - a fixture
 
@@ -25,17 +26,19 @@ def test_a_training_runs_in_the_background_through_a_restart_and_a_click_loads_i
     training, reader = lab.output(3), lab.output(4)
     lab.run_all()
     project.await_pause()
-    training.get_by_text("epoch 2: loss").wait_for()
-    reader.get_by_text("which may change `model`").wait_for()
+    expect(training.get_by_text("epoch 2: loss")).to_have_count(2)  # the panel, and its hidden copy
+    wait_for_text(training, "epoch 2: loss")
+    expect(training.get_by_text("epoch 2: loss").last).to_be_hidden()
+    wait_for_text(reader, "which may change `model`")
 
     project.restart_and_run_all()
-    training.get_by_text("attached to job").wait_for()
-    training.get_by_text("epoch 2: loss").wait_for()
+    wait_for_text(training, "attached to job")
+    wait_for_text(training, "epoch 2: loss")
     lab.wait_idle()
     project.go()
     assert "succeeded after" in shown(lab, 1)[0][1]
     training.locator(".lakeshore-ended").get_by_role("button", name="Load variables").click()
-    training.get_by_text("from job").wait_for()
+    wait_for_text(training, "from job")
     expect(lab.cell(EVALUATION)).to_have_text("trained: True, steps: 48", use_inner_text=True)
     assert lab.execute("print(first is model[0])").strip() == "True"
 

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.browser.conftest import wait_for_text
+
 if TYPE_CHECKING:
     from conftest import Front
 
@@ -62,6 +64,6 @@ def test_a_page_that_blocks_notifications_shows_a_message(noticed: Front) -> Non
     noticed.page.context.clear_permissions()
     noticed.page.evaluate("() => { window.Notification = undefined }")
     output = noticed.cell("%%lakeshore submit gpu --notify\n1")
-    output.get_by_text("Notifications are blocked").wait_for()
+    wait_for_text(output, "Notifications are blocked")
     noticed.execute("run_worker(q, once=True)")
-    output.get_by_text("succeeded").wait_for()
+    wait_for_text(output, "succeeded")

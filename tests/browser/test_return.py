@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import expect
 
+from tests.browser.conftest import wait_for_text
 from tests.browser.test_run import STATUS, Project, job_in, project
 
 __all__ = ["project"]
@@ -82,7 +83,7 @@ def test_a_reopened_page_shows_the_job_while_it_runs_and_after_its_end(
     lab.page.on("dialog", lambda dialog: dialog.accept())
     project.open(SETUP.format(folder=str(tmp_path)), TRAINING)
     lab.run_all()
-    lab.output(2).get_by_text("epoch 2: loss").wait_for()
+    wait_for_text(lab.output(2), "epoch 2: loss")
     job = job_in(lab.output(2))
     save_with_widget(project, 2)
     leave(project)
@@ -92,7 +93,7 @@ def test_a_reopened_page_shows_the_job_while_it_runs_and_after_its_end(
 
     output = come_back(project, 2)
     mirror = output.locator(MIRROR)
-    mirror.get_by_text("epoch 5: loss").wait_for()
+    wait_for_text(mirror, "epoch 5: loss")
     expect(mirror.get_by_alt_text("loss by epoch")).to_be_visible()
     expect(output.locator(f"{STATUS}:visible")).to_contain_text(["running on this machine"])
     assert epochs_in(output) == list(range(6))
@@ -101,15 +102,15 @@ def test_a_reopened_page_shows_the_job_while_it_runs_and_after_its_end(
     (tmp_path / "go-6").touch()
     if app == "lab":
         come_back(project, 2)
-    mirror.get_by_text("cannot save this output").wait_for()
-    mirror.get_by_text("the best costs $5").wait_for()
+    wait_for_text(mirror, "cannot save this output")
+    wait_for_text(mirror, "the best costs $5")
     expect(output.locator(f"{STATUS}:visible").first).to_contain_text("succeeded on this machine")
     assert epochs_in(output) == list(range(9))
 
     lab.start(2)
     assert job in answer(output, "y")
     output.locator(STATUS, has_text=f"attached to job {job}").wait_for()
-    output.get_by_text("the best costs $5").wait_for()
+    wait_for_text(output, "the best costs $5")
     assert lab.execute("print(len(losses), epoch)") == "9 8\n"
     assert project.states() == ["succeeded"]
     assert "epoch 8: loss" in str(lab.save()["cells"][2]["outputs"])
@@ -151,18 +152,18 @@ def test_one_answer_or_one_click_replaces_the_previous_job(project: Project, tmp
     project.open(SETUP.format(folder=str(tmp_path)), cell.format("", 0.1))
     output = lab.output(2)
     lab.run_all()
-    output.get_by_text("rate 0.1").wait_for()
+    wait_for_text(output, "rate 0.1")
     first = job_in(output)
     lab.command("notebook:interrupt-kernel")
-    output.get_by_text("run the cell again to attach").wait_for()
+    wait_for_text(output, "run the cell again to attach")
 
     lab.page.evaluate(EDIT, [2, cell.format("", 0.2)])
     lab.start(2)
     assert first in answer(output, "y")
-    output.get_by_text("rate 0.2").wait_for()
+    wait_for_text(output, "rate 0.2")
     second = job_in(output)
     lab.command("notebook:interrupt-kernel")
-    output.get_by_text("run the cell again to attach").wait_for()
+    wait_for_text(output, "run the cell again to attach")
 
     lab.page.evaluate(EDIT, [2, cell.format(" --background", 0.3)])
     lab.run(2)

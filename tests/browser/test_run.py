@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.conftest import KERNEL_READY, under_load
+from tests.browser.conftest import KERNEL_READY, under_load, wait_for_text
 
 if TYPE_CHECKING:
     from conftest import Front
@@ -145,7 +145,7 @@ def test_a_training_survives_its_kernel_and_runs_once(project: Project) -> None:
     pid = int(lab.execute("import os; print(os.getpid())"))
     lab.run_all()
     project.await_pause()
-    training.get_by_text("epoch 2: loss").wait_for()
+    wait_for_text(training, "epoch 2: loss")
     training.locator(STATUS, has_text="running on this machine").wait_for()
     expect(training.get_by_alt_text("loss by epoch")).to_be_visible()
     job, before = job_in(training), re.findall(r"epoch \d.*", training.inner_text())
@@ -153,11 +153,11 @@ def test_a_training_survives_its_kernel_and_runs_once(project: Project) -> None:
     project.kill_kernel(pid)
     project.restart_and_run_all()
     training.locator(STATUS, has_text=f"attached to job {job} from").wait_for()
-    training.get_by_text("epoch 2: loss").wait_for()
+    wait_for_text(training, "epoch 2: loss")
     project.go()
 
     expect(evaluation).to_have_text("trained: True, steps: 48", use_inner_text=True)
-    training.get_by_text("epoch 5: loss").wait_for()
+    wait_for_text(training, "epoch 5: loss")
     lines = re.findall(r"epoch \d.*", training.inner_text())
     assert lines[:3] == before and [line[:7] for line in lines] == [f"epoch {n}" for n in range(6)]
     expect(training.locator(STATUS)).to_contain_text("succeeded on this machine")
@@ -173,7 +173,7 @@ def test_an_interrupt_detaches_and_the_button_cancels(project: Project) -> None:
     output = lab.output(1)
     lab.run_all()
     project.await_pause()
-    output.get_by_text("begun").wait_for()
+    wait_for_text(output, "begun")
     output.locator(STATUS, has_text="running on this machine").wait_for()  # read after a second
     lab.command("notebook:interrupt-kernel")
     output.locator(STATUS, has_text="run the cell again to attach").wait_for()
@@ -201,7 +201,7 @@ def test_the_buttons_of_a_detached_cell_and_of_its_panel_load_its_snapshot(proje
 
     panel = lab.cell("%lakeshore stream _lakeshore")
     panel.get_by_role("button", name="Load variables").click()
-    panel.get_by_text("as of its snapshot").wait_for()
+    wait_for_text(panel, "as of its snapshot")
     assert lab.execute("print(losses)") == "[0, 1, 2]\n"
     project.go()
 
@@ -215,7 +215,7 @@ def test_the_panel_of_a_cell_loads_its_variables_also_in_a_later_kernel(project:
     expect_buttons(output, "Cancel", "Run again", "Detach", "Freeze")
     project.go()
     output.get_by_role("button", name="Load variables").click()
-    output.get_by_text("loaded x from job").wait_for()
+    wait_for_text(output, "loaded x from job")
     expect_buttons(output, "Load variables")
     expect(output.locator(RECORD)).to_have_count(1)
     assert lab.execute("print(x)") == "42\n"
@@ -232,7 +232,7 @@ def test_the_panel_of_a_cell_loads_its_variables_also_in_a_later_kernel(project:
     lab.run(0)
     later = lab.cell("%lakeshore stream cell")
     later.get_by_role("button", name="Load variables").click()
-    later.get_by_text("loaded x from job").wait_for()
+    wait_for_text(later, "loaded x from job")
     assert lab.execute("print(x)") == "42\n"
 
 
@@ -244,13 +244,13 @@ def test_a_cancelled_and_a_failed_cell_offer_their_variables(project: Project) -
     project.await_pause()
     cancelled.get_by_role("button", name="Cancel").click()
     cancelled.get_by_role("button", name="Load variables").click()
-    cancelled.get_by_text("loaded x from job").wait_for()
+    wait_for_text(cancelled, "loaded x from job")
     expect_buttons(cancelled, "Load variables")
     assert lab.execute("print(x)") == "1\n"
 
     failed = lab.cell("%%lakeshore submit gpu --cell --retries 0\nx = 3\n1 / 0")
     failed.get_by_role("button", name="Load variables").click()
-    failed.get_by_text("loaded x from job").wait_for()
+    wait_for_text(failed, "loaded x from job")
     expect_buttons(failed, "Run again", "Load variables")
     assert lab.execute("print(x)") == "3\n"
     lab.execute("%lakeshore worker stop")

@@ -10,6 +10,8 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 from waiting import wait_until
 
+from tests.browser.conftest import wait_for_text
+
 if TYPE_CHECKING:
     from conftest import Front
 
@@ -125,7 +127,7 @@ def test_the_keyboard_alone_is_enough(front: Front) -> None:
     assert front.page.evaluate("() => document.activeElement.innerText") == "depth", "the focus stays"
     wait_until(lambda: column(output, "depth")[:15] == ["2"] * 15)
     output.get_by_role("button", name="Next").press("Space")
-    output.get_by_text("21 to 30 of 30").wait_for()
+    wait_for_text(output, "21 to 30 of 30")
     wait_until(lambda: column(output, "depth") == ["4"] * 10)
 
 
