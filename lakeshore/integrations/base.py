@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import enum
+import operator
 import re
 import sys
 from collections.abc import Collection, Mapping
@@ -137,22 +138,38 @@ class Needs(NamedTuple):
         modules must be imported by the time that the feature is used.
     since : str, optional
         The oldest ``__version__`` of the library with which it works, such as ``"2.1"``.
+    attributes : collection of str
+        The private attributes that only instances have. A reducer that fails to read one of them is skipped.
     """
 
     action: str
     names: Collection[str] = ()
     since: str | None = None
+    attributes: Collection[str] = ()
 
-    def problem(self, package: str) -> str | None:
-        """Return why the feature cannot work with the imported version of a package, or None if it can."""
+    def problem(self, package: str, instance: object = None) -> str | None:
+        """Return why the feature cannot work with the imported version of a package, or None if it can.
+
+        If there is an `instance`, it must have the `attributes`, which may then be dotted.
+        """
         version = version_of(package)
-        library = f"{package} {version}" if version else package
         if version and self.since and _release(version) < _release(self.since):
+            library = f"{package} {version}"
             return f"lakeshore cannot {self.action} with {library}. Upgrade it to {self.since} or later"
         for name in [self.names] if isinstance(self.names, str) else self.names:
-            if not _exists(name):
-                return f"lakeshore cannot {self.action}, because {library} has no `{name.replace(':', '.')}`"
+            module, _, path = name.partition(":")
+            if not _has(sys.modules.get(module), path):
+                return self.lack_of(name.replace(":", "."), package)
+        for path in () if instance is None else self.attributes:
+            if not _has(instance, path):
+                return self.lack_of(path, package)
         return None
+
+    def lack_of(self, name: str, package: str) -> str:
+        """Return the message for a missing name."""
+        version = version_of(package)
+        library = f"{package} {version}" if version else package
+        return f"lakeshore cannot {self.action}, because {library} has no `{name}`"
 
 
 def _release(version: str) -> list[int]:
@@ -161,12 +178,9 @@ def _release(version: str) -> list[int]:
     return [*numbers, 0, 0][:3]
 
 
-def _exists(name: str) -> bool:
-    module, _, attributes = name.partition(":")
+def _has(obj: object, path: str) -> bool:
     try:
-        found = sys.modules[module]
-        for attribute in attributes.split("."):
-            found = getattr(found, attribute)
+        operator.attrgetter(path)(obj)
     except Exception:  # noqa: BLE001 - a stub or a lazy module may raise anything
         return False
     return True

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sys
 import weakref
-from collections.abc import Iterable
-from typing import Generic, NamedTuple, TypeVar
+from collections.abc import Callable, Iterable
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from lakeshore.integrations import libraries, registry
 from lakeshore.integrations.base import Needs
@@ -35,6 +35,33 @@ class _Entry(NamedTuple, Generic[T]):
             return False
         exported = libraries.attributes_of(sys.modules.get(self.module)).get(self.class_name)
         return exported is kind or f"{kind.__module__}.".startswith(f"{self.module}.")
+
+    def check_spelling(self, kind: type) -> None:
+        """Show a note if the entry names no class, and was probably meant for this one."""
+        import difflib
+
+        if self.is_for(kind) or self.class_name in libraries.attributes_of(sys.modules.get(self.module)):
+            return
+        name = self.class_name or self.module.rpartition(".")[2]
+        if difflib.get_close_matches(name, [kind.__name__], cutoff=0.8):
+            target = f"{self.module}:{self.class_name}".rstrip(":")
+            meant = f"{kind.__module__}:{kind.__name__}"
+            report_once(f"lakeshore cannot find the class `{target}` of an integration. Is it `{meant}`?")
+
+
+def _guarded(function: Callable[..., Any], needs: Needs, package: str) -> Any:
+    """Make a function return None, with a note, if an instance lacks an attribute that it needs."""
+
+    def guarded(*args: Any) -> Any:
+        try:
+            return function(*args)
+        except AttributeError as error:
+            if error.name is None or error.name not in needs.attributes:
+                raise
+            report_once(f"{needs.lack_of(error.name, package)}.")
+            return None
+
+    return guarded
 
 
 class Feature(Generic[T]):
@@ -67,7 +94,10 @@ class Feature(Generic[T]):
             The version and the private names without which the value must not be used.
         """
         module, _, class_name = target.partition(":")
-        entries = self._entries.setdefault(registry.package_of(module), [])
+        package = registry.package_of(module)
+        if needs and needs.attributes and callable(value):
+            value = _guarded(value, needs, package)
+        entries = self._entries.setdefault(package, [])
         entries.append(_Entry(module, class_name, value, needs))
         self._by_class.clear()
 
@@ -118,4 +148,6 @@ class Feature(Generic[T]):
                 for entry in self._entries_of(package):
                     if entry.is_for(base) and entry.is_supported():
                         return entry.value
+                    if package in registry.plugins():
+                        entry.check_spelling(base)
         return None

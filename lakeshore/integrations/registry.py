@@ -13,7 +13,7 @@ from typing import Final
 
 from lakeshore.integrations.base import Integration, Role, Trait
 from lakeshore.integrations.libraries import attributes_of
-from lakeshore.patching import tolerating
+from lakeshore.patching import report_once, tolerating
 
 ENTRY_POINTS: Final = "lakeshore.integrations"
 """The group of entry points. The name of each is a package, and its value the module of the integration."""
@@ -47,11 +47,11 @@ def package_of(name: object) -> str:
 @functools.cache
 def packages() -> Collection[str]:
     """Return the packages that have an integration. Features are applied in this order."""
-    return dict.fromkeys([*_BUILT_IN, *_plugins()])
+    return dict.fromkeys([*_BUILT_IN, *plugins()])
 
 
 @functools.cache
-def _plugins() -> Mapping[str, list[str]]:
+def plugins() -> Mapping[str, list[str]]:
     """Return the modules that entry points name, by package."""
     found: dict[str, list[str]] = {}
     if any(map(_has_entry_points, sys.path)):
@@ -59,6 +59,9 @@ def _plugins() -> Mapping[str, list[str]]:
 
         with tolerating("find the integrations of other packages"):
             for entry in metadata.entry_points(group=ENTRY_POINTS):
+                if not entry.name.isidentifier():
+                    report_once(f"lakeshore ignores the entry point `{entry.name}`, which is no import name.")
+                    continue
                 found.setdefault(entry.name, []).append(entry.module)
     return found
 
@@ -97,7 +100,7 @@ def _topics_of(integration: str) -> set[str]:
 
 @functools.cache
 def _load_plugins(package: str) -> None:
-    for name in _plugins().get(package, ()):
+    for name in plugins().get(package, ()):
         with tolerating(f"load the integration {name}"):
             importlib.import_module(name)
 

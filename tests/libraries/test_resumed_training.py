@@ -329,7 +329,7 @@ trainer.fit(Lit(1, 10), loader(Noisy()), loader(rows))
     assert (times_run(kernel, 0), times_run(kernel, 9)) == (1, 1)
 
 
-def test_lightning_in_several_processes_is_an_obstacle(kernel):
+def test_lightning_in_several_processes_or_without_a_private_name_is_an_obstacle(kernel):
     obstacle = kernel.ok(
         "import lightning\nfrom lakeshore.cells.resume.frameworks import training",
         "from lakeshore.integrations.lightning import resume as saving",
@@ -337,6 +337,12 @@ def test_lightning_in_several_processes_is_an_obstacle(kernel):
         "saving.LightningTraining(training.Invocation(None, trainer, (), {}), None).obstacle()",
     )
     assert "DDPStrategy" in obstacle
+    obstacle = kernel.ok(
+        "trainer = lightning.Trainer(accelerator='cpu')",
+        "del trainer._checkpoint_connector._loaded_checkpoint",
+        "saving.LightningTraining(training.Invocation(None, trainer, (), {}), None).obstacle()",
+    )
+    assert "_loaded_checkpoint" in obstacle
 
 
 def test_lightning_loads_a_checkpoint_if_other_code_calls_it(kernel):

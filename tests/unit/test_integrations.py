@@ -56,6 +56,27 @@ def test_a_subclass_gets_the_value_of_its_base_and_is_not_kept_alive(shore):
     assert reference() is None
 
 
+def test_a_reducer_is_skipped_only_if_a_declared_attribute_is_missing(shore, caplog):
+    feature = Feature("topic")
+    feature.add("shore:Base", getattr, Needs("swim", attributes=["_private", "_gone"]))
+    reduce = feature.for_class(shore.Base)
+    assert reduce(shore.Base(), "_private") == 1
+    assert reduce(shore.Base(), "_gone") is None
+    with pytest.raises(AttributeError):
+        reduce(shore.Base(), "other")
+    assert ["`_gone`" in message for message in caplog.messages] == [True]
+
+
+@pytest.mark.parametrize("target", ["shore.Base", "shore:Bases", "shore.wrong:Base", "shore:Other"])
+def test_a_mistyped_class_of_a_plugin_gets_a_hint(shore, caplog, monkeypatch, target):
+    registry.packages()  # it is cached, and must not get the plugin
+    monkeypatch.setattr(registry, "plugins", lambda: {"shore": []})
+    feature = Feature("topic")
+    feature.add(target, "value")
+    assert feature.for_class(shore.Base) is None
+    assert ("`shore:Base`" in caplog.text) == (target != "shore:Other")
+
+
 def test_every_integration_is_registered():
     folder = Path(registry.__file__).parent
     packages = {path.parent.name for path in folder.glob("*/__init__.py")}

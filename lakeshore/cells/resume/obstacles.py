@@ -13,8 +13,8 @@ class CannotResume(Exception):
     """A snapshot cannot be used, so the cell must start again. The message can follow "because"."""
 
 
-def require(package: str, needs: Needs) -> None:
+def require(package: str, needs: Needs, instance: object = None) -> None:
     """Raise `Obstacle` if the imported version of a package lacks something that a snapshot needs."""
-    problem = needs.problem(package)
+    problem = needs.problem(package, instance)
     if problem is not None:
         raise Obstacle(f"{problem}. Use another version, or `run.checkpoint`")

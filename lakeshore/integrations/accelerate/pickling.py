@@ -58,12 +58,12 @@ def loader_device() -> Any:
     return _absent_gpu() if device.type == "cpu" else device
 
 
-_STATE: Final = Needs(
+STATE: Final = Needs(
     "let an Accelerator choose its device again",
     ["accelerate.state:PartialState._shared_state", "accelerate.state:PartialState._reset_state"],
 )
-REDUCERS.add("accelerate.state:AcceleratorState", _reduce_shared_state, _STATE)
-REDUCERS.add("accelerate.state:PartialState", _reduce_shared_state, _STATE)
+REDUCERS.add("accelerate.state:AcceleratorState", _reduce_shared_state, STATE)
+REDUCERS.add("accelerate.state:PartialState", _reduce_shared_state, STATE)
 REDUCERS.add("accelerate.data_loader:DataLoaderAdapter", _reduce_prepared_loader)
 # It refuses to be pickled because it wraps a local function, which is no obstacle here.
 REDUCERS.add("accelerate.utils.operations:ConvertOutputsToFp32", lambda wrapper, _: by_attributes(wrapper))

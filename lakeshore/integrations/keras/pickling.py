@@ -131,10 +131,11 @@ def _members_of(file: io.BytesIO) -> tuple[tuple[str, bytes], ...]:
 _GRAPHS: Final = Needs(
     "send the seeds and the shared layers of models",
     ["keras.src.ops.function:make_node_key", "keras.src.layers.layer:Layer._flatten_layers"],
+    attributes=["_inbound_nodes", "_nodes_by_depth", "_seed_generators", "_trainable_variables"],
 )
 REDUCERS.add("keras.src.layers.layer:Layer", _reduce_layer, _GRAPHS)
 REDUCERS.add("keras.src:KerasSaveable", attributes.reduce_saveable, _GRAPHS)
-REDUCERS.add("keras.src.backend:KerasTensor", attributes.reduce_symbol)
+REDUCERS.add("keras.src.backend:KerasTensor", attributes.reduce_symbol, _GRAPHS)
 REDUCERS.add("keras.src.backend:Variable", attributes.reduce_variable)
 REDUCERS.add("keras.src.utils.tracking:Tracker", attributes.reduce_tracker)
 for _name in ("TrackedDict", "TrackedList", "TrackedOrderedDict", "TrackedSet"):

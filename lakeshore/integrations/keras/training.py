@@ -24,7 +24,12 @@ from lakeshore.integrations.base import Needs
 from lakeshore.integrations.keras.attributes import uses_tensorflow
 from lakeshore.integrations.stored_names import stored_as
 
-_NEEDS: Final = Needs("save `Model.fit`", ["keras.src.trainers.epoch_iterator:EpochIterator.reset"])
+_NEEDS: Final = Needs(
+    "save `Model.fit`",
+    ["keras.src.trainers.epoch_iterator:EpochIterator.reset"],
+    attributes=["_initial_epoch"],
+)
+_NEEDS_OF_CALLBACKS: Final = Needs(_NEEDS.action, attributes=["_model", "_progbar"])
 _REPEATABLE_ADAPTERS: Final = ("ArrayDataAdapter", "PyDatasetAdapter", "TorchDataLoaderAdapter")
 """The adapters whose order depends only on their epoch, the saved dataset and the global generators."""
 
@@ -62,7 +67,8 @@ class KerasTraining(Training):
         """Return why the call cannot be saved at all, or None."""
         if sys.modules["keras"].distribution.distribution() is not None:
             return "`Model.fit` distributes the model over several devices. Use `BackupAndRestore`"
-        return _NEEDS.problem("keras")
+        callbacks = sys.modules["keras"].callbacks.CallbackList(model=object())  # a sample for its attributes
+        return _NEEDS.problem("keras", self._model) or _NEEDS_OF_CALLBACKS.problem("keras", callbacks)
 
     def can_be_pickled(self) -> bool:
         """Return whether the model can be pickled without loss."""

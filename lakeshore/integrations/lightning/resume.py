@@ -39,9 +39,17 @@ _PRIVATE: Final = {
     "trainer.connectors.checkpoint_connector:_CheckpointConnector.": "resume_start",
     "loops:_FitLoop.": "on_advance_start on_run_start reset setup_data",
     "loops:_TrainingEpochLoop.": "advance on_run_start reset",
+    "loops.loop:_Loop.": "restarting",
     "callbacks:ModelCheckpoint.": "_save_checkpoint",
 }
 """The private functions that a resumed call replaces or calls, by their owner."""
+_OF_A_TRAINER: Final = (
+    "_checkpoint_connector._ckpt_path",
+    "_checkpoint_connector._loaded_checkpoint",
+    "_detect_anomaly",
+    "_signal_connector.register_signal_handlers",
+    "fit_loop._combined_loader",
+)
 
 
 @stored_as("cells.resume.frameworks.lightning")
@@ -87,7 +95,9 @@ class LightningTraining(Training):
         if not isinstance(strategy, self._module("strategies").SingleDeviceStrategy):
             return f"`Trainer.fit` uses {type(strategy).__name__}. Use one device, or its own checkpoints"
         names = [f"{self._package}.{owner}{name}" for owner in _PRIVATE for name in _PRIVATE[owner].split()]
-        return Needs("save `Trainer.fit`", names).problem(self._package)
+        return Needs("save `Trainer.fit`", names, attributes=_OF_A_TRAINER).problem(
+            self._package, self._trainer
+        )
 
     def weights(self) -> list[Any]:
         """Return the model's tensors."""

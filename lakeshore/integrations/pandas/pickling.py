@@ -7,6 +7,7 @@ from typing import Any, Final
 from lakeshore.cells import arrays
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.integrations.base import Needs
+from lakeshore.patching import report_once
 
 
 def _reduce(table: Any, pickler: Pickler) -> Any:
@@ -15,6 +16,9 @@ def _reduce(table: Any, pickler: Pickler) -> Any:
     ``copy(deep=True)`` would merge the blocks and reorder their memory. Those decide whether ``to_numpy``
     returns a writable copy or a read-only view: https://pandas.pydata.org/docs/user_guide/copy_on_write.html
     """
+    if problem := _BLOCKS.problem("pandas", table):
+        report_once(f"{problem}.")
+        return table.copy().__reduce_ex__(5)
     copy = table.copy(deep=False)
     manager = copy._mgr
     manager.blocks = tuple(_copy_of_block(block, pickler) for block in manager.blocks)
@@ -34,8 +38,9 @@ def _copy_of_block(block: Any, pickler: Pickler) -> Any:
 
 
 _BLOCKS: Final = Needs(
-    "keep the memory layout of tables", ["pandas.core.internals.blocks:Block.make_block_same_class"]
+    "keep the memory layout of tables",
+    ["pandas.core.internals.blocks:Block.make_block_same_class"],
+    attributes=["_mgr.blocks"],
 )
-for _target in ("pandas:DataFrame", "pandas:Series"):
-    REDUCERS.add(_target, _reduce, _BLOCKS)
-    REDUCERS.add(_target, lambda table, _: table.copy().__reduce_ex__(5))  # if that one is not supported
+REDUCERS.add("pandas:DataFrame", _reduce)
+REDUCERS.add("pandas:Series", _reduce)

@@ -43,7 +43,9 @@ def _reduce_arrow(column: Any, *_unused: object) -> Any:
 
 
 _NEEDS = Needs(
-    "save a table without copying it", ["pandas.core.internals.blocks:Block.make_block_same_class"]
+    "save a table without copying it",
+    ["pandas.core.internals.blocks:Block.make_block_same_class"],
+    attributes=["_mgr"],
 )
 LEAN_REDUCERS.add("pandas:DataFrame", _reduce_table, _NEEDS)
 LEAN_REDUCERS.add("pandas:Series", _reduce_table, _NEEDS)

@@ -84,6 +84,7 @@ _PRIVATE = [
     "torch:_C.DisableTorchFunctionSubclass",
     "torch:Tensor._make_subclass",
     "torch._tensor:_rebuild_from_type_v2",
+    "torch._utils:_rebuild_parameter",
     "torch._utils:_rebuild_parameter_with_state",
 ]
 LAYOUTS.add("torch:Tensor", _Tensors())

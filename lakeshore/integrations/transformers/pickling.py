@@ -8,7 +8,9 @@ from typing import Any
 
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import Call, with_state
+from lakeshore.integrations.accelerate.pickling import STATE
 from lakeshore.integrations.stored_names import stored_as
+from lakeshore.patching import report_once
 
 
 def _reduce_arguments(arguments: Any, _: Pickler) -> Any:
@@ -16,6 +18,9 @@ def _reduce_arguments(arguments: Any, _: Pickler) -> Any:
     attributes = vars(arguments)
     # Older versions of Transformers use the second name.
     names = [name for name in ("_setup_devices", "__cached__setup_devices") if name in attributes]
+    if names and (problem := STATE.problem("accelerate")):
+        report_once(f"{problem}.")
+        return None
     if names and attributes.get("_n_gpu") == _gpus_with(attributes[names[0]]):  # else the user has set it
         names.append("_n_gpu")
     changed = {name: Call(arguments_attribute, (name, arguments.use_cpu)) for name in names}

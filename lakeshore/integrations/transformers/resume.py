@@ -29,7 +29,7 @@ from lakeshore.cells.resume.frameworks.training import (
     replaced,
     set_plain_attributes,
 )
-from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.cells.resume.obstacles import Obstacle, require
 from lakeshore.context import run
 from lakeshore.integrations.base import Needs
 from lakeshore.integrations.stored_names import stored_as
@@ -48,6 +48,9 @@ _LOCAL_COUNTERS: Final = (
 _REPLACED: Final = ("get_batch_samples", "_evaluate", "_load_callback_state", "_load_from_checkpoint")
 _NEEDS: Final = Needs(
     "save `Trainer.train`", [f"transformers.trainer:Trainer.{name}" for name in _REPLACED], since="4.46"
+)
+_NEEDS_IN_LOOP: Final = Needs(
+    _NEEDS.action, attributes=["_created_lr_scheduler", "_globalstep_last_logged", "_total_loss_scalar"]
 )
 _UNIQUE_ARGUMENTS: Final = ("logging_dir", "run_name")
 """The training arguments that may contain the time or the name of the host."""
@@ -129,8 +132,9 @@ class TransformersTraining(Training):
 
     def progress(self) -> Progress | LocalProgress:
         """Return the position of the loop."""
+        require("transformers", _NEEDS_IN_LOOP, self._trainer)
         variables = loop.read()
-        if not variables or "_created_lr_scheduler" not in vars(self._trainer):
+        if not variables:
             raise Obstacle(
                 "`Trainer.train` runs a loop that lakeshore does not know. Use its own checkpoints"
             )

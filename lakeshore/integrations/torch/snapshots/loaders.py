@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import sys
 import weakref
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -184,7 +185,7 @@ def _copy_of(loader: Any, **changed: Any) -> Any:
 
 def _is_stream(loader: Any) -> bool:
     """Return whether a loader's data set is an `IterableDataset`, for which indices mean nothing."""
-    return bool(loader._dataset_kind)
+    return isinstance(loader.dataset, sys.modules["torch.utils.data"].IterableDataset)
 
 
 def reduce_without_workers(iterator: Any) -> Rebuild | None:
@@ -268,7 +269,7 @@ def _replay(iterator: Any, saved: _Saved) -> int:
     # Starting workers draws a seed, which must not advance one of the user's generators.
     changed = {"generator": importlib.import_module("torch").Generator(device=_default_device())}
     if not _is_stream(settings):
-        changed["batch_sampler" if settings._auto_collation else "sampler"] = indices
+        changed["sampler" if settings.batch_sampler is None else "batch_sampler"] = indices
     loader = _copy_of(settings, **changed)
     _histories.pop(iterator, None)
     for number, epoch in enumerate(saved.history.epochs):
