@@ -1,6 +1,7 @@
 """What a notebook sets up in libraries reaches its jobs and returns from them, or a note names it."""
 
 import pytest
+from resuming import ALWAYS, CRASH, RETRIED, times_run
 from running import RUN, project
 
 pytestmark = pytest.mark.slow
@@ -51,3 +52,38 @@ def test_set_up_is_copied_or_named_and_never_done_twice(tmp_path):
         assert "`library.init`" in seen.text
         assert "`library.api_key`" in seen.text
         assert (k.folder / "started").read_text() == "x"
+
+
+HIDDEN = """
+import library
+def darken():
+    library.LEVEL = 3
+    library.set_mode('dark')
+steps = [0] * 50_000 + [darken, lambda: library.mode()]
+"""
+
+
+@pytest.fixture
+def hiding(tmp_path):
+    packages = tmp_path / "site-packages"
+    packages.mkdir()
+    (packages / "library.py").write_text(LIBRARY)
+    with project(tmp_path) as start:
+        k = start(PYTHONPATH=str(packages), **ALWAYS)
+        k.ok(HIDDEN)
+        yield k
+
+
+def test_a_call_from_deep_within_a_variable_is_named(hiding):
+    assert NOTE not in hiding.run(RUN + "len(steps), library.mode()").text
+    hiding.ok("steps[-2]()")
+    assert "`library.set_mode`" in hiding.run(RUN + "steps[-1]()").text
+
+
+def test_a_snapshot_has_the_set_up_from_deep_within_a_variable(hiding):
+    loop = "for n in range(4):\n    if n == 0:\n        steps[-2]()\n    reached(n, 2)\nlevel = library.LEVEL"
+    hiding.ok(CRASH)
+    seen = hiding.run(RETRIED + loop)
+    assert [times_run(hiding, n) for n in (0, 2)] == [1, 2]
+    assert hiding.ok("level") == "3"
+    assert "`library.set_mode`" in seen.text

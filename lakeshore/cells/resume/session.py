@@ -30,6 +30,7 @@ from lakeshore.cells.resume.process.surroundings import LibrarySettings, Surroun
 from lakeshore.cells.resume.process.trackers import Trackers
 from lakeshore.cells.resume.reducers import Reducers
 from lakeshore.cells.resume.report import Report
+from lakeshore.cells.set_up.recorder import record_unseen
 from lakeshore.cells.settings.shown_warnings import keeping_shown
 from lakeshore.errors import ClaimLost
 from lakeshore.patching import tolerating
@@ -184,6 +185,7 @@ class Session(abc.ABC):
         self._is_saving = True
         try:
             with accesses.unobserved(), without_collections(), keeping_shown():
+                record_unseen()
                 is_stored = save()
         except ClaimLost:
             self._has_given_up = True  # the worker is about to stop the cell

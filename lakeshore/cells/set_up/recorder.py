@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import contextlib
 import functools
+import math
 import os
 import sys
 import time
@@ -45,6 +46,11 @@ _imported: dict[str, Address] = {}
 """The origin of each variable that ``from ... import`` has assigned. A list does not know its module."""
 _assignable: set[Address] = set()
 """The attributes that any code seen so far may assign. That code may be deep within a large variable."""
+_callable: set[Address] = set()
+"""The functions of libraries that such code may call for their effect."""
+_needed_packages: set[str] = set()
+"""The packages that the functions from other processes use."""
+_running: list[_Watch] = []
 
 
 @contextlib.contextmanager
@@ -64,8 +70,12 @@ def recording(shell: Any, *, is_kernel: bool) -> Iterator[None]:
                 watch = _watch(code, shell.user_ns) if is_on else None
             if watch is None:
                 return await run_code(code, *args, **kwargs)
-            with accesses.watching_events(watch.note_event):
-                has_failed = await run_code(code, *args, **kwargs)
+            _running.append(watch)
+            try:
+                with accesses.watching_events(watch.note_event):
+                    has_failed = await run_code(code, *args, **kwargs)
+            finally:
+                _running.remove(watch)
             with tolerating(_ACTION):
                 watch.finish(has_failed=bool(has_failed))
             return has_failed
@@ -83,6 +93,12 @@ def recording(shell: Any, *, is_kernel: bool) -> Iterator[None]:
         is_on = False  # our wrapper stays in use if another extension has wrapped it
         _recorded.discard(id(shell))
         patches.restore()
+
+
+def record_unseen() -> None:
+    """Record what code deep within a variable has changed so far. A snapshot does not find that code."""
+    for watch in _running:
+        watch.record_unseen()
 
 
 def _watch(code: CodeType, namespace: dict[str, Any]) -> _Watch | None:
@@ -130,14 +146,25 @@ def _assigned_by(codes: list[Code]) -> set[Address]:
     return addresses
 
 
-def _assigned_by_any_code() -> set[Address]:
-    """Return the attributes to watch if a statement may run code that the search has not found."""
+def _called_by(codes: list[Code]) -> set[Address]:
+    """Return what the user's functions may call in libraries for its effect, and add it to `_callable`."""
+    functions = (each for each in codes if each.code.co_name != "<module>")
+    found = (_address_of(call.function, each) for each in functions for call in each.effects.calls)
+    tracked = (each for each in found if each is not None and each.steps and effects.is_tracked(each))
+    addresses = {each for each in tracked if effects.may_set_up(each, str(each.steps[-1]))}
+    _callable.update(addresses)
+    return addresses
+
+
+def _read_loaded_functions() -> None:
+    """Learn what the functions from pickles may do, since no statement of this process has defined them."""
     for function in list(loaded_functions):
         loaded_functions.discard(function)
         if is_users_module(home_of(function)):
-            _assigned_by(UserCode([Code(function.__code__, function.__globals__)]).codes)
-    # A computed attribute, such as a bound method, would always seem to have changed.
-    return {address for address in _assignable if is_same(address.read(), address.read())}
+            codes = UserCode([Code(function.__code__, function.__globals__)]).codes
+            _assigned_by(codes)
+            _called_by(codes)
+            _needed_packages.update(_packages_used_by(codes))
 
 
 def _packages_used_by(codes: list[Code]) -> set[str]:
@@ -168,18 +195,21 @@ class _Watch:
         self._reached = own
         self._parts: list[Part] = []
         self._inner: set[Address] = set()
-        unseen: set[Address] = set()
+        self._has_all_code = True
         if not isinstance(statement, DEFINITIONS):  # it does not run the functions that it refers to
             code = UserCode(own)
             self._reached = code.codes
             self._parts = list(statements.parts_of(statement, self._locate))
-            self._inner = set(self._inner_calls())
+            self._inner = _called_by(code.codes)
             used_names.update(code.identifiers)
-            if not code.is_complete:
-                unseen = _assigned_by_any_code()
+            self._has_all_code = code.is_complete
         subjects = {part.subject for part in self._parts} | self._inner
         self._probes = {subject: Probe(subject) for subject in subjects}
-        self._before = {address: address.read() for address in _assigned_by(self._reached) | unseen}
+        self._before = {address: address.read() for address in _assigned_by(self._reached)}
+        self._unseen_values: dict[Address, object] = {}
+        self._unseen_probes: dict[Address, Probe] = {}
+        if not self._has_all_code:
+            self._watch_unseen()
         # The user has followed the advice of a note, or has never needed it.
         self._made_up = {each for each in subjects if current.missing.pop(_label_of(each), None)}
         if not isinstance(statement, DEFINITIONS):
@@ -187,6 +217,29 @@ class _Watch:
         self._n_modules = len(sys.modules)
         self._is_harmless = True
         self._started = time.monotonic()
+
+    def _watch_unseen(self) -> None:
+        """Watch all that any known code may change, which is much faster than searching large variables."""
+        _read_loaded_functions()
+        for address in _assignable.difference(self._before):
+            value = address.read()
+            if is_same(value, address.read()):  # a computed attribute would always seem to have changed
+                self._unseen_values[address] = value
+        self._unseen_probes = {subject: Probe(subject) for subject in _callable.difference(self._probes)}
+
+    def record_unseen(self) -> None:
+        """Record the changes by code that the search has not found."""
+        for address, before in self._unseen_values.items():
+            if not is_same(before, address.read()):
+                current.originals.setdefault(address, before)
+        changed = {subject for subject, probe in self._unseen_probes.items() if probe.has_changed()}
+        called = {subject for subject in changed if effects.is_setter(str(subject.steps[-1]))}
+        if called != changed:  # any use of a library may change the state near an ordinary function
+            called |= _called_by(UserCode(self._own, math.inf).codes)
+        for subject in changed:
+            del self._unseen_probes[subject]
+            if subject in called:
+                self._omit(subject)
 
     def _name_missing(self, subjects: set[Address]) -> None:
         """Name what this process lacks of the libraries that the statement uses."""
@@ -197,6 +250,8 @@ class _Watch:
         for subject in seeded:
             if package_of(subject.module) in packages and subject not in subjects:
                 current.omit(f"the random state since `{subject}`", subject, is_new=False)
+        if not self._has_all_code:
+            packages |= _needed_packages
         labels = [label for label, package in current.missing.items() if package in packages]
         for label in labels:
             del current.missing[label]
@@ -212,18 +267,6 @@ class _Watch:
         if variable not in self._identifiers or "is_skipping" in self._identifiers:
             return None
         return _address_of(Dotted(variable, (), is_local=False), self._own[0])
-
-    def _inner_calls(self) -> Iterator[Address]:
-        """Yield the functions of libraries that the user's own functions may call for their effect."""
-        for each in self._reached:
-            if each.code.co_name == "<module>":
-                continue
-            for call in each.effects.calls:
-                address = _address_of(call.function, each)
-                if address is None or not address.steps or not effects.is_tracked(address):
-                    continue
-                if effects.may_set_up(address, str(address.steps[-1])):
-                    yield address
 
     def note_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         """Notice an audit event that must not happen twice, or a file that another machine may lack."""
@@ -243,12 +286,13 @@ class _Watch:
         """Record the changes that the statement has made."""
         statement = self._statement
         self._is_harmless &= time.monotonic() - self._started < _LONGEST_SECONDS
+        self.record_unseen()
         parts = self._parts
         assigned = set(self._before)
         imports = bytecode.arguments_of([each.code for each in self._own], {"IMPORT_NAME"})
         if imports or len(sys.modules) != self._n_modules:  # it may have changed what it has just imported
             parts = list(statements.parts_of(statement, self._locate))
-            assigned |= _assigned_by(self._reached)
+            assigned |= _assigned_by(self._reached).difference(self._unseen_values)
         for address in assigned:
             before = self._before.get(address, _UNKNOWN)
             if not is_same(before, address.read()):

@@ -48,4 +48,4 @@ RECORDERS: Final = Feature[Patch]("settings")
 used_names: Final[set[str]] = set()
 """The identifiers in the code that the user has run. They tell a choice from an equal default."""
 loaded_functions: Final[WeakSet[FunctionType]] = WeakSet()
-"""The functions that pickles have made, until `set_up.recorder` has read what they may assign."""
+"""The functions that pickles have made, until `set_up.recorder` has read what they may change."""

@@ -69,10 +69,10 @@ class UserCode:
     caches : list
         The functions among them that are decorated with `functools.lru_cache`.
     is_complete : bool
-        False if a variable was too large to search, so that it may hold other code.
+        False if a variable has more objects than the `limit`, so that it may hold other code.
     """
 
-    def __init__(self, codes: list[Code]) -> None:
+    def __init__(self, codes: list[Code], limit: float = _MOST_OBJECTS) -> None:
         self.codes: list[Code] = []
         self.caches: list[Any] = []
         self._unread: list[object] = []  # the objects whose strings are not yet among the words
@@ -82,7 +82,7 @@ class UserCode:
         self._namespaces: dict[int, Mapping[str, Any]] = {}  # where code may look up any of the words
         for each in codes:
             self._add_code(each.code, each.names)
-        search = Search(_MOST_OBJECTS, code=decorated_by, skips=_is_skipped)
+        search = Search(limit, code=decorated_by, skips=_is_skipped)
         while self._waiting:
             value = self._waiting.pop()
             if type(value) is str:
