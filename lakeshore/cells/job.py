@@ -50,6 +50,7 @@ from lakeshore.patching import tolerating
 from lakeshore.planes.place import is_this_machine, machine_id
 from lakeshore.shipping.job_imports import importing
 from lakeshore.shipping.moved_values import with_paths_of_host
+from lakeshore.text import encodable
 from lakeshore.tracking import accesses, network
 from lakeshore.tracking.observer import observing
 from lakeshore.tracking.patches import reporting_entropy, reporting_looks
@@ -376,7 +377,7 @@ def _value_and_error(shell: JobShell, error: BaseException | None) -> dict[str, 
 
 
 def _add_execution(ending: Ending, shell: JobShell, cell: Cell) -> None:
-    ending["traceback"] = [_without_surrogates(line) for line in shell.traceback]
+    ending["traceback"] = [encodable(line) for line in shell.traceback]
     ending["has_value"] = bool(shell.values)
     ending["imported"] = [name for name in cell["own_imports"] if name in sys.modules]
 
@@ -433,7 +434,3 @@ def _add_paths(ending: Ending, before: _Before) -> None:
     with contextlib.suppress(OSError):  # the cell removed its folder
         folder = str(Path.cwd())
         ending["folder"] = None if folder == before.folder else folder
-
-
-def _without_surrogates(line: str) -> str:
-    return line.encode("utf-8", "backslashreplace").decode()

@@ -16,6 +16,8 @@ _state = {"mode": "plain"}
 def set_mode(mode):
     _state["mode"] = mode
 
+choose = forget = set_mode
+
 def mode():
     return _state["mode"]
 
@@ -59,6 +61,10 @@ import library
 def darken():
     library.LEVEL = 3
     library.set_mode('dark')
+    library.choose('dark')
+def unused():
+    library.forget('dark')
+others = [unused]
 steps = [0] * 50_000 + [darken, lambda: library.mode()]
 """
 
@@ -77,7 +83,8 @@ def hiding(tmp_path):
 def test_a_call_from_deep_within_a_variable_is_named(hiding):
     assert NOTE not in hiding.run(RUN + "len(steps), library.mode()").text
     hiding.ok("steps[-2]()")
-    assert "`library.set_mode`" in hiding.run(RUN + "steps[-1]()").text
+    text = hiding.run(RUN + "steps[-1]()").text
+    assert [f"`library.{name}`" in text for name in ("set_mode", "choose", "forget")] == [True, True, False]
 
 
 def test_a_snapshot_has_the_set_up_from_deep_within_a_variable(hiding):
