@@ -24,6 +24,11 @@ class Row:
     id: int
     name: str
 
+@dataclasses.dataclass(slots=True)
+class Slim:
+    id: int
+    name: str
+
 Pair = collections.namedtuple("Pair", "id name")
 words = [f"word{i}" for i in range(5000)]
 today = datetime.date.today()
@@ -39,6 +44,7 @@ SHAPES = {
     "counter": "collections.Counter(f'word{i}' for i in range(N))",
     "defaultdict": "collections.defaultdict(list, {f'word{i}': [i] for i in range(N)})",
     "dataclass": "[Row(i, f'n{i}') for i in range(N)]",
+    "slots": "[Slim(i, f'n{i}') for i in range(N // 5)]",
     "namedtuple": "[Pair(i, f'n{i}') for i in range(N)]",
     "shared": "[{'id': i, 'group': groups[i % 10]} for i in range(N)]",
     "dates": "[{'id': i, 'day': today + datetime.timedelta(i % 999)} for i in range(N // 5)]",

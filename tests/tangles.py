@@ -8,6 +8,11 @@ class Row:
     x: object
     y: object
 
+@dataclasses.dataclass(eq=False, slots=True)
+class Slim:
+    x: object
+    y: object
+
 Pair = collections.namedtuple("Pair", "x y")
 
 def make(r, depth, pool=(), sharing=0):
@@ -18,11 +23,13 @@ def make(r, depth, pool=(), sharing=0):
     x, y = (make(r, r.randrange(depth), pool, sharing) for _ in "xy")
     return r.choice([
         [x, y], [], (x, y), {"x": x, 2: y}, Row(x, y), Pair(x, y), {r.randrange(4)},
-        collections.Counter("aab"),
+        collections.Counter("aab"), Slim(x, y),
         collections.OrderedDict(x=x, y=y), collections.defaultdict(list, x=x), collections.deque([x]),
     ])
 
 def inside(obj):
+    if isinstance(obj, Slim):
+        return [obj.x, obj.y]
     if isinstance(obj, Row):
         obj = vars(obj)
     if isinstance(obj, dict):
@@ -52,7 +59,7 @@ def change(seed, roots, times=6):
     for _ in range(times):
         obj = r.choice(pool)
         new = r.choice([make(r, 2), make(r, 0), r.choice(pool), [make(r, 2, pool, 0.05) for _ in range(8)]])
-        if isinstance(obj, Row):
+        if isinstance(obj, (Row, Slim)):
             obj.x = new
         elif r.random() < 0.2:
             obj.reverse() if hasattr(obj, "reverse") else obj.clear()

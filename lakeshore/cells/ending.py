@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling.changes import Changes
@@ -19,7 +20,7 @@ from lakeshore.cells.pickling.picklers import Probe, can_pickle, digest_of
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.stored import write_ending
 from lakeshore.cells.trained.left_behind import left_behind_note
-from lakeshore.cells.updates import Update, target_of
+from lakeshore.cells.updates import Update, in_columns, target_of
 from lakeshore.operations.stored import Ending
 from lakeshore.text import first_line, size
 from lakeshore.wire.parcel_records import UPDATES, Kind
@@ -100,7 +101,7 @@ def pack_outcome(table: Table, before: Mapping[str, Any], outcome: Outcome) -> t
         packer.add(name, value, loose=True)
     parcel = packer.pack(first=(UPDATES,))
     targets = [target_of(update) for update in changes.updates]
-    changed = [table.numbers[id(target)] for target in targets]
+    changed = [table.numbers[key] for key in ids_of(targets)]
     if UPDATES in packer.refused:
         lost += changed
     assigned = {name for name, value in outcome.values.items() if before.get(name, MISSING) is not value}
@@ -118,7 +119,7 @@ def pack_outcome(table: Table, before: Mapping[str, Any], outcome: Outcome) -> t
 
 def _add_updates(packer: Packer, updates: list[Update], table: Table) -> list[int]:
     """Add the updates that can be pickled. Return the numbers of the targets of the others."""
-    if not updates or UPDATES in packer.probes or packer.add(UPDATES, updates) is not None:
+    if not updates or UPDATES in packer.probes or packer.add(UPDATES, in_columns(updates)) is not None:
         return []
     fit = []
     lost = []

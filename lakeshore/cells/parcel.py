@@ -24,6 +24,7 @@ from blake3 import blake3
 from lakeshore import wire
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
+from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.bulks.reading import Bulk, Slice
 from lakeshore.cells.bulks.transfer import Loaded
 from lakeshore.cells.pickling import passes
@@ -449,7 +450,7 @@ def unpack(parcel: Parcel, table: Table) -> Iterator[Unpacked]:
         for slot in record.slots:  # also after a failure, so that later objects keep their numbers
             obj = memo.get(slot, MISSING)
             if type(obj) is Loaded:
-                table.add_bulk(obj.root, obj.parts, map(id, obj.parts))
+                table.add_bulk(obj.root, obj.parts, ids_of(obj.parts))
             elif slot >= 0:
                 table.add(obj)
             elif failure is not None:

@@ -7,13 +7,16 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import operator
+from itertools import repeat
 from types import MemberDescriptorType
-from typing import Any
+from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.reducers import MODELS
+from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import Table
 from lakeshore.functions import registries
 from lakeshore.integrations.stored_names import aliases
@@ -24,11 +27,23 @@ Update = tuple[Any, ...]
 """``(function, target, *arguments)``. It is pickled, and earlier releases know no class for it."""
 CONTAINERS = (collections.OrderedDict, dict, list, set, collections.deque, bytearray)
 """The built-in types that hold items, the most specific first."""
+MANY_UPDATES: Final = 1000
 
 
 def target_of(update: Update) -> Any:
     """Return the object that an update changes."""
     return update[1]
+
+
+def in_columns(updates: list[Update]) -> object:
+    """Return a value that loads as this list. Apart from their targets, many updates can form a bulk."""
+    if len(updates) < MANY_UPDATES or len(set(map(len, updates))) > 1:
+        return updates
+    functions, targets, *arguments = zip(*updates, strict=True)
+    distinct = tuple(dict.fromkeys(functions))
+    indexes = list(map(distinct.index, functions))
+    of_functions = Call(map, (operator.getitem, Call(repeat, (distinct,)), indexes))
+    return Call(list, (Call(zip, (of_functions, list(targets), *map(list, arguments))),))
 
 
 def set_items(target: Any, items: Any) -> None:

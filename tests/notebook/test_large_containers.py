@@ -42,6 +42,10 @@ import collections, dataclasses, datetime
 class Row:
     id: int
     meta: dict
+@dataclasses.dataclass(slots=True, frozen=True)
+class Slim:
+    id: int
+    meta: dict
 Pair = collections.namedtuple("Pair", "id meta")
 def meta(row): return row["meta"] if type(row) is dict else row[1] if type(row) is tuple else row.meta
 common = {"n": 0}
@@ -49,6 +53,7 @@ common = {"n": 0}
 SHAPES = {
     "dicts": "[{'id': i, 'meta': {'n': 0}} for i in range(30_000)]",
     "instances": "[Row(i, {'n': 0}) for i in range(30_000)]",
+    "slots": "[Slim(i, {'n': 0}) for i in range(30_000)]",
     "tuples": "collections.defaultdict(list, {i: ((), {'n': 0}) for i in range(30_000)})",
     "named": "{i: Pair(datetime.date.min, {'n': 0}) for i in range(30_000)}",
 }
@@ -86,7 +91,7 @@ def test_many_records_stay_with_the_worker_and_keep_their_aliases(kernel, shape)
     first = version(kernel)
     kernel.ok(RUN + "rows[0]", RUN + "keys = [key for i in range(9) for key in meta(rows[i])]")
     assert version(kernel) == first
-    if shape in ("dicts", "instances"):  # the next job loads them from the store
+    if shape in ("dicts", "instances", "slots"):  # the next job loads them from the store
         kernel.ok("%lakeshore release", RUN + "rows[1]")
         assert version(kernel) == first
     kernel.ok(*(RUN + cell for cell, _ in ALIASES), *(change for _, change in ALIASES))
@@ -113,6 +118,14 @@ def test_a_job_changes_each_record_of_the_notebook_in_place(kernel, shape):
     kernel.ok(RUN + "new = []\nfor row in rows: meta(row)['new'] = new")
     kernel.ok(RUN + "for i, row in enumerate(rows): meta(row)['n'] = i")
     assert kernel.ok("kept, kept['new'] is new, row is rows[-1]") == "({'n': 7, 'new': []}, True, True)"
+
+
+def test_jobs_and_plain_cells_change_the_slots_of_each_record(kernel):
+    set_up = "rows = [Slim(i, common) for i in range(1200)]; kept = rows[7]"
+    change = "for row in rows: object.__setattr__(row, 'id', row.id * 2)"
+    check = "kept, sum(row.id for row in rows), kept.meta is common"
+    expected = kernel.ok("%reset -f", RECORDS, set_up, change, change, change, check)
+    assert kernel.ok(set_up, RUN + change, change, RUN + change, check) == expected
 
 
 @pytest.mark.parametrize("shape", ["dicts", "instances"])

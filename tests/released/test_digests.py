@@ -34,6 +34,10 @@ import helpers
 class Config:
     rate: float = 0.1
 
+@dataclasses.dataclass(slots=True)
+class Slim:
+    id: int
+
 def step(x, *, by=2):
     import json
     return [helpers.scaled(each) + by for each in json.loads(x)]
@@ -43,7 +47,7 @@ shared = [1, "two", 3.0, None, b"5"]
 values = {
     "plain": (shared, shared, {"a", "b", 3}, frozenset({(1, 2)}), collections.OrderedDict(a=1), "x" * 5000),
     "arrays": (array, array[1:], array.T, np.float32(2)),
-    "objects": (Config(), helpers.Model(array), threading.local()),
+    "objects": ([Config(), Slim(1), Slim(2)], helpers.Model(array), threading.local()),
     "functions": (functools.partial(step, by=3), lambda x: x + len(shared), helpers.scaled, helpers, os),
 }
 """

@@ -16,7 +16,16 @@ import xxhash
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells.arrays import named_nans
-from lakeshore.cells.bulks.columns import CONTAINERS, SETS, Contents, Group, contents_of, divide, kinds_in
+from lakeshore.cells.bulks.columns import (
+    CONTAINERS,
+    SETS,
+    Contents,
+    Group,
+    contents_of,
+    divide,
+    ids_of,
+    kinds_in,
+)
 from lakeshore.cells.bulks.scalars import exact_values, is_scalar
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.table import LONG_TUPLE
@@ -47,13 +56,15 @@ class Slice(NamedTuple):
     Attributes
     ----------
     data : bytes or list
-        The serialized items, or a list of one foreign item.
+        The serialized items, or a list of one foreign item. In a cut, their digest once it is known.
     depth : int or None
         The number of levels of containers in its items, or None for a foreign item.
     classes : tuple of type
         The types in it that `marshal` is not used for.
     n_parts : int
         The number of its mutable objects, which the loading process numbers.
+    lists_parts : bool
+        Whether `data` has a list of those objects too, since `load_bulk` does not look into ``__slots__``.
     """
 
     data: Any
@@ -61,6 +72,7 @@ class Slice(NamedTuple):
     depth: int | None
     classes: tuple[type, ...] = ()
     n_parts: int = 0
+    lists_parts: bool = False
 
 
 @dataclass(eq=False)
@@ -143,13 +155,9 @@ def read_bulk(
     try:
         return _Reader(root, seen, numbered, is_plain).read()
     except (_NoBulk, ValueError):
-        _truncate(seen, n_seen)
+        while len(seen) > n_seen:
+            seen.popitem()
         return None
-
-
-def _truncate(seen: Seen, length: int) -> None:
-    while len(seen) > length:
-        seen.popitem()
 
 
 class _Reader:
@@ -222,7 +230,7 @@ class _Reader:
 
     def _add_foreign(self, objects: list[Any]) -> None:
         """Record foreign objects. One that every row has, such as a member of an enum, is listed once."""
-        ids = list(map(id, objects))
+        ids = ids_of(objects)
         distinct = dict(zip(ids, objects, strict=True))
         for key, obj in distinct.items():
             self._indexes.setdefault(key, len(self._indexes))
@@ -248,7 +256,7 @@ class _Reader:
 
     def _read_without(self, column: list[Any], shared: set[int]) -> list[Group]:
         """Read a column in which the objects with these ids are foreign, whatever their types."""
-        are_shared = bytes(map(shared.__contains__, map(id, column)))
+        are_shared = bytes(map(shared.__contains__, ids_of(column)))
         if len(shared) * _LEAST_OBJECTS_PER_SHARED > self._n_objects:
             raise _NoBulk
         self._add(are_shared)
@@ -264,18 +272,15 @@ class _Reader:
     def _add_parts(self, groups: list[Group]) -> set[int]:
         """Make the mutable objects parts. If some are shared, add none and return the ids of those."""
         bulk = self._bulk
-        seen = self._seen
         mutable = [group for group in groups if group.is_mutable]
         objects = list(chain.from_iterable(group.objects for group in mutable))
         passes.step(len(objects) * _BYTES_PER_PART)
-        ids = list(map(id, objects))
-        n_seen = len(seen)
-        known = (self._numbered, seen, bulk.foreign)
-        if all(each.keys().isdisjoint(ids) for each in known if each):
-            seen.update(zip(ids, repeat((0, bulk))))
-        if len(seen) != n_seen + len(ids):
-            _truncate(seen, n_seen)
+        ids = ids_of(objects)
+        new = dict.fromkeys(ids, (0, bulk))
+        known = (self._numbered, self._seen, bulk.foreign)
+        if len(new) < len(ids) or not all(new.keys().isdisjoint(each.keys()) for each in known):
             return self._shared_among(ids)
+        self._seen.update(new)
         bulk.parts += objects
         bulk.ids += ids
         bulk.layout += [f"{group.kind.__name__}*{len(group.objects)}" for group in mutable]

@@ -8,6 +8,7 @@ reserves the numbers of its parts. The few other items are the foreign objects o
 from __future__ import annotations
 
 import collections
+import copyreg
 import dataclasses
 import gc
 import io
@@ -16,7 +17,7 @@ import pickle
 import sys
 import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator
-from itertools import chain, compress, islice
+from itertools import chain, compress, islice, repeat
 from typing import Any, Final
 
 import xxhash
@@ -64,6 +65,7 @@ class _Level:
         self.kinds = set(self._types)
         self.inner = list(self.select(self.kinds - _LEAVES))
         self.classes = self.kinds - _LEAVES - FOR_MARSHAL
+        self.slotted = set(filter(_has_only_slots, self.classes))
 
     def count_parts(self) -> int:
         """Return the number of lists, dicts and sets. An instance is counted through its ``__dict__``."""
@@ -97,8 +99,25 @@ class _Level:
             contents = list(chain(*built_in, *map(dict.values, self.select({dict}))))
         else:
             contents = gc.get_referents(*built_in)
-        contents += chain(*others, map(vars, self.select(of_instances)))
+        contents += chain(*others, map(vars, self.select(of_instances - self.slotted)))
+        for kind in sorted(self.slotted, key=self._types.index):
+            for name in copyreg._slotnames(kind):  # type: ignore[attr-defined]
+                contents += map(getattr, self.select({kind}), repeat(name), repeat(None))
         return contents
+
+
+def _has_only_slots(kind: type) -> bool:
+    return not kind.__dictoffset__ and not issubclass(kind, (tuple, set))
+
+
+def _parts_of(items: list[Any]) -> list[Any]:
+    """Return the mutable objects in a slice."""
+    parts: list[Any] = []
+    while items:
+        level = _Level(items)
+        parts += (obj for obj in level.inner if not isinstance(obj, tuple))
+        items = level.contents() or []
+    return parts
 
 
 def read(root: Any, known: Known, is_plain: Callable[[object], bool]) -> Bulk | None:
@@ -163,6 +182,7 @@ class _Slicer:
         level = _Level(items)
         kinds: set[type] = set()
         has_nan = False
+        has_slots = False
         n_private = 0
         n_parts = 0
         for depth in range(_MOST_LEVELS):
@@ -170,13 +190,18 @@ class _Slicer:
             if may_hide_parts or len(kinds) > _MOST_KINDS or not self._accepts(level):
                 break
             kinds |= level.kinds
+            has_slots |= bool(level.slotted)
             if float in level.kinds:  # a NaN equals nothing, so `in` finds only the very object
                 has_nan |= any(nan in level.objects for nan in arrays.named_nans().values())
             if not level.inner:
                 del level  # `marshal` is slower for an object that has a second reference
                 classes = tuple(sorted(kinds - _ATOMS - FOR_MARSHAL, key=type.__repr__))
-                data = self._serialize(items, classes, has_nan)
-                self._bulk.slices.append(Slice(data, len(items), depth, classes, n_parts))
+                value: object = items
+                if has_slots:
+                    value = Loaded(items, _parts_of(items))
+                    n_parts = len(value.parts)
+                data = self._serialize(value, classes, has_nan)
+                self._bulk.slices.append(Slice(data, len(items), depth, classes, n_parts, has_slots))
                 self._bulk.n_private += n_private
                 return True
             n_private += len(level.inner)
@@ -206,7 +231,7 @@ class _Slicer:
             return have_known_zones(kind, objects)
         return kind in FOR_MARSHAL or kind is set or is_named_tuple(kind) or self._is_plain(next(objects))
 
-    def _serialize(self, items: list[Any], classes: tuple[type, ...], has_nan: bool) -> bytes:
+    def _serialize(self, items: Any, classes: tuple[type, ...], has_nan: bool) -> bytes:
         bulk = self._bulk
         if has_nan or classes:
             file = io.BytesIO()
@@ -249,7 +274,8 @@ def reread(root: Any, cuts: list[Slice], shared: list[int]) -> Bulk | None:
     """Return the digest and the outside of a container that had these `cuts`, or None if they do not fit.
 
     Unlike the slices, the digest does not depend on reference counts. Instead, `shared` gets the `id` of each
-    object that is no longer private, once for each path that leads to it.
+    object that is no longer private, once for each path that leads to it. The first call must directly
+    follow `read`. It adds digests to the cuts, so that later calls stop at the first change.
     """
     if not _is_suitable(root):
         return None
@@ -262,12 +288,17 @@ def reread(root: Any, cuts: list[Slice], shared: list[int]) -> Bulk | None:
         if cut.depth is None:
             bulk.foreign[-index] = some  # by position, since an item may be repeated
             continue
-        found = _shared_within(some, cut)
+        is_first = cut.data is None
+        found = [] if is_first else _shared_within(some, cut)
         if found is None or len(shared) > _MOST_OBJECTS:
             return None
         shared += found
         bulk.kinds |= dict.fromkeys(cut.classes, 0)
         digest.add(some, cut.classes)
+        if is_first:
+            cuts[index] = cut._replace(data=digest.hash.digest())
+        elif cut.data != digest.hash.digest():
+            return None
     bulk.digest = digest.hash.digest()
     return None if list(islice(items, 1)) else bulk
 
@@ -308,6 +339,9 @@ def reduce(bulk: Bulk, *, with_numbers: bool) -> tuple[Any, ...]:
 
 def reduce_slice(part: Slice) -> tuple[Any, ...]:
     """Return the reduction of serialized items, which load as `Loaded`."""
+    if part.lists_parts:
+        loaded = Call(load_bulk, (pickle.PickleBuffer(part.data), False, part.classes, (), 0))
+        return getattr, (loaded, "root")
     is_marshaled = part.data[:1] != pickle.PROTO
     kinds = (list, tuple, dict, *part.classes)
     return load_bulk, (pickle.PickleBuffer(part.data), is_marshaled, part.classes, kinds, part.n_parts)

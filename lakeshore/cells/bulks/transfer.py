@@ -11,7 +11,7 @@ from itertools import compress
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells.arrays import named_nans
-from lakeshore.cells.bulks.columns import SETS, Group, contents_of, divide, kinds_in
+from lakeshore.cells.bulks.columns import SETS, Group, contents_of, divide, ids_of, kinds_in
 from lakeshore.cells.bulks.reading import Bulk
 from lakeshore.cells.bulks.scalars import is_scalar
 from lakeshore.cells.pickling import passes
@@ -102,7 +102,7 @@ def load_bulk(
             continue
         for column in contents_of(group).columns:
             if disguised:
-                are_foreign = map(disguised.__contains__, map(id, column))
+                are_foreign = map(disguised.__contains__, ids_of(column))
                 column = list(compress(column, map(operator.not_, are_foreign)))
             for found in divide(column, kinds_in(column), inner).groups:
                 todo.append(found)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import _thread
 import builtins
+import copyreg
 import functools
 import gc
 import math
@@ -17,7 +18,7 @@ import threading
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable
-from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, Final, Protocol
 
 from blake3 import blake3
@@ -55,6 +56,9 @@ _HEAP_TYPE: Final = 1 << 9
 _STATE_HOOKS: Final = frozenset(
     {"__reduce__", "__reduce_ex__", "__getstate__", "__setstate__", "__slots__", "__new__"}
 )
+_SLOT_HOOKS: Final = (_STATE_HOOKS - {"__slots__"}) | {
+    "__dict__", "__getattr__", "__getattribute__", "__getnewargs__", "__getnewargs_ex__",
+}  # fmt: skip
 
 
 class TooLarge(Exception):
@@ -114,12 +118,12 @@ class VariablePickler(Pickler):
         self.root = obj
         super().dump(obj)
 
-    def persistent_id(self, obj: object) -> object:
+    def persistent_id(self, obj: Any) -> object:
         """Return the number of an object of the table, or a bulk; called by the pickler for each object."""
         kind = type(obj)
         if kind is float:  # a NaN is only ever found by its identity
             return None if obj == obj or self.table.is_for_old_kernel else _module_of_nan(obj)
-        if kind is int:
+        if kind is int or obj is None or kind is bool or (kind is str and len(obj) < LONG_TEXT):
             return None
         key = id(obj)
         number = self.table.numbers.get(key)
@@ -141,7 +145,7 @@ class VariablePickler(Pickler):
     def reducer_override(self, obj: Any) -> Any:
         """Return how to pickle `obj`. The pickler calls this for every object but plain containers."""
         kind = type(obj)
-        if kind in self.table.ordinary:
+        if kind in self.table.ordinary or kind in self.table.slotted:
             return obj.__reduce_ex__(5)
         if kind is OrderedDict and not vars(obj):
             return self._reduce_ordered(obj, reserves_ids=True)
@@ -332,14 +336,12 @@ class VariablePickler(Pickler):
         if kind.__module__.startswith(_DISPLAYS):
             return NotImplemented
         reduced = super().reducer_override(obj)
-        if (
-            reduced is NotImplemented
-            and reduce is None
-            and not is_of_package
-            and _has_plain_state(kind)
-            and kind not in self.dispatch_table
-        ):
+        if reduced is not NotImplemented or reduce or is_of_package or kind in self.dispatch_table:
+            return reduced
+        if _has_plain_state(kind):
             self.table.ordinary.add(kind)
+        elif names := _plain_slots(kind):
+            self.table.slotted[kind] = names
         return reduced
 
 
@@ -402,6 +404,20 @@ def _has_plain_state(kind: type) -> bool:
     own = {name for owner in kind.__mro__[:-1] for name in vars(owner)}
     is_python = all(owner.__flags__ & _HEAP_TYPE for owner in kind.__mro__[:-1])
     return is_python and "__dict__" in own and own.isdisjoint(_STATE_HOOKS)
+
+
+def _plain_slots(kind: type) -> list[str]:
+    """Return the names of an instance's slots if they are all its state and its pickle has nothing else."""
+    for attributes in map(vars, kind.__mro__[:-1]):
+        if "__slots__" not in attributes:
+            return []
+        # A frozen dataclass gets two hooks, which only copy its fields.
+        hooks = (attributes[name] for name in _SLOT_HOOKS.intersection(attributes))
+        if any(getattr(hook, "__module__", None) != "dataclasses" for hook in hooks):
+            return []
+    names: list[str] = copyreg._slotnames(kind)  # type: ignore[attr-defined]
+    is_overridden = any(type(getattr(kind, name, None)) is not MemberDescriptorType for name in names)
+    return [] if is_overridden else names
 
 
 def _is_free(lock: Any) -> bool:
@@ -545,16 +561,29 @@ class Probe(VariablePickler):
     def _read_slices(self, container: Any) -> Bulk | None:
         if self.table.sliced is None:
             return None
-        return slices.read(container, self.table.sliced, self._is_ordinary)
+        return slices.read(container, self.table.sliced, self._is_row)
+
+    def _is_row(self, obj: object) -> bool:
+        """Return whether a slice can have an instance. In other bulks, slots would change stored digests."""
+        return self._is_ordinary(obj) or self.is_slotted(obj)
+
+    def is_slotted(self, obj: object) -> bool:
+        """Return whether an object's class belongs in `Table.slotted`, and if so, add it."""
+        kind = type(obj)
+        if kind not in self.table.slotted and _plain_slots(kind):
+            self._classify(obj)
+        return kind in self.table.slotted
 
     def _is_ordinary(self, obj: object) -> bool:
         kind = type(obj)
-        if kind in self.table.ordinary:
-            return True
-        if not names_installed_module(kind.__module__) and _has_plain_state(kind):
+        if kind not in self.table.ordinary and _has_plain_state(kind):
+            self._classify(obj)
+        return kind in self.table.ordinary
+
+    def _classify(self, obj: object) -> None:
+        if not names_installed_module(type(obj).__module__):
             self.reducer_override(obj)  # it finds out
             self.last = None  # a further reference would make it look shared
-        return kind in self.table.ordinary
 
     def reducer_override(self, obj: Any) -> Any:
         """Return the parts of `obj` that the digest covers."""

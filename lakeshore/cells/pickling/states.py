@@ -5,8 +5,10 @@ from __future__ import annotations
 import collections
 import contextlib
 import copyreg
+import enum
 import operator
 import struct
+import uuid
 from collections.abc import Collection, Iterable
 from itertools import chain
 from types import CellType, FunctionType, ModuleType
@@ -15,6 +17,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, rebuild, updates
+from lakeshore.cells.bulks.scalars import have_known_zones, is_scalar
 from lakeshore.cells.pickling.picklers import CLASS_CACHES, Copy, Probe, can_pickle, probe
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, REPEATABLE_SETTERS
 from lakeshore.cells.pickling.table import MISSING, Table
@@ -103,12 +106,35 @@ class Differ:
             if not self._are_known(attributes.values()):
                 return None
             return [kind, *attributes, *attributes.values()]
+        elif kind in self.table.slotted:
+            return self._known_slots(obj)
+        elif kind is uuid.UUID:  # each row may have one
+            return [obj.int, obj.is_safe]
         elif issubclass(kind, type):
             registered = dict.fromkeys(registries.entries_of(obj))
             return list(chain.from_iterable((names_of(obj) | registered).items()))
         else:
             return None
         return items if self._are_known(items) else None
+
+    def _known_slots(self, obj: object) -> list[Any] | None:
+        """Return `_known_items` for a row with slots, which often has dates, enums and tuples too."""
+        items: list[Any] = [getattr(obj, name, MISSING) for name in self.table.slotted[type(obj)]]
+        classes = [type(obj)]
+        for item in items:
+            kind = type(item)
+            if kind in ATOMS or id(item) in self.table.numbers:
+                continue
+            if kind is tuple:
+                items += item
+            elif issubclass(kind, enum.Enum) and type(item._value_) in ATOMS:
+                classes.append(kind)
+            elif not (is_scalar(kind) and have_known_zones(kind, [item])):
+                return None
+        return classes + items
+
+    def _is_plain(self, kind: type) -> bool:
+        return kind in self.table.ordinary or kind in self.table.slotted
 
     def _are_known(self, items: Collection[Any]) -> bool:
         if ATOMS.issuperset(map(type, items)):  # much faster for a long list of numbers
@@ -121,15 +147,15 @@ class Differ:
         try:
             items = None if self._portable else self._known_items(obj)
             if items is None:
-                was_ordinary = type(obj) in self.table.ordinary
+                was_plain = self._is_plain(type(obj))
                 digest = probe(content_of(obj), self.table, self.anchors).digest
-                if not was_ordinary and type(obj) in self.table.ordinary:  # later states have that form too
+                if not was_plain and self._is_plain(type(obj)):  # later states have that form too
                     return self.state(obj)
                 return State(digest, self.form(obj))
         except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
             return State(None)
         kind = type(obj)
-        return State(items, kind if kind in self.table.ordinary else None)
+        return State(items, kind if self._is_plain(kind) else None)
 
     def form(self, obj: Any) -> object:
         """Return `State.form`."""
@@ -160,6 +186,8 @@ class Differ:
             return updates.set_items, obj, content_of(obj)
         if kind in self.table.ordinary and before.form is kind:
             return updates.set_vars, obj, dict(vars(obj))
+        if kind in self.table.slotted and before.form is kind and isinstance(now.content, list):
+            return updates.set_state, obj, obj.__getstate__(), None, True
         if issubclass(kind, type):
             return self._update_names(obj, before)
         if (tensors := arrays.tensors_like(obj)) is not None:

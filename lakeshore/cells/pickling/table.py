@@ -76,6 +76,8 @@ class Table:
         Whether the other process is on this machine, so that a memory map can be sent as a file name.
     ordinary : set of type
         The user's classes whose only instance state is the ``__dict__``. They take a faster path.
+    slotted : dict
+        The same for those whose only state is in ``__slots__``, each with the names of its slots.
     sliced : dict or None
         If this process will get no updates, the containers that `bulks.slices` has examined, by `id`.
     self_pickled : dict or None
@@ -97,6 +99,7 @@ class Table:
         self.is_for_old_kernel = False
         self.is_for_one_pass = False
         self.ordinary: set[type] = set()
+        self.slotted: dict[type, list[str]] = {}
         self.reduce_live: Callable[[object], Any] | None = None
         self.sliced: dict[int, Any] | None = None
         self.self_pickled: dict[int, object] | None = None

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from lakeshore.cells import arrays
 from lakeshore.cells.bulks import slices
+from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.bulks.reading import Bulk, Slice
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.pickling.hashers import NoHash, fast_hash, try_to_read
@@ -130,7 +131,7 @@ class LiveGroup:
         self._shared: dict[int, list[int]] = {}
         self._storages = set(filter(None, map(storage_of, tensors_among(objects))))
         self._memory = sorted(arrays.bounds(obj) for obj in objects if arrays.is_array(obj))
-        self._ids = frozenset(map(id, table.objects[first:]))
+        self._ids = frozenset(ids_of(table.objects[first:]))
         of_base = table_of(base, table).for_one_pass()
         anchors = of_base.anchors()
         self._fingerprints = {name: self._fingerprint(values[name], of_base, anchors) for name in self.stored}

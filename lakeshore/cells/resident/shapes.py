@@ -99,6 +99,9 @@ class Shapes:
             return self._with_items(_NO_CLASS, obj) if len(obj) < LEAST_ITEMS else None
         if arrays.is_array(obj):
             return self._of_anchor(obj)
+        if self._reducer.is_slotted(obj):
+            names = self.differ.table.slotted[kind]
+            return self._of_instance(obj, {name: getattr(obj, name) for name in names if hasattr(obj, name)})
         is_plain = kind.__new__ is object.__new__ and kind.__reduce__ is object.__reduce__
         if not is_plain or not kind.__dictoffset__ or REDUCERS.for_class(kind):
             return None
@@ -106,6 +109,10 @@ class Shapes:
         state = state_of(reduced)
         if not state or reduced[0] is not NEW_OBJECT or reduced[1] != (kind,) or any(reduced[3:]):
             return None
+        return self._of_instance(obj, state)
+
+    def _of_instance(self, obj: object, state: dict[str, Any]) -> Shape:
+        kind = type(obj)
         if kind not in self._of_classes:
             self._of_classes[kind] = self._read(kind)._replace(form=self.differ.form(obj))
         return self._with_items(self._of_classes[kind], [state])

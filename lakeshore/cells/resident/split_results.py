@@ -16,6 +16,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.cells import arrays
+from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.parcel import Packer
 from lakeshore.cells.pickling.hashers import NoHash, try_to_read
 from lakeshore.cells.pickling.picklers import Probe
@@ -23,7 +24,15 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.reachable import referents
 from lakeshore.cells.resident.footprints import Footprint, Surveyor
 from lakeshore.cells.resident.mirror import MOST_OBJECTS
-from lakeshore.cells.updates import Update, set_items, set_vars, target_of
+from lakeshore.cells.updates import (
+    MANY_UPDATES,
+    Update,
+    in_columns,
+    set_items,
+    set_state,
+    set_vars,
+    target_of,
+)
 from lakeshore.wire.parcel_records import UPDATES
 
 NOT_KEPT: Final = "--keep excluded it"
@@ -32,7 +41,6 @@ _SHARED_FRACTION: Final = 32
 _BYTES_PER_PART: Final = 640
 """What each container within a bulk counts for. About `MOST_OBJECTS` of them reach the default limit."""
 _BATCHED: Final = (dict.update, set_items, set_vars)
-_LEAST_BATCHED: Final = 1000
 _MOST_BYTES_PER_BATCHED: Final = 4096
 _DEFINITIONS: Final = (ModuleType, type, FunctionType)
 
@@ -157,17 +165,24 @@ class Pieces:
 
     def _add_batch(self, updates: list[Update], anchors: arrays.Anchors) -> list[Update]:
         """Make the `batch`, if that is worthwhile. Return the other updates."""
-        plain = [update for update in updates if update[0] in _BATCHED]
-        if len(plain) < _LEAST_BATCHED:
+        plain = [update for update in updates if self._is_batched(update)]
+        if len(plain) < MANY_UPDATES:
             return updates
         reader = Probe(self._table, anchors, len(plain) * _MOST_BYTES_PER_BATCHED, NoHash())
-        # A view may have to be held with the array that it is of.
-        if not try_to_read(reader, plain) or any(array.base is not None for array in reader.arrays):
+        if not try_to_read(reader, in_columns(plain)):
             return updates
-        others = [update for update in updates if update[0] not in _BATCHED]
+        # A view may have to be held with the array that it is of.
+        if any(array.base is not None for array in reader.arrays):
+            return updates
+        others = [update for update in updates if not self._is_batched(update)]
         self.batch = Piece(None, plain, self.surveyor.of_probe(reader), probe=None if others else reader)
         self.all.append(self.batch)
         return others
+
+    def _is_batched(self, update: Update) -> bool:
+        if update[0] is set_state:
+            return type(target_of(update)) in self._table.slotted
+        return update[0] in _BATCHED
 
     @property
     def weight_bytes(self) -> int:
@@ -197,7 +212,8 @@ class ResultSplit:
     def returned_updates(self, updates: list[Update]) -> list[Update]:
         """Return the updates whose targets no group has."""
         held = {id(piece.target) for group in self.groups for piece in group}
-        return [update for update in updates if id(target_of(update)) not in held]
+        keys = ids_of(map(target_of, updates))
+        return [update for update, key in zip(updates, keys, strict=True) if key not in held]
 
     def returned_probes(self, names: Collection[str]) -> dict[str, Probe]:
         """Return `Outcome.probes` for these variables. What returns may be updated, so it has no slices."""

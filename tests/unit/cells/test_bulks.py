@@ -12,7 +12,7 @@ from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
 
 START = """
-import collections, dataclasses, datetime, math, typing
+import collections, dataclasses, datetime, enum, math, typing, uuid
 import numpy as np
 @dataclasses.dataclass
 class Row:
@@ -26,7 +26,24 @@ SHARED = {}
 """
 DICTS = "big = [{'id': i, 'tags': [i]} for i in N]\n"
 ROWS = "big = [Row(i, [i]) for i in N]\n"
+SLOTS = """
+@dataclasses.dataclass(slots=True)
+class Slim:
+    id: int
+    more: object
+Color = enum.Enum("Color", "red blue")
+big = [Slim(i, (Color.red, datetime.date.min, uuid.UUID(int=i), [i])) for i in range(1100)]
+held_ = big[5]
+"""
 CASES = {
+    "slots of each row": (SLOTS, "for row in big: row.id += 1", "held_, big[-1]"),
+    "list within a slot": (SLOTS, "big[5].more[3].append(big[6]); big[6].more = Color.blue", "held_, held_.more[3][1] is big[6]"),
+    "deleted slot": (SLOTS + "del big[6].id", "del big[5].id; big[6].id = None", "hasattr(held_, 'id'), big[6]"),
+    "class of a row with slots": (SLOTS + "class New(Slim): __slots__ = ()", "big[5].__class__ = New", "held_"),
+    "slots and attributes": (SLOTS + "class New(Slim): pass\nbig[3:6] = [New(1, 2) for _ in 'abc']", "big[5].other = 3", "vars(big[5])"),
+    "slots without a dataclass": ("class A:\n    __slots__ = 'x'\n    def put(self, x): self.x = x; return self\nbig = [A().put(i) for i in N]", "big[5].put(0)", "big[5].x"),
+    "replaced array in a slot": (SLOTS + "held_.more = (np.zeros(2),)", "big[5].more[0].resize(3, refcheck=False)", "held_"),
+    "updates of several kinds": (DICTS + "held_ = big[:]", "for row in big: row['tags'].append(SHARED); row['next'] = big[0]['tags']", "held_, held_[9]['next'] is big[0]['tags'], big[9]['tags'][1] is SHARED"),
     "nested item": (DICTS + "held_ = big[7]['tags']", "big[7]['tags'].append(1)", "held_, big[7]['tags'] is held_"),
     "equal value of another type": (DICTS + "held_ = big[1]", "big[1]['id'] = True", "held_"),
     "renamed key": (DICTS + "held_ = big[1]", "big[1]['tag'] = big[1].pop('tags')", "held_"),
@@ -75,6 +92,10 @@ def test_only_what_has_changed_returns(setup):
     )
     assert len(trip.ending["changed"]) == 1
     assert trip.parcel.size < 500
+
+
+def test_only_the_changed_rows_with_slots_return():
+    assert len(Trip(START + SLOTS, "big[3].id = -1").ending["changed"]) == 1
 
 
 def evaluated(expression):

@@ -34,7 +34,7 @@ def group_for(seed):
     """Return a namespace and the group of its variables. For an odd seed, they have been loaded."""
     names = {"__name__": "__main__"}
     exec(notebook_for(seed, 12) + "del held_", names)
-    base = [names["Row"], names["Pair"]]
+    base = [names["Row"], names["Pair"], names["Slim"]]
     values = {name: names[name] for name in "abc"}
     parcel, table, *_ = pack_group(base, values, [], Table(names), sliced={})
     if seed % 2:
@@ -70,13 +70,22 @@ class Node:
         self.tags = []
 
 
+class SlimNode:
+    __slots__ = ("tags", "unset")
+
+    def __init__(self):
+        self.tags = []
+
+
 @pytest.mark.parametrize("wrap", [lambda node: [node], lambda node: {node}], ids=["list", "set"])
 @pytest.mark.parametrize("n_references", [1, 2])
-def test_the_loading_process_numbers_every_part(wrap, n_references):
-    rows = [wrap(Node()) for _ in range(12)]
-    packed = pack_group([Node], {"a": [rows] * n_references}, [], Table({}), sliced={})
-    table = table_of([Node], packed.table)
+@pytest.mark.parametrize("kind", [Node, SlimNode])
+def test_the_loading_process_numbers_every_part(kind, wrap, n_references):
+    rows = [wrap(kind()) for _ in range(12)]
+    packed = pack_group([kind], {"a": [rows] * n_references}, [], Table({}), sliced={})
+    table = table_of([kind], packed.table)
     ((_, loaded, error),) = unpack(carried(packed.parcel), table)
     assert error is None
     assert len(table.objects) == len(packed.table.objects)
     assert len(table.numbers_of(node.tags for (node,) in loaded[0])) == 12
+    assert len(table.numbers_of(node for (node,) in loaded[0])) == 12
