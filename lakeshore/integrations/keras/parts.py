@@ -15,12 +15,11 @@ from types import FunctionType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import names_installed_module
-from lakeshore.analysis.parts import container_base
-from lakeshore.analysis.search import Search
 from lakeshore.integrations import libraries
 from lakeshore.integrations.stored_names import stored_as
 
 SAVEABLE: Final = "keras.src.saving.keras_saveable"
+_CONTAINERS: Final = (list, tuple, dict)
 _MOST_ITEMS: Final = 1000
 """A longer container holds data, and is not searched."""
 _OF_OTHER_MODELS: Final = ("_inbound_nodes", "_outbound_nodes")
@@ -45,22 +44,28 @@ def is_of_keras(kind: type) -> bool:
 def parts_of(roots: Iterable[Any], without: Mapping[str, Any] | None = None) -> dict[int, Any]:
     """Return the objects of Keras and the functions that some values lead to, by `id`.
 
-    `without` is the ``__dict__`` of an object at which the search stops.
+    `without` is the ``__dict__`` of an object at which the search stops. The order of the parts enters stored
+    digests through `custom_code`, and `analysis.search` would find them in another order.
     """
-    parts: dict[int, Any] = {}
-    ends: set[int] = set()  # the search yields objects before it enters them
-    search = Search(skips=lambda kind: not (container_base(kind) or is_of_keras(kind)), ends=ends)
-    for kind, objects in search.by_class(roots):
-        if base := container_base(kind):
-            ends.update(id(obj) for obj in objects if base.__len__(obj) > _MOST_ITEMS)
-        elif kind is FunctionType or is_of_keras(kind):
-            for obj in objects:
-                attributes = libraries.attributes_of(obj)
-                if attributes is without:
-                    ends.add(id(obj))
-                else:
-                    parts[id(obj)] = obj
-                    ends.update(id(attributes.get(name)) for name in _OF_OTHER_MODELS)
+    parts = {}
+    seen = set()
+    todo = list(roots)
+    while todo:
+        obj = todo.pop()
+        kind = type(obj)
+        if id(obj) in seen:
+            continue
+        seen.add(id(obj))
+        if issubclass(kind, _CONTAINERS):
+            base: Any = next(base for base in _CONTAINERS if issubclass(kind, base))
+            if base.__len__(obj) <= _MOST_ITEMS:
+                todo += dict.values(obj) if base is dict else base.__iter__(obj)
+        elif kind is FunctionType:
+            parts[id(obj)] = obj
+        elif is_of_keras(kind) and libraries.attributes_of(obj) is not without:
+            parts[id(obj)] = obj
+            attributes = libraries.attributes_of(obj)
+            todo += [value for name, value in attributes.items() if name not in _OF_OTHER_MODELS]
     return parts
 
 
