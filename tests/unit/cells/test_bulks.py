@@ -7,6 +7,7 @@ from blake3 import blake3
 from round_trips import Trip, same_as_plain
 
 from lakeshore.cells.arrays import Anchors
+from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.parcel import Packer
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
@@ -154,3 +155,9 @@ def test_different_containers_have_different_digests():
 )
 def test_equal_containers_have_equal_digests(one, other):
     assert digest(one) == digest(other)
+
+
+@pytest.mark.parametrize("length", [0, 1, 1000])
+def test_the_addresses_in_a_tuple_are_the_ids_of_its_items(length):
+    objects = [[] if n % 2 else None for n in range(length)]
+    assert ids_of(iter(objects)) == list(map(id, objects))
