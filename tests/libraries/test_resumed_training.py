@@ -304,14 +304,26 @@ def loader(data):
 def summary(trainer):
     metrics = {{key: float(value) for key, value in trainer.callback_metrics.items()}}
     counts = trainer.current_epoch, trainer.global_step, trainer.state, trainer.ckpt_path
-    return weights(trainer.model), metrics, counts, trainer.checkpoint_callback.best_model_path, files()
+    paths = [path for path in files() if "tfevents" not in path]  # those names contain the time
+    return weights(trainer.model), metrics, counts, trainer.checkpoint_callback.best_model_path, paths
+
+def logged(trainer):
+    if isinstance(trainer.logger, L.loggers.CSVLogger):
+        return open(trainer.log_dir + "/metrics.csv").read()
+    from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+    events = EventAccumulator(trainer.log_dir).Reload()
+    return [(tag, each.step, each.value) for tag in events.Tags()["scalars"] for each in events.Scalars(tag)]
 """
 
 
 @pytest.mark.parametrize(
-    ("package", "bar"), [("lightning.pytorch", "RichProgressBar"), ("pytorch_lightning", "TQDMProgressBar")]
+    ("package", "bar", "logger"),
+    [
+        ("lightning.pytorch", "RichProgressBar", "TensorBoardLogger"),
+        ("pytorch_lightning", "TQDMProgressBar", "CSVLogger"),
+    ],
 )
-def test_lightning_is_exact_between_and_within_epochs(kernel, package, bar):
+def test_lightning_is_exact_between_and_within_epochs(kernel, package, bar, logger):
     cell = f"""
 class Save(L.callbacks.ModelCheckpoint):
     def on_train_epoch_end(self, trainer, model):
@@ -319,12 +331,13 @@ class Save(L.callbacks.ModelCheckpoint):
         reached(f"saved {{trainer.current_epoch}}", "saved 2")
 
 callbacks = [Save(save_on_train_epoch_end=True), L.callbacks.EarlyStopping("val"), L.callbacks.{bar}()]
+logger = L.loggers.{logger}("out")
 trainer = L.Trainer(
-    max_epochs=3, default_root_dir="out", accumulate_grad_batches=2, log_every_n_steps=1, callbacks=callbacks
+    max_epochs=3, logger=logger, accumulate_grad_batches=2, log_every_n_steps=1, callbacks=callbacks
 )
 trainer.fit(Lit(1, 10), loader(Noisy()), loader(rows))
 """
-    result = "summary(trainer), seen, torch.rand(1).item(), open(trainer.log_dir + '/metrics.csv').read()"
+    result = "summary(trainer), seen, torch.rand(1).item(), logged(trainer)"
     assert is_exact(resumed(kernel, LIGHTNING.format(package=package), cell, result))
     assert (times_run(kernel, 0), times_run(kernel, 9)) == (1, 1)
 
