@@ -13,6 +13,8 @@ from typing import Any, Final, NamedTuple
 from lakeshore.integrations.features import Feature
 
 CACHED_FUNCTION: Final = type(functools.cache(len))
+SAMPLE_ITEMS: Final = 256
+"""Roughly how many items `Contents.sample` examines."""
 CONTAINERS: Final[tuple[Any, ...]] = (dict, list, tuple, set, frozenset, deque)
 _OF_THE_PROCESS: Final = ("logging.", "IPython.", "ipykernel.", "lakeshore.planes.")
 
@@ -36,12 +38,18 @@ class Contents(NamedTuple):
         Returns the object whose memory it is a view of, or None.
     replace : callable, optional
         Replaces its strings and other Python objects in place.
+    sample : callable, optional
+        Quickly returns a hashable part of the data, which differs after most changes.
+    address : callable, optional
+        Returns a number that all views of the same memory have in common.
     """
 
     size_bytes: Callable[[Any], float] | None = None
     items: Callable[[Any], Collection[Any]] | None = None
     owner: Callable[[Any], object] | None = None
     replace: Callable[[Any, Replace], None] | None = None
+    sample: Callable[[Any], object] | None = None
+    address: Callable[[Any], int] | None = None
 
 
 CONTENTS: Final = Feature[Contents]("contents")

@@ -18,7 +18,7 @@ _CHANGING_METHOD: Final = re.compile(r"sort|reverse|shuffle|remove|discard|pop|c
 _CHANGING: Final = (ast.AugAssign, ast.With, ast.AsyncWith, ast.Await, ast.ClassDef)
 
 
-def _may_be_read_only(name: str | None) -> bool:
+def may_be_read_only(name: str | None) -> bool:
     """Return whether any read-only function has this name. `reuse.callees` checks whose it is."""
     tables = (facts_of(package).read_only for package in registry.imported())
     return name in OF_PYTHON or any(name in names for table in tables for names in table.values())
@@ -35,7 +35,7 @@ def only_reads(statements: Sequence[ast.stmt], defined: Container[str]) -> bool:
             return False
         if isinstance(node, ast.Call):
             name = called_name(node)
-            if name in defined or not _may_be_read_only(name):
+            if name in defined or not may_be_read_only(name):
                 return False
     return bool(statements)
 

@@ -52,6 +52,15 @@ def first_line_of(node: ast.stmt | ast.expr) -> int:
     return min(each.lineno for each in (node, *getattr(node, "decorator_list", ())))
 
 
+def source_of(statement: ast.stmt, lines: list[str]) -> str:
+    """Return the text of a top-level statement, given the lines of its cell with their line breaks."""
+    own = [
+        line.encode(errors="replace") for line in lines[first_line_of(statement) - 1 : statement.end_lineno]
+    ]
+    own[-1] = own[-1][: statement.end_col_offset]
+    return b"".join(own)[statement.col_offset :].decode()
+
+
 def parents_in(trees: Iterable[ast.AST]) -> dict[ast.AST, ast.AST]:
     """Return all nodes below the roots of some trees, each with its parent."""
     return {child: node for tree in trees for node in ast.walk(tree) for child in ast.iter_child_nodes(node)}

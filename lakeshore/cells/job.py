@@ -28,6 +28,7 @@ from lakeshore.cells.own_modules.module_use import ModuleUse
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling.picklers import digest_of
 from lakeshore.cells.pickling.table import Table, without_collections
+from lakeshore.cells.replay import run_earlier
 from lakeshore.cells.request import FORMATS, HELD_FORMAT, Cell, has_module_places, sources_of
 from lakeshore.cells.resident import live_objects
 from lakeshore.cells.resident.group_parcels import table_of
@@ -300,7 +301,10 @@ def _execute(
         modules.watching(shell),
     ):
         try:
-            error = shell.execute(cell)
+            is_resuming = session is not None and session.flow.is_skipping
+            error = run_earlier(shell, cell, sink) if "replay" in cell and not is_resuming else None
+            if error is None:
+                error = shell.execute(cell)
             os_process.exit_if_forked(sink.process, error)
             sink.finish(has_failed=error is not None)
         except JobCancelled as stopped:  # between two statements, or just after the last

@@ -19,7 +19,9 @@ FORMAT: Final = 2
 """The version of the data format that a kernel and a cell's job exchange."""
 HELD_FORMAT: Final = 3
 """The version if the data has held groups, so that earlier releases refuse it instead of ignoring them."""
-FORMATS: Final = (FORMAT, HELD_FORMAT)
+REPLAY_FORMAT: Final = 4
+"""The version if the cell has a `Replay`, for the same reason."""
+FORMATS: Final = (FORMAT, HELD_FORMAT, REPLAY_FORMAT)
 
 
 class CellSource(NamedTuple):
@@ -150,6 +152,53 @@ class Lookups(TypedDict):
     are_likely: bool
 
 
+class Repeated(TypedDict):
+    """An earlier statement that a job of a sweep runs before its cell.
+
+    Attributes
+    ----------
+    code, file, count, title
+        Its source at its original line, a file name for that, its cell's number, and its name in messages.
+    states : dict
+        The pickles of the generators and settings to apply before it, by their labels.
+    unused : list of str
+        The labels of the generators from which it must not draw.
+    only_makes_folders : bool
+        Whether it creates a directory, which its run in the notebook may have left behind.
+    """
+
+    code: str
+    file: str
+    count: int
+    title: str
+    states: dict[str, bytes]
+    unused: list[str]
+    only_makes_folders: bool
+
+
+class Replay(TypedDict):
+    """All that a job of a sweep runs before its cell.
+
+    Attributes
+    ----------
+    states : dict
+        The generators and settings to apply after the statements.
+    rebuilt : list of str
+        The variables that the statements create, and that are therefore not sent.
+    temporary : list of str
+        The variables to which they only give a former value, which must not reach the notebook.
+    digest : bytes
+        A digest of the statements and of the seeded states.
+    """
+
+    statements: list[Repeated]
+    states: dict[str, bytes]
+    rebuilt: list[str]
+    temporary: list[str]
+    repeats_effects: bool
+    digest: bytes
+
+
 class Cell(TypedDict):
     """A cell with everything that it needs on a worker, apart from the bytes of its parcel.
 
@@ -234,6 +283,20 @@ class Cell(TypedDict):
     resident: NotRequired[Residency]
     snapshots: NotRequired[Snapshots]
     lookups: NotRequired[Lookups]
+    replay: NotRequired[Replay]
+
+
+def add_replay(cell: Cell, replay: Replay) -> None:
+    """Make a cell's job run some earlier statements first."""
+    cell["format"] = REPLAY_FORMAT
+    cell["replay"] = replay
+    for each in replay["statements"]:
+        cell["sources"][each["file"]] = list(CellSource(each["count"], each["code"]))
+
+
+def replay_digest(cell: Cell) -> bytes | None:
+    """Return what identifies the statements that precede a cell in its job, if there are any."""
+    return cell["replay"]["digest"] if "replay" in cell else None
 
 
 def has_module_places(cell: Cell) -> bool:

@@ -52,6 +52,7 @@ class Trait(enum.Enum):
     IS_FILE_DATABASE = "Its connections and URLs refer to local files."
     HAS_DEFAULT_DATABASE = "Its functions run SQL on a default connection, whose state is in compiled code."
     LOGS_EACH_RUN = "Its logger has a handler for each active run, which works in no other process."
+    TRACKS_RUNS = "Its calls report experiments to a service, so a sweep does not repeat them unasked."
     INDEXES_CHEAPLY = "Taking an item of its arrays, or a column as an item or an attribute, has no effect."
 
 

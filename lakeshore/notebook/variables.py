@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Collection
 from typing import Any
 
 from lakeshore.cells.consent import consent_file, give_consent, has_consent
 from lakeshore.cells.load import load
 from lakeshore.cells.pickling.input_digests import input_digest
+from lakeshore.cells.request import cell_of
 from lakeshore.errors import PickleRefused
 from lakeshore.notebook.fetch import bring_back_all
+from lakeshore.notebook.job_refs import envelope_of
 from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.notebook.run.background_load import BackgroundLoad
 from lakeshore.notebook.run.grid.loading import adopted_values
@@ -19,6 +22,7 @@ from lakeshore.notebook.run.overwritten import overwritten_notes
 from lakeshore.notebook.run.session import session_of
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import agent_url
+from lakeshore.wire.origin import Origin
 
 
 def require_consent(shell: Any, plane: Plane, id: str | None = None, *, is_given: bool) -> None:
@@ -58,10 +62,26 @@ def load_into(
 ) -> list[str]:
     """Assign a job's variables (all, or only `names`) in the notebook, and return the lines to print."""
     if names:
-        return _load_variables(shell, plane, id, check_trust, names, now=now)
-    with adopted_values(shell.user_ns, plane, id) as adopted:
+        with _recorded(shell, plane, id, is_whole=False):
+            return _load_variables(shell, plane, id, check_trust, names, now=now)
+    with _recorded(shell, plane, id, is_whole=True), adopted_values(shell.user_ns, plane, id) as adopted:
         lines = _load_variables(shell, plane, id, check_trust, names, now=now) + adopted
     return lines + overwritten_notes(plane, id)
+
+
+def _recorded(
+    shell: Any, plane: Plane, id: str, *, is_whole: bool
+) -> contextlib.AbstractContextManager[None]:
+    """Record a load in the kernel's history, from which a later sweep starts."""
+    envelope = envelope_of(plane, id)
+    if envelope is None:
+        return contextlib.nullcontext()
+    cell = cell_of(envelope)
+    swept = {each["path"][0] for each in envelope.cfg.get("grid", {}).values()} if is_whole else set()
+    reads = [*cell["firm"], *(cell["replay"]["rebuilt"] if "replay" in cell else ())] if cell else []
+    return session_of(shell).lineage.loading(
+        Origin.of(envelope), list(filter(str.isidentifier, reads)), swept
+    )
 
 
 def _load_variables(

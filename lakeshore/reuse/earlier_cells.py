@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from lakeshore import wire
-from lakeshore.cells.request import Cell, GeneratorIdentity, cell_of
+from lakeshore.cells.request import Cell, GeneratorIdentity, cell_of, replay_digest
 from lakeshore.cells.settings import process_settings
 from lakeshore.cells.settings.environment import incidental
 from lakeshore.errors import UnpackError
@@ -172,6 +172,8 @@ def _compare_surroundings(earlier: Earlier, cell: Cell) -> None:
     on_one_side -= set(incidental()).difference(new["environment"])  # earlier releases stored these
     environment = sorted(on_one_side.union(differing_names(old["environment"], new["environment"])))
     found.changed += [f"${name}" for name in environment]
+    if replay_digest(earlier.cell) != replay_digest(cell):
+        found.changed.append("the statements that the jobs repeat")
     compare_modules(earlier.cell, cell, found)
     found.changed += [f"the version of {name}" for name in differing_names(old["versions"], new["versions"])]
     if (process_settings.SET_UP in old["settings"]) != (process_settings.SET_UP in new["settings"]):
@@ -205,7 +207,8 @@ def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs, role: repea
     for name in sorted(stored.modules):
         if old.get("other_modules", {}).get(name) != new.get("other_modules", {}).get(name):
             found.changed.append(f"the module {name}")
-    found.unsure += _differing_generators(earlier.cell, cell, stored)
+    if "replay" not in cell:  # otherwise that sets the generators
+        found.unsure += _differing_generators(earlier.cell, cell, stored)
     files = Files()
     if "shipment" in old and "shipment" in new:
         files = HostFiles(old["shipment"], new["shipment"], earlier.row, stored)

@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from itertools import islice
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from lakeshore.analysis import clock
 from lakeshore.analysis.modules import names_installed_module
@@ -22,6 +22,15 @@ from lakeshore.cells import generators
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.patching import Patches
 from lakeshore.reuse.derivations import Derivations, Entry, Trace, may_share
+from lakeshore.reuse.history.recorder import (
+    FAILED,
+    History,
+    Observation,
+    generator_resource,
+    labelled,
+    note_states,
+)
+from lakeshore.reuse.history.records import LOADS, Executed, Execution
 from lakeshore.reuse.statement import Statement
 from lakeshore.reuse.step import ModuleStates, Step
 from lakeshore.reuse.survey import home_of
@@ -29,6 +38,7 @@ from lakeshore.tracking import accesses
 from lakeshore.tracking.activity import Activity
 from lakeshore.tracking.patches import reporting_entropy
 from lakeshore.wire.last_changes import LastChange
+from lakeshore.wire.origin import Origin
 
 _MOST_REPLACED: Final = 10_000
 _RunCode = Callable[..., Awaitable[Any]]
@@ -39,7 +49,7 @@ class _Running(NamedTuple):
 
     Attributes
     ----------
-    step : Step or None
+    step, observation
         None for one of lakeshore's magics, which should not wait for its variables to be examined.
     generators : dict
         The states of the random generators before it.
@@ -48,6 +58,9 @@ class _Running(NamedTuple):
     statement: Statement
     step: Step | None
     generators: dict[str, Any]
+    record: Executed
+    observation: Observation | None
+    started: float
 
 
 class Job(NamedTuple):
@@ -61,6 +74,8 @@ class Job(NamedTuple):
         Whether a new kernel may run it again even if it has drawn random numbers.
     has_entropy : bool
         Whether it has taken random bytes from the system.
+    code, is_complete
+        The Python source of its cell, and whether that has run to its end.
     """
 
     origin: str
@@ -69,6 +84,8 @@ class Job(NamedTuple):
     changes: Mapping[str, LastChange]
     may_redraw: bool
     has_entropy: bool
+    code: str
+    is_complete: bool
 
 
 def _is_imported(name: str, value: Any) -> bool:
@@ -84,6 +101,8 @@ class Lineage:
     ----------
     variables : Derivations
         The record of each variable.
+    history : History
+        The statements in the order in which they ran.
     imports : dict
         The modules that the notebook has imported, in order, as keys.
     seeded : set of str
@@ -98,6 +117,8 @@ class Lineage:
 
     def __init__(self, shell: Any) -> None:
         self.variables = Derivations(shell)
+        self.history = History(shell)
+        self._has_loaded = False
         self.imports: dict[str, None] = {}
         self.seeded: set[str] = set()
         self.set_by_imports: set[str] = set()
@@ -135,25 +156,32 @@ class Lineage:
 
     def _recorded(self, run_code: _RunCode) -> _RunCode:
         @functools.wraps(run_code)
-        async def recorded(code: CodeType, *args: Any, **kwargs: Any) -> Any:
+        async def recorded(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
             module_origins.record_new()
             # A magic such as `%%capture` runs further statements, which count as a part of it.
             if self.is_in_statement or not self._is_on:
-                return await run_code(code, *args, **kwargs)
+                return await run_code(code, result, **kwargs)
             activity = Activity(self.set_by_imports)
             running = None
             self._job = None
+            self._has_loaded = False
             with self._never_failing():
-                running = self._start(Statement.of(code))
+                running = self._start(code, result)
+            observation = running.observation if running else None
             try:
                 self.is_in_statement = True
-                with accesses.watching(activity.note):
-                    has_failed = await run_code(code, *args, **kwargs)
+                with (
+                    accesses.watching(activity.note),
+                    observation.watching() if observation else contextlib.nullcontext(),
+                ):
+                    has_failed = await run_code(code, result, **kwargs)
             finally:
                 self.is_in_statement = False
             if running is not None:
                 with self._never_failing():
-                    self._end(running, activity, has_failed=bool(has_failed))
+                    changed = self._changed_generators(running)
+                    self._end(running, activity, changed, has_failed=bool(has_failed))
+                    self._add_to_history(running, activity, changed, has_failed=bool(has_failed))
             return has_failed
 
         return recorded
@@ -165,18 +193,71 @@ class Lineage:
             yield
         except Exception:  # noqa: BLE001 - such as a working directory that is gone
             self.variables.clear()
+            self.history.current.is_observed = False
 
-    def _start(self, statement: Statement) -> _Running:
-        step = None
+    def _start(self, code: CodeType, result: Any) -> _Running:
+        statement = Statement.of(code)
+        values = self._shell.user_ns
+        record = self.history.enter(result, code, statement)
+        step = observation = None
         if not statement.is_ours:
-            step = Step(statement, self._shell.user_ns, self.variables, self._modules)
-        return _Running(statement, step, generators.states())
+            step = Step(statement, values, self.variables, self._modules)
+            observation = Observation(record, statement, step, self.history.outlines, values)
+        return _Running(statement, step, generators.states(), record, observation, time.monotonic())
 
-    def _end(self, running: _Running, activity: Activity, *, has_failed: bool) -> None:
+    def _add_to_history(
+        self, running: _Running, activity: Activity, changed: dict[str, Any], *, has_failed: bool
+    ) -> None:
+        if self._has_loaded:
+            return
+        record = running.record
+        record.seconds = time.monotonic() - running.started
+        if self._job is not None:
+            record.source = self._job.code
+            record.is_block = True
+            record.obstacle = None if self._job.is_complete else FAILED
+            record.reads.update(self._job.given)
+            self._note_generators(record, running.generators, changed)
+            self.history.note_results(record, self._job.assigned, self._job.changes)
+        elif running.observation is not None:
+            self._note_generators(record, running.generators, changed)
+            running.observation.finish(activity, running.generators, has_failed=has_failed)
+        else:
+            record.obstacle = "is a command of lakeshore"
+            record.assigns.update(running.statement.stores)
+        self.history.add(record)
+
+    def _note_generators(self, record: Executed, before: dict[str, Any], changed: dict[str, Any]) -> None:
+        note_states(record, labelled(before), labelled(changed))
+        record.seeded.update(generator_resource(name) for name in changed if self.is_seeded(name))
+
+    @contextlib.contextmanager
+    def loading(self, origin: Origin, reads: Collection[str], swept: Collection[str]) -> Iterator[None]:
+        """Record the block as the loading of a job, which has read some variables and `swept` others."""
+        values = self._shell.user_ns
+        before = dict(values)
+        states = generators.states()
+        self._job = None
+        yield
+        self._has_loaded = True
+        with self._never_failing():
+            count = self.history.current.count
+            record = Executed(count, 1, "...", reads=set(reads), obstacle=LOADS)
+            assigned = {name for name in values if name not in before or values[name] is not before[name]}
+            job = cast("Job | None", self._job)  # the block may have set it
+            self.history.note_results(record, assigned, {*swept, *(job.changes if job else ())})
+            changed = {
+                name: state for name, state in generators.states().items() if state != states.get(name)
+            }
+            self._note_generators(record, states, changed)
+            self.history.add(record, Execution(count, origin.cell_id or None, origin.source, is_load=True))
+
+    def _end(
+        self, running: _Running, activity: Activity, changed: dict[str, Any], *, has_failed: bool
+    ) -> None:
         statement = running.statement
         step = running.step
         traits = statement.traits if step is None else step.traits
-        changed = self._changed_generators(running)
         for name, state in changed.items():
             if "seeds" in traits or generators.was_just_seeded(name, state):
                 self.seeded.add(name)

@@ -14,7 +14,7 @@ from lakeshore.analysis.parsing import WORD
 
 Trait = Literal["seeds", "asks for a GPU", "configures"]
 
-_TRAITS: Final[dict[Trait, re.Pattern[str]]] = {
+TRAITS: Final[dict[Trait, re.Pattern[str]]] = {
     "seeds": re.compile("seed|set_?state", re.IGNORECASE),
     "asks for a GPU": re.compile(
         r"is_\w*available|device_count|current_accelerator|(get|try)_\w*(device|gpu)"
@@ -78,7 +78,7 @@ class Statement(NamedTuple):
             words=words,
             texts=texts,
             imports=tuple(each.module for each in imports.direct_imports(code) if not each.is_relative),
-            traits=frozenset(trait for trait, pattern in _TRAITS.items() if any(map(pattern.search, words))),
+            traits=frozenset(trait for trait, pattern in TRAITS.items() if any(map(pattern.search, words))),
             trees=trees,
             only_assigns=found.only_assigns,
         )

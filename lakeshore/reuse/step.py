@@ -52,7 +52,13 @@ class ModuleStates:
 
 
 class Step:
-    """One statement. Create it before the statement runs, and call `record` afterwards."""
+    """One statement. Create it before the statement runs, and call `record` afterwards.
+
+    Attributes
+    ----------
+    assigned : list of str
+        The variables that it has assigned, once it is recorded.
+    """
 
     def __init__(
         self, statement: Statement, values: dict[str, Any], variables: Derivations, states: ModuleStates
@@ -61,20 +67,22 @@ class Step:
         self._values = values
         self._variables = variables
         self._states = states
-        self._reach = self._find_reach()
-        self._entries = variables.entries_of(self._reach.variables)
-        self._is_read_only = self._only_reads()
-        self._ids = {name: id(values.get(name)) for name in (*self._reach.variables, *statement.stores)}
+        self.reach = self._find_reach()
+        self._entries = variables.entries_of(self.reach.variables)
+        self.is_read_only = self._only_reads()
+        self._ids = {name: id(values.get(name)) for name in (*self.reach.variables, *statement.stores)}
         # The `id` of a freed number is soon that of another one.
         self._kept = list(filter(is_plain, map(values.get, self._ids)))
         self._contents: dict[str, bytes | None] = {}
         self._inputs: list[tuple[str, object]] = []
         self._histories: list[object] = []
+        self.assigned: list[str] = []
+        self._is_unchanged: dict[str, bool] = {}
         self._trace = Trace()
         self._has_large_own_data = False
         self._readings: list[Reading] = []
-        if statement.stores or not self._is_read_only:
-            for name in sorted(self._reach.variables):
+        if statement.stores or not self.is_read_only:
+            for name in sorted(self.reach.variables):
                 self._inputs.append((name, self._read(name)))
             self._read_modules()
             self._readings = self._readings_of_hashes()
@@ -84,6 +92,10 @@ class Step:
     def traits(self) -> frozenset[Trait]:
         """The traits of the statement, and of the notebook's functions that it reaches."""
         return self._statement.traits.union(*(entry.traits for entry in self._entries.values()))
+
+    def is_unchanged(self, name: str) -> bool | None:
+        """Return whether an input still has its content, or None if that was not compared."""
+        return self._is_unchanged.get(name)
 
     def _find_reach(self) -> Reach:
         statement = self._statement
@@ -98,14 +110,14 @@ class Step:
         return reach
 
     def _only_reads(self) -> bool:
-        kinds = (type(self._values[name]) for name in self._reach.variables)
+        kinds = (type(self._values[name]) for name in self.reach.variables)
         if any(hasattr(kind, "__next__") for kind in kinds):
             return False
-        defined = {code.co_name for code in self._reach.codes}.union(
-            name for name, found in self._reach.variables.items() if found.definitions
+        defined = {code.co_name for code in self.reach.codes}.union(
+            name for name, found in self.reach.variables.items() if found.definitions
         )
         trees = self._statement.trees
-        return only_reads(trees, defined) and Callees(trees, self._values, self._reach).are_known()
+        return only_reads(trees, defined) and Callees(trees, self._values, self.reach).are_known()
 
     def _read(self, name: str) -> object:
         """Return what identifies a variable as an input, and include its trace if that is necessary."""
@@ -113,7 +125,7 @@ class Step:
         entry = self._entries.get(name)
         content = None
         if not is_plain(value) and not _is_imported(value):
-            content = content_of(value, self._reach.variables[name], self._values)
+            content = content_of(value, self.reach.variables[name], self._values)
         self._contents[name] = content
         if entry is not None:
             entry.settle(entry.trace_of(content), content)
@@ -144,14 +156,14 @@ class Step:
 
     def _read_modules(self) -> None:
         """Add the inputs that are in the user's modules, and the settings of libraries."""
-        self._inputs += sorted(self._reach.own_code.items())
-        for label, (value, found) in sorted(self._reach.own_data.items()):
+        self._inputs += sorted(self.reach.own_code.items())
+        for label, (value, found) in sorted(self.reach.own_data.items()):
             content = content_of(value, found, self._values)
             self._inputs.append((label, content))
             self._has_large_own_data |= content is None
         if self._has_large_own_data:
             self._histories.append(self._states.own.history)
-        for package in sorted(self._reach.packages & self._states.settings.keys()):
+        for package in sorted(self.reach.packages & self._states.settings.keys()):
             self._histories += sorted(self._states.settings[package].values())
 
     def record(
@@ -160,14 +172,15 @@ class Step:
         """Record the statement's effects. `seeded` has the states of the seeded generators that it used."""
         statement = self._statement
         self._note_imports(activity)
-        if self._is_read_only and not statement.stores:
+        if self.is_read_only and not statement.stores:
             return
-        assigned = {name: self._content(name) for name in self._assigned(has_failed=has_failed)}
+        self.assigned = self._assigned(has_failed=has_failed)
+        assigned = {name: self._content(name) for name in self.assigned}
         changed = self._changed(assigned)
         if not (assigned or changed or self._has_large_own_data or statement.may_configure):
             return
 
-        texts = self._reach.texts()
+        texts = self.reach.texts()
         environ = environment.named_in(texts)
         texts.update(filter(None, environ.values()))
         has_drawn = has_drawn or (_HAS_RANDOM_HASHES and bool(self._readings))
@@ -175,11 +188,11 @@ class Step:
         has_large = any(self._is_large(name, content) for name, content in (assigned | changed).items())
         needs_files = has_drawn or bool(self._trace.draws) or has_large or self._has_large_own_data
         # In `df[df.split == "train"]`, the string is no path, and listing such a directory takes long.
-        opens_nothing = statement.is_definition or (self._is_read_only and not self._reach.codes)
+        opens_nothing = statement.is_definition or (self.is_read_only and not self.reach.codes)
         files = self._files(activity, texts, searches=needs_files and not opens_nothing)
         # If a statement only reads plain values and modules, its digests are those of earlier releases.
         origin = digest_of_repr(statement.digest, self._inputs, [], list(seeded.items()), environ)
-        if self._reach.words & _CHECKS_FOR_FILES:  # a file that only one kernel has found is a difference
+        if self.reach.words & _CHECKS_FOR_FILES:  # a file that only one kernel has found is a difference
             self._histories += sorted(files)
         shapes: frozenset[str] = frozenset()
         if has_drawn and not self._trace.draws:
@@ -234,9 +247,11 @@ class Step:
         targets = changed_by(self._statement.trees) if self._trace.draws else set()
         for name in self._entries.keys() & self._values.keys() - assigned.keys():
             before = self._contents[name]
-            if self._is_read_only or not (may_share(self._values[name]) or before is not None):
+            if self.is_read_only or not (may_share(self._values[name]) or before is not None):
                 continue
             content = None if before is None else self._content(name)
+            if before is not None:
+                self._is_unchanged[name] = content == before
             if content is None or content != before or name in targets:
                 changed[name] = content
         return changed
@@ -251,8 +266,8 @@ class Step:
         """Return where the statement depends on the seed of string hashes, which is a random number too."""
         trees = self._statement.trees
         may_have_set = (
-            not self._reach.words.isdisjoint(("set", "frozenset", "hash"))
-            or any(found.has_set for found in self._reach.surveys)
+            not self.reach.words.isdisjoint(("set", "frozenset", "hash"))
+            or any(found.has_set for found in self.reach.surveys)
             or any(isinstance(node, (ast.Set, ast.SetComp)) for tree in trees for node in ast.walk(tree))
         )
         if not may_have_set:
@@ -262,7 +277,7 @@ class Step:
 
     def _is_opaque(self, files: dict[str, FileSet]) -> bool:
         """Return whether the statement has an input that raises no audit event, and that has no record."""
-        reach = self._reach
+        reach = self.reach
         if self._statement.is_definition:
             return False
         if "getpid" in reach.words or any(found.is_connected for found in reach.surveys):
@@ -284,7 +299,7 @@ class Step:
         """Return the files that Python has opened, and those that they or strings name, for C code."""
         key = self._statement.digest.hex()
         if not searches and not self._statement.is_definition:
-            activity.note_named(self._reach.literals | self._plain_texts())
+            activity.note_named(self.reach.literals | self._plain_texts())
         files = {key: FileSet(activity.read, is_certain=True)}
         if not searches:
             return files if activity.read else {}
@@ -305,10 +320,10 @@ class Step:
 
     def _note_modules(self, trace: Trace, *, is_alone: bool) -> None:
         """Record the changes to modules. If it `is_alone`, the statement has changed no variable."""
-        if self._has_large_own_data and not self._is_read_only and not self._statement.imports:
+        if self._has_large_own_data and not self.is_read_only and not self._statement.imports:
             self._states.own = self._states.own.followed_by(replace(trace, draws=frozenset()))
         if is_alone and self._statement.may_configure and "seeds" not in self.traits:
-            for package in self._reach.packages:
+            for package in self.reach.packages:
                 # A statement that is run again with another number replaces its earlier version.
                 settings = self._states.settings.setdefault(package, {})
                 key = self._statement.words | self._statement.texts
@@ -317,7 +332,7 @@ class Step:
     def _note_changes(self, trace: Trace, changed: dict[str, bytes | None]) -> None:
         entries = [self._entries[name] for name in changed]
         # In `x += 1` or `x = x.fit()`, the former value of the name may have changed too.
-        if not self._is_read_only:
+        if not self.is_read_only:
             entries += (self._entries[name] for name in self._statement.stores & self._entries.keys())
         self._variables.spread(trace, entries)
         for name, content in changed.items():

@@ -72,9 +72,9 @@ def test_a_sweep_runs_only_its_new_combinations_and_load_takes_the_best(start):
     assert "best of 3" in kernel.run("%lakeshore load wider").text
     assert kernel.ok("lr, model, alias is model") == "(0.5, {'w': 2.0}, True)"
     text, rows = sweep(kernel, "--grid lr=[0.25,0.5]", TRAIN, "lr", "loss")
-    assert rows == [[0.25, 5.0], [0.5, 4.0]]
+    assert rows == [[0.25, 7.0], [0.5, 6.0]]
     assert "`model`" in text
-    assert kernel.ok("worst = runs.iloc[0]", "%lakeshore load worst", "lr, model") == "(0.25, {'w': 3.0})"
+    assert kernel.ok("worst = runs.iloc[0]", "%lakeshore load worst", "lr, model") == "(0.25, {'w': 1.0})"
 
 
 def test_the_value_reaches_each_kind_of_place_and_the_notebook_keeps_its_own(start):
@@ -126,9 +126,7 @@ USELESS = [
     ("lr=[1,2]", "for lr in (1, 2):\n    x = uses_lr()", "line 2 overwrites"),
     ("settings.epochs=[1,2]", "for n in (1, 2):\n    settings['epochs'] = n\n    x = settings['epochs']", "line 3 overwrites"),
     ("lr=[1,2]", "def f(lr): return lr\nx = f(1)", "never reads"),
-    ("lr=[1,2]", "x = optimizer['lr']", "`optimizer`"),
-    ("lr=[1,2]", "x = optimizer['lr']\nprint(f'lr={lr}')", "`optimizer`"),
-    ("cfg.lr=[1,2]", "x = fit(other, cfg)", "`other`"),
+    ("lr=[1,2]", "lr = 1\nx = optimizer['lr']\nprint(f'lr={lr}')", "`optimizer`"),
     ("math.tau=[1,2]", "x = math.tau", "not sent"),
     ("lr=[1] depth=[2]", "x = lr", "--grid depth"),
     ("lr=[1] --grid lr=[2]", "x = lr", "twice"),
@@ -151,8 +149,8 @@ def test_a_value_that_cannot_affect_the_cell_is_an_error_and_nothing_is_stored(s
     for values in ("range(10**9)", "range(1000000000)", "count()"):
         assert "at most 1,000" in kernel.run(f"%%lakeshore run --grid lr={values}\nx = lr").text
     assert kernel.ok("rows = %lakeshore ls", "len(rows), lr") == "(0, 9.0)"
-    text, _ = sweep(kernel, "--grid lr=[1]", "x = optimizer['lr'] * lr")
-    assert "created `optimizer`" in text
+    text, _ = sweep(kernel, "--grid lr=[1]", "lr = 2\nx = optimizer['lr'] * lr")
+    assert "`optimizer` got" in text
 
 
 def test_jobs_start_alike_from_a_held_model_and_resume_with_their_value(start):

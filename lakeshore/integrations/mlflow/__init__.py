@@ -1,8 +1,9 @@
 """The integration of MLflow."""
 
-from lakeshore.integrations.base import Integration
+from lakeshore.integrations.base import Integration, Trait
 
 INTEGRATION = Integration(
+    traits={Trait.TRACKS_RUNS},
     resumable_calls=r"mlflow\.(log_|set_|start_run|end_run)",
     public_variables=["MLFLOW_TRACKING_URI", "MLFLOW_EXPERIMENT_ID"],
 )

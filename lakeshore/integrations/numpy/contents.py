@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
+import pickle
 import sys
 from typing import Any
 
-from lakeshore.analysis.parts import CONTENTS, Contents, Replace
+from lakeshore.analysis.parts import CONTENTS, SAMPLE_ITEMS, Contents, Replace
 
 
 def _read(array: Any, name: str) -> Any:
@@ -28,6 +29,20 @@ def _replace(array: Any, replace: Replace) -> None:
             array[index] = item
 
 
-_ARRAY = Contents(lambda array: _read(array, "nbytes"), _items, lambda array: _read(array, "base"), _replace)
+def _sample(array: Any) -> object:
+    plain = sys.modules["numpy"].asarray(array)
+    step = plain.size // SAMPLE_ITEMS + 1
+    while math.gcd(step, plain.size or 1) > 1:  # it would skip some columns entirely
+        step += 1
+    return plain.shape, plain.flat[::step].tobytes()
+
+
+_ARRAY = Contents(
+    lambda array: _read(array, "nbytes"), _items, lambda array: _read(array, "base"), _replace, _sample
+)
 CONTENTS.add("numpy:ndarray", _ARRAY)
 CONTENTS.add("numpy:memmap", _ARRAY._replace(size_bytes=lambda _: math.inf))
+CONTENTS.add("numpy.random:Generator", Contents(sample=lambda rng: pickle.dumps(rng.bit_generator.state)))
+CONTENTS.add(
+    "numpy.random:RandomState", Contents(sample=lambda rng: pickle.dumps(rng.get_state(legacy=False)))
+)

@@ -1,10 +1,10 @@
-"""Replace the strings in data frames and series."""
+"""Sample data frames and series, and replace their strings."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from lakeshore.analysis.parts import CONTENTS, Contents, Replace
+from lakeshore.analysis.parts import CONTENTS, SAMPLE_ITEMS, Contents, Replace
 
 
 def _replacements(column: Any, replace: Replace) -> list[Any] | None:
@@ -25,5 +25,15 @@ def _replace_in_frame(frame: Any, replace: Replace) -> None:
             frame.iloc[:, index] = items
 
 
-CONTENTS.add("pandas:Series", Contents(replace=_replace_in_series))
-CONTENTS.add("pandas:DataFrame", Contents(replace=_replace_in_frame))
+def _sample(table: Any) -> object:
+    rows = table.iloc[:: table.size // SAMPLE_ITEMS + 1]
+    items = (
+        *rows.to_numpy(dtype=object).flat[: 4 * SAMPLE_ITEMS],
+        *rows.index,
+        *rows.axes[-1][:SAMPLE_ITEMS],
+    )
+    return table.shape, repr([item for item in items if type(item) in (int, float, bool, str)])
+
+
+CONTENTS.add("pandas:Series", Contents(replace=_replace_in_series, sample=_sample))
+CONTENTS.add("pandas:DataFrame", Contents(replace=_replace_in_frame, sample=_sample))

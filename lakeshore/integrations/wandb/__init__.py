@@ -3,5 +3,7 @@
 from lakeshore.integrations.base import Integration, Trait
 
 INTEGRATION = Integration(
-    traits={Trait.LOGS_EACH_RUN}, resumable_calls=r".*", service_variables=["WANDB_SERVICE"]
+    traits={Trait.LOGS_EACH_RUN, Trait.TRACKS_RUNS},
+    resumable_calls=r".*",
+    service_variables=["WANDB_SERVICE"],
 )

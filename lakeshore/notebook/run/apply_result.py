@@ -105,6 +105,8 @@ class ResultApplier:
             changes=changes,
             may_redraw=bool(unstored_by(ending)),
             has_entropy=ending.get("has_entropy", False),
+            code=cell["code"],
+            is_complete=is_complete,
         )
         lineage.note_job(job)
         return applied

@@ -8,7 +8,7 @@ import re
 import sys
 import tokenize
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib.util import find_spec
 from io import StringIO
 from itertools import takewhile
@@ -20,7 +20,9 @@ from IPython.core.error import UsageError
 from lakeshore.analysis.cell_names import CellNames, Magic
 from lakeshore.analysis.imports import modules_named_by
 from lakeshore.analysis.modules import names_installed_module
-from lakeshore.analysis.parsing import compile_tree
+from lakeshore.analysis.parsing import compile_tree, is_future_import
+from lakeshore.analysis.syntax import parsed
+from lakeshore.cells.request import Replay
 from lakeshore.integrations import registry
 from lakeshore.integrations.features import Feature
 from lakeshore.notebook.submit.source import FUTURES
@@ -49,7 +51,9 @@ class Code:
     reads, mentions, deletes, reads_any, own
         See `lakeshore.analysis.cell_names.CellNames`.
     inner : list of str
-        The Python source within its magics, such as ``%%time``.
+        The Python source within its magics, such as ``%%time``, and that of its `replay`.
+    replay : Replay or None
+        The earlier statements that a job of a sweep runs first.
     """
 
     text: str
@@ -62,11 +66,13 @@ class Code:
     own: set[str]
     inner: list[str]
     has_magics: bool
+    replay: Replay | None = None
 
     @property
     def texts(self) -> list[str]:
         """The string literals in the cell."""
-        constants = (node.value for node in ast.walk(self.tree) if isinstance(node, ast.Constant))
+        tree = ast.Module([*_statements_of(self.replay), *self.tree.body], [])
+        constants = (node.value for node in ast.walk(tree) if isinstance(node, ast.Constant))
         return [value for value in constants if isinstance(value, str)]
 
     @property
@@ -144,6 +150,29 @@ def read(shell: Any, body: str, *, filename: str, flags: int, has_header: bool =
         inner=[ast.unparse(each) for each in names.inner],
         has_magics=bool(names.magics),
     )
+
+
+def after(shell: Any, replay: Replay | None, code: Code) -> Code:
+    """Return a cell that follows some earlier statements, and therefore needs their inputs too."""
+    if replay is None:
+        return code
+    own = [each for each in code.tree.body if not is_future_import(each)]
+    names = names_in(shell, ast.Module([*_statements_of(replay), *own], []))
+    return replace(
+        code,
+        reads={name: line for name, line in names.reads.items() if name not in replay["rebuilt"]},
+        mentions=names.mentions,
+        deletes=names.deletes,
+        reads_any=names.reads_any,
+        own=names.own.difference(replay["temporary"]),
+        inner=[*(each["code"] for each in replay["statements"]), *map(ast.unparse, names.inner)],
+        has_magics=bool(names.magics),
+        replay=replay,
+    )
+
+
+def _statements_of(replay: Replay | None) -> list[ast.stmt]:
+    return [node for each in (replay["statements"] if replay else ()) for node in parsed(each["code"])]
 
 
 def names_in(shell: Any, tree: ast.Module) -> CellNames:

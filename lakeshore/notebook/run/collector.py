@@ -79,6 +79,8 @@ class Collector:
 
     def collect(self, code: Code, without: Collection[str]) -> Lookups:
         """Add the settings and the variables for a cell, `without` some spare ones."""
+        for name in code.replay["rebuilt"] if code.replay else ():
+            self._variables.pop(name, None)
         guesses = Guesses(code, self._variables)
         self._required = code.reads.keys()
         for name, value in read_settings(self._shell).items():

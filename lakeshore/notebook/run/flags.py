@@ -78,6 +78,12 @@ def add_run(p: Parser) -> None:
         help="start one background job for each value of a variable or an entry, such as lr=[0.1,0.01] or "
         "cfg.lr=[0.1,0.01]. Repeat this option to run all combinations.",
     )
+    add(
+        "--repeat-effects",
+        action="store_true",
+        help="with --grid, let each job repeat the earlier statements that it needs even if they act outside "
+        "its directory, for example by running a program or sending a POST request",
+    )
     p.refuse("--detach", "To go on working while the cell runs, use --background")
     p.refuse("--wait", "The cell waits for its job, unless you add --background")
     p.refuse("--gpu", GPU_ADVICE)

@@ -80,6 +80,7 @@ class InPlace:
         """Return what the job's code would get from the notebook now."""
         cell = self._job.cell
         code = cell_code.read(self._shell, cell["code"], filename=cell["file"], flags=0, has_header=False)
+        code = cell_code.after(self._shell, cell.get("replay"), code)
         options = JobOptions(is_hosted=False)  # no file is sent
         try:
             inputs = collect_reachable(self._ledger, self._link, code, cell["count"], options)

@@ -20,7 +20,7 @@ from lakeshore.analysis.parsing import parse_source
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer, Parcel, references_digest
 from lakeshore.cells.pickling.table import Table, without_collections
-from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource, VariableIdentity
+from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource, VariableIdentity, add_replay
 from lakeshore.cells.settings import environment, unread
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.errors import CaptureError
@@ -239,6 +239,8 @@ def collect(
         may_retry=options.may_retry,
         lookups=lookups,
     )
+    if code.replay is not None:
+        add_replay(cell, code.replay)
     notes = [left_behind_note(label, "notebook") for label in packer.left_behind]
     notes += unread.take_notes("notebook", "job")
     notes += own.notes(collector.modules, table, packer)

@@ -22,8 +22,11 @@ from lakeshore.integrations.base import Role
 from lakeshore.notebook.held.placeholder import Placeholder, claim_of
 from lakeshore.notebook.run import code as cell_code
 from lakeshore.notebook.run.grid import places
+from lakeshore.notebook.run.grid.edits import Edit, adding_keyword, edited, end_of, replacing
 from lakeshore.notebook.run.grid.effects import Effect
 from lakeshore.notebook.run.grid.reach import Reach
+from lakeshore.notebook.run.grid.replay import replay_of
+from lakeshore.notebook.run.grid.upstream import Upstream
 from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.notebook.tables import say
 from lakeshore.text import one_line
@@ -80,19 +83,13 @@ Point = tuple[Value, ...]
 """One value of each axis."""
 
 
-class _Edit(NamedTuple):
-    """New text for the bytes from `start` to `end` of some code, each given as a line and a column."""
-
-    start: tuple[int, int]
-    end: tuple[int, int]
-    text: str
-
-
 class Grid:
     """The checked axes of a sweep of one cell.
 
     Attributes
     ----------
+    upstream : Upstream
+        The earlier statements that the jobs repeat.
     notes : list of str
         Warnings about values that may affect only a part of what the user expects.
 
@@ -102,7 +99,9 @@ class Grid:
         If an option is invalid, or its value cannot affect the cell.
     """
 
-    def __init__(self, shell: Any, code: cell_code.Code, options: Sequence[tuple[str, str]]) -> None:
+    def __init__(
+        self, shell: Any, code: cell_code.Code, options: Sequence[tuple[str, str]], *, repeats_effects: bool
+    ) -> None:
         self.notes: list[str] = []
         self._shell = shell
         self._code = code
@@ -113,6 +112,23 @@ class Grid:
             _fetch_owner(shell.user_ns, path)
         self._reach = Reach(shell, cell_code.names_in(shell, self._tree).reads)
         self.axes = [self._axis(path, *option) for path, option in zip(paths, options, strict=True)]
+        outer = (axis for axis in self.axes if axis.is_in_notebook)
+        values = {axis.path: [each.value for each in axis.values] for axis in outer}
+        self.upstream = Upstream(shell, code, self._reach, values, repeats_effects=repeats_effects)
+        for axis in self.axes:
+            self._check_effect(axis)
+
+    def _check_effect(self, axis: Axis) -> None:
+        path = axis.path
+        self.upstream.check_loaded(path)
+        effect = Effect(self._shell, self._tree, self._reach, path, axis.top)
+        note = effect.check(
+            self.upstream.built_before(path),
+            is_declared=axis.top is not None and self._is_field(path, axis.top),
+            is_passed_on=self.upstream.reaches_cell(path),
+        )
+        if note is not None:
+            self.notes.append(note)
 
     def _axis(self, path: Path, written: str, source: str) -> Axis:
         namespace = self._shell.user_ns
@@ -127,10 +143,6 @@ class Grid:
                     undo()
             except places.NoSuchPart as error:
                 raise UsageError(f"--grid {written}: {error}") from None
-        effect = Effect(self._shell, self._tree, self._reach, path, top)
-        note = effect.check(is_declared=top is not None and self._is_field(path, top))
-        if note is not None:
-            self.notes.append(note)
         return Axis(path, written, values, top, is_in_notebook)
 
     @contextlib.contextmanager
@@ -138,32 +150,30 @@ class Grid:
         """Give the notebook the values of a point during the block. Yield the cell's code with its values."""
         namespace = self._shell.user_ns
         edits = []
+        sources = {}
+        replays = self.upstream.is_needed()
         with contextlib.ExitStack() as stack:
             for number, (axis, value) in enumerate(zip(self.axes, point, strict=True)):
-                if axis.is_in_notebook:
+                if axis.is_in_notebook and not replays:
                     stack.callback(places.swap(namespace, axis.path, value.value))
-                if axis.top is None:
-                    continue
-                source = value.literal or f"{_LENT_PREFIX}{number}"
+                source = sources[axis.path] = value.literal or f"{_LENT_PREFIX}{number}"
                 if value.literal is None:
                     stack.callback(places.swap(namespace, (source,), value.value))
-                edits.append(self._edit(axis, axis.top, source))
-            yield self._with_edits(edits) if edits else self._code
+                if axis.top is not None:
+                    edits.append(self._edit(axis, axis.top, source))
+            code = self._with_edits(edits) if edits else self._code
+            yield cell_code.after(self._shell, replay_of(self.upstream, sources) if replays else None, code)
 
-    def _edit(self, axis: Axis, top: TopValue, source: str) -> _Edit:
+    def _edit(self, axis: Axis, top: TopValue, source: str) -> Edit:
         node = top.node
         if top.path == axis.path:
-            return _replacing(node, source)
+            return replacing(node, source)
         key = axis.path[-1]
         if isinstance(node, ast.Call) and self._is_field(axis.path, top):
             # The class may be frozen, or derive other fields from this one.
-            line, column = _end_of(node)
-            start = (line, column - 1)
-            if node.keywords:
-                start = (node.keywords[0].lineno, node.keywords[0].col_offset)
-            return _Edit(start, start, f"{key}={source}, ")
-        end = _end_of(self._tree.body[top.index_in_cell])
-        return _Edit(end, end, f"; {axis.written} = {source}")
+            return adding_keyword(node, str(key), source)
+        end = end_of(self._tree.body[top.index_in_cell])
+        return Edit(end, end, f"; {axis.written} = {source}")
 
     def _is_field(self, path: Path, top: TopValue) -> bool:
         """Return whether an assignment calls a dataclass to which the path's value could be passed."""
@@ -180,9 +190,9 @@ class Grid:
         cls = self._shell.user_ns.get(name)
         return dataclasses.is_dataclass(cls) and path[-1] in [each.name for each in dataclasses.fields(cls)]
 
-    def _with_edits(self, edits: list[_Edit]) -> cell_code.Code:
+    def _with_edits(self, edits: list[Edit]) -> cell_code.Code:
         shell = self._shell
-        text = _with_innermost(shell, self._code.text, _edited(self._text, edits))
+        text = _with_innermost(shell, self._code.text, edited(self._text, edits))
         file = self._code.compiled.co_filename
         return cell_code.read(
             shell, text, filename=file, flags=shell.compile.flags & FUTURES, has_header=False
@@ -294,26 +304,4 @@ def _with_innermost(shell: Any, text: str, inner: str) -> str:
     if body is None:
         return inner
     replacement = _with_innermost(shell, shell.transform_cell(body.value), inner)
-    return _edited(text, [_replacing(body, repr(replacement))])
-
-
-def _end_of(node: ast.expr | ast.stmt | ast.keyword) -> tuple[int, int]:
-    return node.end_lineno or 0, node.end_col_offset or 0
-
-
-def _replacing(node: ast.expr | ast.stmt, source: str) -> _Edit:
-    """Return the edit that replaces an expression, and keeps the numbers of the later lines."""
-    breaks = "\n" * (_end_of(node)[0] - node.lineno)
-    return _Edit((node.lineno, node.col_offset), _end_of(node), f"({source}{breaks})" if breaks else source)
-
-
-def _edited(text: str, edits: list[_Edit]) -> str:
-    data = text.encode()
-    lines = data.split(b"\n")
-
-    def offset(line: int, column: int) -> int:
-        return sum(len(each) + 1 for each in lines[: line - 1]) + column
-
-    for edit in sorted(edits, reverse=True):
-        data = data[: offset(*edit.start)] + edit.text.encode() + data[offset(*edit.end) :]
-    return data.decode()
+    return edited(text, [replacing(body, repr(replacement))])

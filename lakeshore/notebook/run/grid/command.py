@@ -17,7 +17,9 @@ from lakeshore import wire
 from lakeshore.analysis.top_values import name_of
 from lakeshore.cells import generators
 from lakeshore.cells.parameters import parameters_of
+from lakeshore.cells.request import replay_digest
 from lakeshore.cells.settings import process_settings
+from lakeshore.errors import CaptureError
 from lakeshore.notebook.run import background
 from lakeshore.notebook.run.apply_result import ledger_of
 from lakeshore.notebook.run.grid.axes import JOB_LIMIT, MOST_JOBS, Grid, Point
@@ -67,7 +69,8 @@ class GridRun:
         self._cell = cell
         self._options = options
         self._plane = plane
-        self._grid = Grid(shell, cell.code, options.grid)
+        _import_generators(cell.code.imports)
+        self._grid = Grid(shell, cell.code, options.grid, repeats_effects=options.repeat_effects)
         self._reuse = Reuse(shell, plane, queue)
         self._notes = list(self._grid.notes)
         self._read: set[str] = set()
@@ -76,7 +79,6 @@ class GridRun:
     def run(self) -> None:
         """Submit the new jobs, all or none of them, and show them together with the reused ones."""
         points = self._points()
-        _import_generators(self._cell.code.imports)
         with ledger_of(self._shell).revealed():
             if not self._options.fresh:
                 self._find_earlier(points)
@@ -88,6 +90,7 @@ class GridRun:
             ids = reused | self._submit(new, reused, name)
         ordered = [ids[number] for number in range(len(points))]
         self._shell.user_ns["_lakeshore"] = ordered
+        self._run.notes += self._grid.upstream.notes()
         self._run.notes += [*dict.fromkeys(self._notes), *self._unloaded_notes(ordered)]
         self._run.notes += self._reuse.notes(len(points))
         if len(ordered) > 1:
@@ -127,9 +130,17 @@ class GridRun:
     @contextlib.contextmanager
     def _inputs_at(self, point: Point) -> Iterator[tuple[Prepared, Inputs]]:
         """Yield the cell and its inputs. They share the notebook's memory, so use them in the block."""
-        with self._grid.applied(point) as code:
-            cell = self._cell._replace(code=code, key=self._cell.key._replace(tag=self._tag_of(point)))
-            inputs = self._run.collect(cell)
+        with contextlib.ExitStack() as stack:
+            inputs = None
+            while inputs is None:
+                code = stack.enter_context(self._grid.applied(point))
+                cell = self._cell._replace(code=code, key=self._cell.key._replace(tag=self._tag_of(point)))
+                try:
+                    inputs = self._run.collect(cell)
+                except CaptureError:
+                    stack.close()
+                    if not self._grid.upstream.rebuild_unsent():
+                        raise
             self._notes += inputs.notes
             self._read.update(inputs.names, code.reads)
             yield cell, inputs
@@ -175,7 +186,9 @@ class GridRun:
             name = name_of(axis.path)
             labels[name] = value.label
             swept[name] = Swept(
-                path=list(axis.path), literal=value.literal, is_in_notebook=axis.is_in_notebook
+                path=list(axis.path),
+                literal=value.literal,
+                is_in_notebook=axis.is_in_notebook and "replay" not in inputs.cell,
             )
         parameters = parameters_of(inputs.cell, self._shell.user_ns, inputs.job_inputs.claims)
         # The swept values come first, because listings show only the beginning.
@@ -188,7 +201,7 @@ def _fingerprint(inputs: Inputs) -> str:
     identity = inputs.cell["identity"]
     contents = {name: variable["content"] for name, variable in identity["variables"].items()}
     others = identity["environment"], identity["settings"], identity.get("other_modules")
-    return repr((inputs.cell["code"], contents, others))
+    return repr((inputs.cell["code"], replay_digest(inputs.cell), contents, others))
 
 
 def _import_generators(imports: list[str]) -> None:

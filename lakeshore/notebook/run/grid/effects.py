@@ -12,14 +12,14 @@ from typing import Any, Final, NoReturn
 
 from IPython.core.error import UsageError
 
-from lakeshore.analysis.parsing import parse_cell
 from lakeshore.analysis.scopes import DEFINITIONS, as_module, bindings, loads, own_nodes
-from lakeshore.analysis.syntax import Function, functions_of, parents_in
-from lakeshore.analysis.top_values import Path, TopValue, assigned_values, name_of, top_values
+from lakeshore.analysis.syntax import functions_of, parents_in
+from lakeshore.analysis.top_values import Path, TopValue, name_of, top_values
 from lakeshore.integrations.features import Feature
 from lakeshore.notebook.run.code import names_in
 from lakeshore.notebook.run.grid import places
 from lakeshore.notebook.run.grid.reach import Reach
+from lakeshore.notebook.run.grid.sites import only_stores
 from lakeshore.notebook.run.grid.uses import Kind, Use, UseFinder
 from lakeshore.notebook.run.notes import listed
 from lakeshore.text import nearest
@@ -54,18 +54,23 @@ class Effect:
             self._rest = [each for each in definitions if each.name != self._root]
             self._rest += tree.body[top.index_in_cell + 1 :]
 
-    def check(self, *, is_declared: bool) -> str | None:
+    def check(self, users: list[str], *, is_declared: bool, is_passed_on: bool) -> str | None:
         """Raise `UsageError` if the value cannot affect the cell. Return a warning if it does so in part.
 
-        `is_declared` tells whether the path is a field of a dataclass that the cell creates.
+        Parameters
+        ----------
+        users : list of str
+            The cell's inputs that were created before the swept assignment, from an earlier value.
+        is_declared : bool
+            Whether the path is a field of a dataclass that the cell creates.
+        is_passed_on : bool
+            Whether the value reaches the cell through the statements that the jobs repeat.
         """
-        kinds = self._kinds()
-        users = self._earlier_users()
+        kinds = {Kind.READS} if is_passed_on else self._kinds()
+        too_early = f"{listed(users)} got the value of an earlier assignment of `{self._name}`"
+        fix = f"Assign `{self._name}` only once, or create {listed(users)} after its last assignment"
         if users and not kinds & {Kind.READS, Kind.MAY_READ}:
-            self._refuse(
-                f"it was only used to create {listed(users)} in an earlier cell, so all jobs would do the "
-                f"same. Move the code that creates {listed(users)} into this cell."
-            )
+            self._refuse(f"{too_early}, so all jobs would do the same. {fix}.")
         if not kinds:
             self._refuse(f"the cell never reads it.{self._suggestion()}")
         is_unknown_entry = self._top is not None and self._top.path != self._path and not is_declared
@@ -76,12 +81,9 @@ class Effect:
             )
         if kinds == {Kind.PRINTS}:
             return f"the cell only prints `{self._name}`, so its value does not change any variable"
-        if not users:
-            return self._fixed_part_warning()
-        return (
-            f"an earlier cell created {listed(users)} from the notebook's `{self._name}`, and the sweep does "
-            f"not repeat that. If it should, move that line into this cell"
-        )
+        if users:
+            return f"{too_early}, which the sweep does not replace. {fix}"
+        return None if is_passed_on else self._fixed_part_warning()
 
     def _fixed_part_warning(self) -> str | None:
         """Warn if an object that the cell reads has already used the setting, and will not read it again."""
@@ -109,7 +111,7 @@ class Effect:
 
     def _kinds(self) -> set[Kind]:
         """Return how the cell uses the value. Raise if it overwrites it first."""
-        names = names_in(self._shell, as_module(*self._stand_ins(), *self._rest))
+        names = names_in(self._shell, as_module(*self._reach.stand_ins(without=self._root), *self._rest))
         is_known = self._top is not None or self._root in self._shell.user_ns
         is_dynamic = names.reads_any or self._reach.reads_any or self._root in names.mentions
         if (is_dynamic and is_known) or self._is_shared() or self._is_used_at_top():
@@ -132,15 +134,6 @@ class Effect:
             "top of the cell or in an earlier cell."
         )
 
-    def _stand_ins(self) -> list[ast.stmt]:
-        """Return a function for each of the notebook's variables, which reads the same globals as it may."""
-        lines = [
-            f"def {name}(): {', '.join(sorted(reads))}"
-            for name, reads in self._reach.reads.items()
-            if reads and name != self._root
-        ]
-        return ast.parse("\n".join(lines)).body
-
     def _is_shared(self) -> bool:
         """Return whether another variable of the cell contains the value's owner, as a model its config."""
         if len(self._path) == 1 or (self._top is not None and self._root not in self._reach.reads):
@@ -161,15 +154,10 @@ class Effect:
             return self._path[-1] in loads(statement) or "__post_init__" in bindings(statement)
         for node in ast.walk(statement):
             if isinstance(node, ast.Call) and any(each.value is self._top.node for each in node.keywords):
-                return not self._only_stores(node.func) and self._root in loads(as_module(*self._rest))
+                return not only_stores(node, self._shell.user_ns) and self._root in loads(
+                    as_module(*self._rest)
+                )
         return False
-
-    def _only_stores(self, callee: ast.expr) -> bool:
-        name = ast.unparse(callee)
-        if name.rpartition(".")[2] in ("dict", "Namespace", "SimpleNamespace"):
-            return True
-        cls = self._shell.user_ns.get(name)
-        return hasattr(cls, "__dataclass_fields__") and not hasattr(cls, "__post_init__")
 
     def _finder(self, tree: ast.Module) -> UseFinder:
         namespace = self._shell.user_ns
@@ -209,24 +197,3 @@ class Effect:
                 return None
             statement = parents[statement]
         return first.node
-
-    def _earlier_users(self) -> list[str]:
-        """Return the cell's inputs that an earlier cell has created from the value, such as an optimizer."""
-        wanted = self._reach.reads.keys() - {self._root}
-        users = []
-        for text in reversed(self._shell.history_manager.input_hist_raw[:-1]):
-            tree = parse_cell(text) if any(name in text for name in wanted) else None
-            if tree is None:
-                continue
-            latest = {each.path[0]: each.node for each in assigned_values(tree) if len(each.path) == 1}
-            for name in wanted & latest.keys():
-                uses = self._finder(as_module()).uses_in(_evaluated(latest[name]), self._root)
-                if any(use.kind is Kind.READS for use in uses):
-                    users.append(name)
-            wanted -= bindings(tree).keys()
-        return sorted(users)
-
-
-def _evaluated(value: ast.AST) -> list[ast.AST]:
-    """Return an assigned value, unless it has a function, which reads its variables only later."""
-    return [] if any(isinstance(node, Function) for node in ast.walk(value)) else [value]

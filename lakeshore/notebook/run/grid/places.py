@@ -72,14 +72,19 @@ def _put(namespace: dict[str, Any], path: Path, value: Any) -> None:
             raise NoSuchPart(f"`{name_of(path)}` cannot be set ({type(error).__name__}: {error}).") from None
 
 
+def is_attribute(owner: Any, step: str | int) -> bool:
+    """Return whether an instance stores an attribute itself."""
+    return not isinstance(owner, type) and step in attributes_of(owner)
+
+
 def _set(owner: Any, step: str | int, value: Any) -> None:
-    is_attribute = not isinstance(owner, type) and step in attributes_of(owner)
-    if is_attribute:
+    is_own = is_attribute(owner, step)
+    if is_own:
         object.__setattr__(owner, str(step), value)  # a frozen class only refuses in its own method
     # Some dicts have each entry as an attribute too.
-    if isinstance(step, int) or (isinstance(owner, MutableMapping) and (step in owner or not is_attribute)):
+    if isinstance(step, int) or (isinstance(owner, MutableMapping) and (step in owner or not is_own)):
         owner[step] = value
-    elif not is_attribute:
+    elif not is_own:
         setattr(owner, step, value)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 from collections.abc import Iterable
 from types import CodeType
 from typing import Any
@@ -68,3 +69,12 @@ class Reach:
     def readers_of(self, name: str) -> list[CodeType]:
         """Return the code of the functions that read a global."""
         return [code for code in self._codes if name in bytecode.globals_read(code)]
+
+    def stand_ins(self, without: str = "") -> list[ast.stmt]:
+        """Return a function for each of the notebook's variables, which reads the same globals as it may."""
+        lines = [
+            f"def {name}(): {', '.join(sorted(reads))}"
+            for name, reads in self.reads.items()
+            if reads and name != without
+        ]
+        return ast.parse("\n".join(lines)).body

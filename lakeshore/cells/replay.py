@@ -1,0 +1,114 @@
+"""Run the earlier statements that a job of a sweep repeats before its cell."""
+
+from __future__ import annotations
+
+import contextlib
+import pickle
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final, cast
+
+from lakeshore.cells import generators
+from lakeshore.cells.request import Cell, Repeated
+from lakeshore.cells.settings import process_settings
+from lakeshore.cells.shell import JobShell
+from lakeshore.errors import LakeshoreError
+from lakeshore.tracking import accesses
+from lakeshore.tracking.outside import Outside
+from lakeshore.worker import output
+
+_OUTPUT: Final = frozenset({"write", "show", "display", "output", "clear", "record", "observe", "progress"})
+
+
+class _Stopped(BaseException):
+    """Prevents an effect. Neither the audit hook nor the user's ``except Exception`` catches it."""
+
+
+class _Muted:
+    """A job's sink without its output. A thread that a statement starts may keep it for longer."""
+
+    def __init__(self, sink: output.Sink) -> None:
+        vars(self).update(sink=sink, is_muted=True)
+
+    def __getattr__(self, name: str) -> Any:
+        return (lambda *_, **__: None) if self.is_muted and name in _OUTPUT else getattr(self.sink, name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self.sink, name, value)
+
+
+def run_earlier(shell: JobShell, cell: Cell, sink: output.Sink) -> BaseException | None:
+    """Run the statements of ``cell["replay"]``. Return the error that one of them raised, or None."""
+    replay = cell["replay"]
+    namespace = shell.user_ns
+    given = {name: namespace[name] for name in replay["temporary"] if name in namespace}
+    with _apart_from_the_cell(shell, sink):
+        for statement in replay["statements"]:
+            _set_states(statement["states"])
+            error = _run(shell, cell, statement)
+            if error is not None:
+                return error
+    for name in replay["temporary"]:
+        namespace.pop(name, None)
+    namespace.update(given)
+    _set_states(replay["states"])
+    return None
+
+
+@contextlib.contextmanager
+def _apart_from_the_cell(shell: JobShell, sink: output.Sink) -> Iterator[None]:
+    """Add no save points in the block, and keep its output out of the cell's log and curves."""
+    muted = _Muted(sink)
+    token = output.current.set(cast("output.Sink", muted))
+    rewrite = shell.rewrite
+    shell.rewrite = None
+    try:
+        yield
+    finally:
+        shell.rewrite = rewrite
+        shell.values = []
+        vars(muted)["is_muted"] = False
+        output.current.reset(token)
+
+
+def _set_states(states: dict[str, bytes]) -> None:
+    for label, state in states.items():
+        with contextlib.suppress(ImportError):  # the statements cannot use that library either
+            process_settings.put(label, pickle.loads(state))  # noqa: S301 - as trusted as the cell's code
+
+
+def _stop(effect: str) -> None:
+    raise _Stopped(effect)
+
+
+def _run(shell: JobShell, cell: Cell, statement: Repeated) -> BaseException | None:
+    """Run a statement, which may do something with this job's value that it did not do in the notebook."""
+    before = generators.states()
+    shell.compile.next_name = statement["file"]
+    shell.compile.flags = cell["flags"]
+    shell.execution_count = statement["count"]
+    with contextlib.ExitStack() as stack:
+        if not cell["replay"]["repeats_effects"]:
+            outside = Outside(_stop, str(Path.cwd()), cell["folder"])
+            stack.enter_context(accesses.watching_events(outside.on_event))
+            stack.enter_context(accesses.watching(outside.on_access))
+        result = shell.run_cell(statement["code"], silent=True)
+    error: BaseException | None = result.error_before_exec or result.error_in_exec
+    if isinstance(error, FileExistsError) and statement["only_makes_folders"]:
+        shell.traceback = []
+        return None
+    if isinstance(error, _Stopped):
+        shell.traceback = []
+        return LakeshoreError(
+            f"{statement['title']} was stopped, because it {error}. To let each job of the sweep do that, "
+            "add --repeat-effects."
+        )
+    after = generators.states()
+    used = {process_settings.generator_label(name) for name in before if before[name] != after.get(name)}
+    if error is None and used.intersection(statement["unused"]):
+        return LakeshoreError(
+            f"{statement['title']} draws random numbers with this job's value, but not with the notebook's, "
+            "so later values would differ from those of Run All. Run the notebook with this job's value, "
+            "and start the sweep again."
+        )
+    return error

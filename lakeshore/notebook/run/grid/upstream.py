@@ -1,0 +1,309 @@
+"""Decide which earlier statements the jobs of a sweep repeat. See `lakeshore.reuse.history`."""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import json
+import pathlib
+from collections.abc import Collection, Mapping
+from typing import Any, Final
+
+from IPython.core.error import UsageError
+
+from lakeshore.analysis.parsing import WORD
+from lakeshore.analysis.scopes import as_module, own_nodes
+from lakeshore.analysis.top_values import Path, name_of
+from lakeshore.cells import generators
+from lakeshore.cells.pickling.input_digests import input_digest
+from lakeshore.notebook.held.placeholder import Placeholder, claim_of
+from lakeshore.notebook.origin import notebook_path
+from lakeshore.notebook.run.code import Code, names_in
+from lakeshore.notebook.run.grid import places
+from lakeshore.notebook.run.grid.reach import Reach
+from lakeshore.notebook.run.grid.refusals import RUN_ALL, refusal, stale_cache, title_of
+from lakeshore.notebook.run.grid.sites import Sites
+from lakeshore.notebook.run.grid.uses import Kind, UseFinder
+from lakeshore.notebook.run.notes import listed
+from lakeshore.notebook.run.session import session_of
+from lakeshore.reuse import reach as statement_reach
+from lakeshore.reuse.history.flow import Flow, Source, Sweep
+from lakeshore.reuse.history.inferred import Completed
+from lakeshore.reuse.history.order import notebook_above
+from lakeshore.reuse.history.plan import Lost, Plan
+from lakeshore.reuse.history.recorder import labelled
+from lakeshore.reuse.history.records import (
+    ANY_FILE,
+    FILE,
+    FOLDERS,
+    OF_PROGRAMS,
+    STATE,
+    Executed,
+    Execution,
+    packed_states,
+)
+from lakeshore.reuse.history.written import READS_FILES
+from lakeshore.reuse.survey import CODE, survey
+
+_QUICK_SECONDS: Final = 5.0
+"""How long a statement may take that is only repeated so that `load` can bring its result."""
+_MOST_NAMED: Final = 20
+
+
+class Upstream:
+    """What precedes the cell of one sweep.
+
+    Parameters
+    ----------
+    values : mapping
+        The values of each swept path that the cell takes from the notebook.
+
+    Raises
+    ------
+    UsageError
+        If the jobs cannot equal Run All.
+    """
+
+    def __init__(
+        self, shell: Any, code: Code, reach: Reach, values: Mapping[Path, list[Any]], *, repeats_effects: bool
+    ) -> None:
+        self.repeats_effects = repeats_effects
+        self._namespace = shell.user_ns
+        history = session_of(shell).lineage.history
+        self._history = Completed(shell, history)
+        self._states = packed_states(labelled(generators.states()))
+        self._unsent = {name for name, value in self._namespace.items() if _is_only_in_worker(value)}
+        found = statement_reach.Reach(self._namespace)
+        found.literals.update(code.texts)
+        found.add(reach.reads)
+        found.add_evaluated()
+        self._texts = found.texts()
+        self._reads_files = any(map(READS_FILES.fullmatch, {*found.words, *WORD.findall(code.text)}))
+        self._reads = {*code.reads, *reach.reads, *found.variables}
+        self._reads.update(*reach.reads.values())
+        if code.reads_any or reach.reads_any:
+            self._reads.update(self._namespace, *map(WORD.findall, self._texts))
+        early = names_in(shell, as_module(*reach.stand_ins(), *code.tree.body)).reads
+        self._reads -= code.own.difference(code.reads, early)
+
+        running = history.current
+        record = Executed(running.count, 1, code.text, reads=self._reads, is_block=True)
+        cell = Execution(running.count, running.id, running.text, [record])
+        roots = {str(path[0]) for path in values}
+        self._notebook = notebook_above(cell, self._history.executions, roots, _saved_cells(shell))
+        sites = Sites(self._notebook.statements, self._namespace, history.outlines)
+        self.sites = {path: sites.find(path) for path in values}
+        self._flow = Flow(self._history, self._notebook.statements, self._sweep(values))
+        self._reads |= self._history.globals_of(filter(self._differs, self._reads)) - code.own
+        self.plan = self._widest_plan()
+
+    def _sweep(self, values: Mapping[Path, list[Any]]) -> Sweep:
+        sites: dict[Executed, frozenset[Path]] = {}
+        for path, site in self.sites.items():
+            sites[site.record] = sites.get(site.record, frozenset()) | {path}
+        switches = frozenset(path for path in values if any(map(_is_switch, values[path])))
+        return Sweep(sites, self._uses, switches)
+
+    def _differs(self, name: str) -> bool:
+        return name in self._flow.final and self._flow.final[name].version != self._flow.present.get(name)
+
+    def _uses(self, record: Executed, path: Path) -> bool:
+        """Return whether a statement may use an entry of a variable that it reads."""
+        root = str(path[0])
+        trees: list[ast.AST] = [record.tree()]
+        is_redefined = any(self._history.is_redefined(name) for name in record.reads - {root})
+        if is_redefined or record.obstacle or "get_ipython" in record.reads:
+            return True
+        if root in record.indirect:
+            found = statement_reach.Reach(self._namespace)
+            found.add(record.reads - {root})
+            trees += found.trees()
+            if root not in found.variables:  # it is the class of an instance, or a string names it
+                return True
+        finder = UseFinder(
+            path, as_module(), self._namespace, lambda each: places.is_stored_data(self._namespace, each)
+        )
+        return any(use.kind is not Kind.PRINTS for use in finder.uses_in(trees, root))
+
+    def _is_wanted(self, name: str, source: Source) -> bool:
+        """Return whether the cell may depend on a resource."""
+        if name.isidentifier():
+            return name in self._reads
+        if name.startswith(STATE):
+            return True
+        if name == OF_PROGRAMS:
+            return self._reads_files and bool(source.version.causes)
+        is_named = name.startswith(FILE) and self._is_named(pathlib.Path(name.removeprefix(FILE)))
+        if (
+            source.writer is not None
+            and source.writer.record.effect is not None
+            and name not in (ANY_FILE, FOLDERS)
+        ):
+            return is_named and bool(source.version.causes)
+        return bool(source.version.causes) or (is_named and self._differs(name))
+
+    def _is_named(self, file: pathlib.Path) -> bool:
+        return any(text.endswith(file.name) or text.rstrip("/") == str(file.parent) for text in self._texts)
+
+    def _checked_plan(self, wanted: Collection[str]) -> Plan:
+        try:
+            plan = Plan(self._flow, wanted, self._states, self._unsent)
+        except Lost as error:
+            record, name = error.args
+            raise UsageError(
+                f"--grid: each job would have to repeat {title_of(record)}, but `{name}` has changed "
+                f"since, and no cell above creates it. {RUN_ALL}"
+            ) from None
+        for node in plan.nodes:
+            reason = refusal(node.record, self._namespace, repeats_effects=self.repeats_effects)
+            if reason is None and node.causes:
+                reason = stale_cache(node.record, self._notebook.statements)
+            if reason is not None:
+                raise UsageError(f"--grid: {reason}")
+        return plan
+
+    def _widest_plan(self) -> Plan:
+        """Return the plan for the cell, which also builds other dependent variables if that costs little."""
+        wanted = {name for name, source in self._flow.final.items() if self._is_wanted(name, source)}
+        plan = self._checked_plan(wanted | self._states.keys() | {str(path[0]) for path in self.sites})
+        self._needed = plan
+        for name in plan.outdated():
+            if name in self._namespace and not name.startswith("_"):
+                with contextlib.suppress(UsageError):
+                    wider = self._checked_plan({*plan.wanted, name})
+                    is_quick = all(_is_quick(node.record) for node in set(wider.nodes) - set(plan.nodes))
+                    if is_quick and all(map(self._is_light, wider.inputs - plan.inputs)):
+                        plan = wider
+        return plan
+
+    def _is_light(self, name: str) -> bool:
+        value = self._namespace.get(name)
+        return issubclass(type(value), CODE) or (survey(value).is_small and self._can_send(name))
+
+    def _can_send(self, name: str) -> bool:
+        value = self._namespace.get(name)
+        return type(value) is Placeholder or input_digest(value, self._namespace) is not None
+
+    def rebuild_unsent(self) -> bool:
+        """Let the jobs also build the inputs that cannot be sent. Return whether there are new ones."""
+        unsent = {name for name in self.plan.inputs - self._unsent if not self._can_send(name)}
+        self._unsent |= unsent
+        self.plan = self._widest_plan()
+        return bool(unsent)
+
+    def reaches_cell(self, path: Path) -> bool:
+        """Return whether a value affects the cell through something that an earlier statement makes of it."""
+        added = {site.record for site in self.sites.values() if site.is_added}
+        for name in self._needed.wanted:
+            version, writer = self._flow.source_of(name)
+            is_used = name in self._reads or not name.isidentifier()
+            if (
+                is_used
+                and path in version.causes
+                and writer
+                and writer.record not in added
+                and path != (name,)
+            ):
+                return True
+        return False
+
+    def built_before(self, path: Path) -> list[str]:
+        """Return the cell's inputs that were created from an assignment before the swept one."""
+        found: dict[str, bool] = {}
+        for node in self._flow.nodes:
+            if node.record.obstacle is None:
+                is_user = path[0] in node.record.reads - node.record.indirect and path not in node.causes
+                names = node.record.assigns & self._reads - {path[0]}
+                found |= dict.fromkeys(names, bool(names) and is_user and self._uses(node.record, path))
+        return sorted(name for name in found if found[name])
+
+    def check_loaded(self, path: Path) -> None:
+        """Refuse a value of which a loaded job has already made something that the cell uses."""
+        built = self.built_before(path)
+        loads = (
+            each for each in self._history.executions if each.is_load and each not in self._notebook.left_out
+        )
+        loaded = {name for each in loads for record in each.statements for name in record.assigns}
+        if path in self.sites and loaded.intersection(built):
+            raise UsageError(
+                f"--grid {name_of(path)} cannot affect {listed(built)}, which `%lakeshore load` has "
+                "brought from the job of another cell. Run the cells that create them again."
+            )
+
+    def repeated(self) -> list[Executed]:
+        """Return the user's statements that the jobs repeat."""
+        added = {site.record for site in self.sites.values() if site.is_added}
+        return [node.record for node in self.plan.nodes if node.record not in added]
+
+    def is_needed(self) -> bool:
+        """Return False if the jobs can start from the kernel's state, with only the swept values replaced."""
+        final = self._flow.final
+        differing = (name for name in self.plan.wanted if self._differs(name))
+        is_set = (
+            final[name].version.value and (name.isidentifier() or name in self.seeded) for name in differing
+        )
+        return bool(self.repeated()) or any(is_set)
+
+    @property
+    def seeded(self) -> set[str]:
+        """The generators that have a seed when the cell starts."""
+        return self._flow.seeded
+
+    def notes(self) -> list[str]:
+        """Return the sentences that name what the jobs repeat and what they leave out."""
+        notes = []
+        if self.repeated():
+            notes.append(f"before the cell, each job repeats {_titles(self.repeated())}")
+        differing = (node for node in self._flow.nodes if node.causes and node not in self.plan.nodes)
+        skipped = [node.record for node in differing if node.record.effect]
+        if skipped:
+            notes.append(f"the jobs do not repeat what acts outside their directory: {_titles(skipped)}")
+        undone = {name for name in self._reads if self._differs(name) and self._flow.final[name].writer}
+        present = {
+            name: each
+            for each in self._history.executions
+            for record in each.statements
+            for name in record.writes
+        }
+        undone = {name for name in undone if present.get(name) in self._notebook.left_out}
+        if undone:
+            notes.append(
+                f"as in Run All, the jobs get {listed(sorted(undone))} without the changes by earlier "
+                "runs of this cell and by the cells below it"
+            )
+        outdated = [
+            name for name in self.plan.outdated() if name in self._namespace and not name.startswith("_")
+        ]
+        if outdated:
+            notes.append(
+                f"the cell does not need {listed(outdated)}, so `load` will not bring new values for them"
+            )
+        return notes
+
+
+def _titles(records: list[Executed]) -> str:
+    n_more = len(records) - _MOST_NAMED
+    return ", ".join(map(title_of, records[:_MOST_NAMED])) + (f" and {n_more} more" if n_more > 0 else "")
+
+
+def _is_switch(value: object) -> bool:
+    return value is None or type(value) in (bool, str) or (type(value) in (int, float) and not value)
+
+
+def _is_quick(record: Executed) -> bool:
+    has_loop = any(isinstance(node, (ast.For, ast.While, ast.With)) for node in own_nodes(record.tree()))
+    is_short = record.seconds < _QUICK_SECONDS or "(" not in record.source
+    return is_short and not has_loop and record.effect is None
+
+
+def _is_only_in_worker(value: object) -> bool:
+    return type(value) is Placeholder and not claim_of(value).can_fetch
+
+
+def _saved_cells(shell: Any) -> list[str]:
+    """Return the ids of the cells in the saved notebook, or none if it cannot be read."""
+    with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
+        return [
+            cell["id"] for cell in json.loads(pathlib.Path(notebook_path(shell) or "").read_bytes())["cells"]
+        ]
+    return []
