@@ -69,6 +69,14 @@ def states() -> dict[str, Any]:
     return found
 
 
+def restore(saved: Mapping[str, Any]) -> None:
+    """Apply a result of `states`, or a part of it, to the libraries that are loaded."""
+    for name, state in saved.items():
+        module = libraries.loaded(name)
+        if module is not None:
+            GENERATORS[name].put(module, state)
+
+
 def shows_seed(name: str) -> bool:
     """Return whether the state of a library's generator shows that it was seeded."""
     module = libraries.loaded(name)

@@ -19,6 +19,7 @@ from traitlets.config import Config
 
 from lakeshore.cells.ending import generated_in, variables_in
 from lakeshore.cells.request import Cell, CellSource, sources_of
+from lakeshore.cells.resume.tracebacks import without_wrappers
 from lakeshore.cells.settings import process_settings
 from lakeshore.cells.settings.shown_warnings import ShownWarnings
 from lakeshore.patching import tolerating
@@ -119,6 +120,9 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
     def ask_exit(self) -> None:
         """Stop the cell without exiting the worker's process."""
         raise SystemExit
+
+    def _get_exc_info(self, *args: Any) -> Any:
+        return without_wrappers(super()._get_exc_info, *args)
 
     def _showtraceback(self, etype: type, evalue: BaseException, stb: list[str]) -> None:
         if issubclass(etype, SystemExit):  # the kernel gives IPython's advice when it raises the error again

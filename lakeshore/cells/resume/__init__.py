@@ -3,6 +3,8 @@
 ===============  ====================================================================================
 `rewrite`        Adds save points to a syntax tree, and the jumps that skip to one of them.
 `flow`           What the rewritten code calls while it runs.
+`loops`          Save points within one statement, such as between the items of a comprehension.
+`journal`        The calls that libraries and pools have finished since the latest snapshot.
 `position`       Where the cell is: its active functions, loops and ``with`` blocks.
 `pace`           When the next snapshot is due.
 `snapshots`      The stored format.

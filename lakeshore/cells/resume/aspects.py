@@ -75,6 +75,11 @@ class Session(Protocol):
         """The job or the kernel that runs the cell."""
         ...
 
+    @property
+    def interval(self) -> float:
+        """The least number of seconds between two snapshots."""
+        ...
+
     def is_stopping(self) -> bool:
         """Return whether the process has been asked to end."""
         ...
@@ -102,6 +107,18 @@ class Session(Protocol):
         """Return the value of `checkpoint`, or None if it cannot be loaded."""
         ...
 
+    def put_calls(self, batch: bytes) -> str:
+        """Store a batch of the journal until `drop_calls`, and return its name. Any thread may call this."""
+        ...
+
+    def get_calls(self, name: str) -> bytes | memoryview:
+        """Return a batch that an earlier attempt has stored, and keep it until `drop_calls`."""
+        ...
+
+    def drop_calls(self) -> None:
+        """Free all batches of the journal."""
+        ...
+
     def expect_obstacle(self, obstacle: str) -> None:
         """Give the reason to report if the cell does not reach a save point in time."""
         ...
@@ -110,8 +127,8 @@ class Session(Protocol):
         """Warn the user, below the status line, of a way in which the resumed cell may differ."""
         ...
 
-    def remark(self, text: str) -> None:
-        """Tell the user something that needs no attention."""
+    def remark(self, text: str, replaces: str | None = None) -> None:
+        """Tell the user something that needs no attention, possibly in place of an earlier remark."""
         ...
 
     def start_again(self, reason: str) -> NoReturn:

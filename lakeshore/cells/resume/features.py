@@ -40,6 +40,8 @@ class Support(NamedTuple):
         Yields the module and the name of each global that calls have changed, and that must be saved.
     has_graph : callable, optional
         Returns whether one of some objects has a graph for computing gradients.
+    open_objects : callable, optional
+        Returns the objects that code can change without having a variable for them, such as figures.
     caveat : callable, optional
         Returns a note if the library now has state that no snapshot can have, and otherwise None.
     """
@@ -49,6 +51,7 @@ class Support(NamedTuple):
     changed_globals: Callable[[], Iterable[tuple[str, str]]] = tuple
     has_graph: Callable[[Iterable[Any]], bool] | None = None
     caveat: Callable[[], str | None] = lambda: None
+    open_objects: Callable[[], Iterable[Any]] = tuple
 
 
 class Mode(NamedTuple):

@@ -21,13 +21,12 @@ from lakeshore.analysis.function_copies import Definition
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.parsing import compile_tree, without_warnings
 from lakeshore.cells.resume import contexts
+from lakeshore.cells.resume.loops.base import Loop
+from lakeshore.cells.resume.loops.running import RunningLoops
+from lakeshore.cells.resume.nodes import FLOW, HELD, ISLICE, LOOPS, OPEN
 from lakeshore.cells.resume.rewrite import (
     CELL_MAGIC,
     DUE,
-    FLOW,
-    HELD,
-    ISLICE,
-    OPEN,
     Place,
     Rewritten,
     Target,
@@ -176,16 +175,19 @@ class Flow:
         self._runs: Counter[int] = Counter()
         self._counted_at: dict[int, float] = {}
         self._activations: list[Activation] = []
+        self._restored: set[int] = set()
+        self._loop_points: dict[int, Point] = {}
+        self._loops = RunningLoops(self.held, self._save_in_loop)
 
     @contextlib.contextmanager
     def installed(self) -> Iterator[None]:
         """Define the names that rewritten code uses."""
-        names = {FLOW: self, HELD: self.held, OPEN: self._open, ISLICE: itertools.islice}
+        names = {FLOW: self, HELD: self.held, OPEN: self._open, ISLICE: itertools.islice, LOOPS: self._loops}
         vars(builtins).update(names, **dict.fromkeys(DUE, False))
         try:
             yield
         finally:
-            for name in (*names, *DUE):
+            for name in (*names, *DUE, *self._loops.flags):
                 vars(builtins).pop(name, None)
             self.held.clear()
 
@@ -198,6 +200,16 @@ class Flow:
         """Make the cell skip to a position. The cell's own activation is the first."""
         self._activations = activations
         self.is_skipping = True
+
+    def n_kept_items(self) -> int:
+        """Return how many items the statement at which the cell resumes has finished."""
+        return next(
+            (each.n_done for each in self._activations[-1].held.values() if isinstance(each, Loop)), 0
+        )
+
+    def tick(self) -> None:
+        """Learn that some time has passed. Any thread may call this."""
+        self._loops.tick()
 
     def transform(self, tree: ast.Module) -> ast.Module:
         """Return the tree to run. The shell calls this for the cell, and for the code within its magics."""
@@ -223,6 +235,8 @@ class Flow:
         rewritten = body.rewritten
         self._points.update((key, Point(body, place)) for key, place in rewritten.points.items())
         self._sites.update((key, Site(Point(body, place))) for key, place in rewritten.sites.items())
+        self._loop_points.update((key, Point(body, place)) for key, place in rewritten.loops.items())
+        self._loops.add_flags(rewritten.flags)
         self._open.update(rewritten.gates)
         if body.code is not None:
             self._bodies[id(body.code)] = body
@@ -235,6 +249,19 @@ class Flow:
             if slot.kind == "iterator":
                 value = itertools.islice(Started(value), None)
             self.held[slot.key] = value
+        for slot in rewritten.resumes_at.progress:
+            if slot.name in activation.held:
+                self.held[slot.key] = activation.held.pop(slot.name)
+                self._restored.add(slot.key)
+
+    def _save_in_loop(self, key: int) -> bool:
+        """Report a save point between two items of a statement, and return True, if its flag is raised."""
+        body, place = self._loop_points[key]
+        if not vars(builtins).get(DUE[place.depth + 1]):
+            return False
+        progress = (slot for slot in place.progress if slot.key in self.held)
+        self._on_point(Point(body, place._replace(depth=place.depth + 1, slots=(*place.slots, *progress))))
+        return True
 
     def save(self, key: int) -> None:
         """Report that the code has reached a save point."""
@@ -243,6 +270,12 @@ class Flow:
     def arrive(self) -> None:
         """Stop skipping."""
         self.is_skipping = False
+
+    def lacks(self, key: int) -> bool:
+        """Return whether a slot must be filled, which is the case unless it has just been restored."""
+        is_restored = key in self._restored
+        self._restored.discard(key)
+        return not is_restored
 
     def hold(self, key: int, value: Any) -> Any:
         """Put a value into a slot, and return it."""
@@ -281,7 +314,11 @@ class Flow:
         if body is None:
             wrapper = self._libraries.callee(site.point, function) if self._libraries else function
             if wrapper is function:
+                wrapper = self._loops.callee(key, function)
+            if wrapper is function:
                 self._open.discard(key)
+            else:
+                self._note_run(key)
             return wrapper
         self._note_run(key)
         assert body.code is not None
@@ -293,6 +330,8 @@ class Flow:
 
     def resumed_callee(self, key: int) -> Callable[[], Any]:
         """Return a function that continues the call which a statement was making."""
+        if key in self.held:
+            return functools.partial(self._loops.run, key)
         if not self._activations:
             assert self._libraries is not None
             self.arrive()

@@ -22,7 +22,7 @@ from lakeshore.cells.resume.session import ASPECTS, Session, all_aspects, descri
 from lakeshore.cells.resume.snapshots import Checkpoint, Snapshot, State
 from lakeshore.errors import ClaimLost
 from lakeshore.operations.stored import saving_frames
-from lakeshore.text import timestamp
+from lakeshore.text import plural, timestamp
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
 from lakeshore.wire.parcel_records import label_of
@@ -81,6 +81,7 @@ class JobSession(Session):
     def running(self) -> Iterator[None]:
         """Restore the earlier snapshot if there is one, and save the cell that runs in the block."""
         with self._contexts as stack:
+            stack.callback(self._report.send)
             stack.enter_context(self.flow.installed())
             for aspect in self._aspects:
                 stack.enter_context(aspect.watching())
@@ -97,7 +98,6 @@ class JobSession(Session):
                     aspect.start()
             self._set_flags()
             self._report.send()
-            stack.callback(self._report.send)
             stack.enter_context(watch.alerting(self._set_flags))
             stack.enter_context(ticking(self._tick))
             yield
@@ -130,6 +130,8 @@ class JobSession(Session):
         self._report.line = state["line"]
         when = timestamp(self._report.saved_at)
         resumed = f"the cell resumed at line {state['line']} from its snapshot of {when}"
+        if n_items := self.flow.n_kept_items():
+            resumed += f", with {n_items:,} finished {plural(n_items, 'item')} of that statement"
         self._report.remarks.insert(0, resumed)
 
     @accesses.unobserved()
@@ -183,6 +185,22 @@ class JobSession(Session):
         return variables.load_alone(
             read_parcel(self.checkpoint["index"], self.sink.content.open), self.namespace
         )
+
+    def put_calls(self, batch: bytes) -> str:
+        """Store a batch of the journal as content."""
+        return self._writer.put_batch(batch)
+
+    def get_calls(self, name: str) -> memoryview:
+        """Return a batch that an earlier attempt has stored."""
+        batch = self.sink.content.open(name)
+        self._writer.batches.add(name)
+        return batch
+
+    def drop_calls(self) -> None:
+        """Free all batches of the journal."""
+        if self._writer.batches:
+            self._writer.batches.clear()
+            self._writer.drop_unused()
 
     def _save(self, point: Point, depth: int, *, is_in_call: bool) -> bool:
         """Store a snapshot, and return True, unless it would take too long for now."""

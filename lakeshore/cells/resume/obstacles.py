@@ -13,6 +13,10 @@ class CannotResume(Exception):
     """A snapshot cannot be used, so the cell must start again. The message can follow "because"."""
 
 
+class NotKept(Exception):
+    """A finished call cannot be kept. The message is about all such calls, and can follow "because"."""
+
+
 def require(package: str, needs: Needs, instance: object = None) -> None:
     """Raise `Obstacle` if the imported version of a package lacks something that a snapshot needs."""
     problem = needs.problem(package, instance)

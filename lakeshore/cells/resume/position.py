@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import gc
-import itertools
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -14,12 +12,17 @@ from lakeshore.analysis import function_copies
 from lakeshore.analysis.closed_names import closed_names
 from lakeshore.cells.resume import contexts
 from lakeshore.cells.resume.flow import Activation, Flow, Point, where
+from lakeshore.cells.resume.loops.comprehensions import Comprehension
+from lakeshore.cells.resume.nodes import Slot
 from lakeshore.cells.resume.obstacles import CannotResume
-from lakeshore.cells.resume.rewrite import Slot, Target
+from lakeshore.cells.resume.rewrite import Target
+from lakeshore.cells.resume.started import inside
 from lakeshore.wire.parcel_records import Kind
 
 ITERATOR: Final = "the iterator of the loop"
 """The beginning of the subject of an iterator."""
+ITEMS: Final = "the items of the statement"
+"""That of a loop within a statement."""
 
 
 class StoredFrame(TypedDict):
@@ -97,7 +100,8 @@ def capture(flow: Flow, point: Point, namespace: dict[str, Any], *, is_in_call: 
         if frames[body].f_globals is not namespace:
             stored["module"] = frames[body].f_globals["__name__"]
         position.add("the code", body.original, f"`{body.original.co_name}`")
-        _add_locals(position, frames[body], flow.held[body.cells_key])
+        loops = [flow.held[slot.key] for slot in place.slots if slot.kind == "loop"]
+        _add_locals(position, frames[body], flow.held[body.cells_key], loops)
     position.frames[-1]["is_in_call"] = is_in_call
     return position
 
@@ -105,8 +109,10 @@ def capture(flow: Flow, point: Point, namespace: dict[str, Any], *, is_in_call: 
 def _add_slot(position: Position, slot: Slot, value: Any, line: str) -> None:
     subject = f"the statement at {line}"
     if slot.kind == "iterator":
-        value = _inside(value)
+        value = inside(value)
         subject = f"{ITERATOR} at {line}"
+    elif slot.kind == "loop":
+        subject = f"{ITEMS} at {line}"
     elif slot.kind == "manager":
         contexts.check(value, line)
         subject = f"the `with` block at {line}"
@@ -114,16 +120,14 @@ def _add_slot(position: Position, slot: Slot, value: Any, line: str) -> None:
     position.add(slot.name, value, subject)
 
 
-def _inside(items: itertools.islice[Any]) -> Any:
-    """Return the iterator within an `islice`. Since Python 3.14, it has no ``__reduce__`` that would tell."""
-    return next(each for each in gc.get_referents(items) if each is not itertools.islice)
-
-
-def _add_locals(position: Position, frame: FrameType, with_cells: Any) -> None:
+def _add_locals(position: Position, frame: FrameType, with_cells: Any, loops: list[Any]) -> None:
     stored = position.frames[-1]
     cells = function_copies.cells_of(with_cells)
     stored["cells"] += cells
     variables = function_copies.locals_of(frame)
+    for loop in reversed(loops):
+        if isinstance(loop, Comprehension):
+            variables = loop.uncover(variables)
     stored["variables"] += [name for name in variables if name not in cells]
     for name, value in (variables | cells).items():
         position.add(name, value, f"`{name}` in `{frame.f_code.co_name}`")

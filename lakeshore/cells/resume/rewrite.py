@@ -20,19 +20,28 @@ from __future__ import annotations
 
 import ast
 import builtins
-import copy
-from collections.abc import Iterator
+import functools
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.scopes import DEFINITIONS
+from lakeshore.cells.resume.loops.expressions import GATE, ExpressionRewriter, has_loop
+from lakeshore.cells.resume.nodes import (
+    FLOW,
+    HELD,
+    ISLICE,
+    MOST_DEPTH,
+    OPEN,
+    Slot,
+    at,
+    changed,
+    flow_call,
+    held,
+    is_held,
+    named,
+)
 
-FLOW: Final = "__lakeshore_flow__"
-HELD: Final = "__lakeshore_held__"
-OPEN: Final = "__lakeshore_open__"
-ISLICE: Final = "__lakeshore_islice__"
-MOST_DEPTH: Final = 3
-"""The number of nested loops that get save points."""
 DUE: Final = tuple(f"__lakeshore_due_{depth}__" for depth in range(MOST_DEPTH + 1))
 """For each number of enclosing loops, the name of the flag that enables the save points."""
 CELL_MAGIC: Final = "run_cell_magic"
@@ -40,26 +49,6 @@ CELL_MAGIC: Final = "run_cell_magic"
 _LOOPS: Final = (ast.For, ast.While)
 _BUILTIN_NAMES: Final = frozenset(dir(builtins))
 _BUILTIN_METHODS: Final = frozenset({*dir(list), *dir(dict), *dir(set), *dir(str)})
-
-Node = TypeVar("Node", bound=ast.AST)
-
-
-class Slot(NamedTuple):
-    """A value that the interpreter would keep on its stack while a statement runs.
-
-    Attributes
-    ----------
-    key : int
-        Its key in ``HELD``.
-    name : str
-        Identifies it within its cell or function, in every attempt.
-    kind : {"iterator", "manager", "operand"}
-    """
-
-    key: int
-    name: str
-    kind: str
-    line: int
 
 
 class Place(NamedTuple):
@@ -73,12 +62,15 @@ class Place(NamedTuple):
         The number of loops around it, including those of the callers.
     slots : tuple of Slot
         The values that must be saved with a position here.
+    progress : tuple of Slot
+        The values of its expression so far. Those that are held are saved if a loop within it is running.
     """
 
     statement: ast.stmt
     number: int
     depth: int
     slots: tuple[Slot, ...]
+    progress: tuple[Slot, ...] = ()
 
 
 class Target(NamedTuple):
@@ -98,6 +90,10 @@ class Rewritten:
         The statements before and after.
     points, sites : dict
         The places of the save points and of the calls that may get a rewritten function, by their keys.
+    loops : dict
+        The places of the loops within statements, by the keys of their slots.
+    flags : list of str
+        The names that are true while an expression should run in the form that can be saved.
     gates : list of int
         The keys of the statements that are only rewritten while the key is in ``OPEN``.
     places : list of Place
@@ -110,6 +106,8 @@ class Rewritten:
     statements: list[ast.stmt] = field(default_factory=list)
     points: dict[int, Place] = field(default_factory=dict)
     sites: dict[int, Place] = field(default_factory=dict)
+    loops: dict[int, Place] = field(default_factory=dict)
+    flags: list[str] = field(default_factory=list)
     gates: list[int] = field(default_factory=list)
     places: list[Place] = field(default_factory=list)
     resumes_at: Place | None = None
@@ -139,7 +137,9 @@ def with_fast_flags(statement: ast.stmt) -> ast.stmt:
     """
     if not isinstance(statement, (ast.While, ast.With, ast.If, ast.Try)):
         return statement
-    wrapper: Any = ast.parse(f"if True:\n if False:\n  def _(): global {OPEN}, {', '.join(DUE)}").body[0]
+    names = {node.id for node in ast.walk(statement) if isinstance(node, ast.Name)}
+    flags = ", ".join([OPEN, *DUE, *sorted(name for name in names if name.startswith(GATE))])
+    wrapper: Any = ast.parse(f"if True:\n if False:\n  def _(): global {flags}").body[0]
     for node in ast.walk(wrapper):
         ast.copy_location(node, statement)
     wrapper.body.append(statement)
@@ -154,7 +154,7 @@ def can_be_saved(statements: list[ast.stmt], depth: int) -> bool:
             if _gets_point(statement, depth):
                 return True
             continue
-        if _call_in(statement, depth) is not None:
+        if _call_in(statement, depth) is not None or has_loop(_value_of(statement, depth)):
             return True
         if any(can_be_saved(block, depth) for block in _blocks_of(statement)):
             return True
@@ -197,14 +197,16 @@ def _seems_builtin(function: ast.expr) -> bool:
     return isinstance(function, ast.Name) and function.id in _BUILTIN_NAMES
 
 
+def _value_of(statement: ast.stmt, depth: int) -> ast.expr | None:
+    """Return the expression of a simple statement, if the cell can be saved while that is evaluated."""
+    is_addition = isinstance(statement, ast.AugAssign) and isinstance(statement.target, ast.Name)
+    is_simple = is_addition or isinstance(statement, (ast.Expr, ast.Assign, ast.AnnAssign, ast.Return))
+    return getattr(statement, "value", None) if is_simple and depth < MOST_DEPTH else None
+
+
 def _call_in(statement: ast.stmt, depth: int) -> ast.Call | None:
     """Return the call in ``f()``, ``x = f()``, ``x += f()``, ``return f()`` or ``results.append(f())``."""
-    if depth >= MOST_DEPTH:
-        return None
-    is_addition = isinstance(statement, ast.AugAssign) and isinstance(statement.target, ast.Name)
-    if not is_addition and not isinstance(statement, (ast.Expr, ast.Assign, ast.AnnAssign, ast.Return)):
-        return None
-    call = getattr(statement, "value", None)
+    call = _value_of(statement, depth)
     if isinstance(statement, (ast.Assign, ast.Return)) and isinstance(call, ast.Attribute):
         call = call.value  # as in ``losses = model.fit(x, y).history``
         return call if isinstance(call, ast.Call) and not _seems_builtin(call.func) else None
@@ -259,8 +261,8 @@ class _Rewriter:
             assert self._target is not None
             if self._target == Target(place.number, is_in_call=False):
                 self.result.resumes_at = place
-                at_target = ast.If(_skipping(), [ast.Expr(_flow("arrive"))], point)
-                block = [*_unless_skipping(block, statement), _at(statement, at_target)]
+                at_target = ast.If(_skipping(), [ast.Expr(flow_call("arrive"))], point)
+                block = [*_unless_skipping(block, statement), at(statement, at_target)]
             else:
                 block = _unless_skipping(block + point, statement)
             block += self._statement(place, scope)
@@ -269,8 +271,8 @@ class _Rewriter:
     def _point(self, place: Place) -> ast.stmt:
         key = next(self._keys)
         self.result.points[key] = place
-        save = ast.Expr(_flow("save", ast.Constant(key)))
-        return _at(place.statement, ast.If(_name(DUE[place.depth]), [save], []))
+        save = ast.Expr(flow_call("save", ast.Constant(key)))
+        return at(place.statement, ast.If(named(DUE[place.depth]), [save], []))
 
     def _statement(self, place: Place, scope: _Scope) -> list[ast.stmt]:
         statement = place.statement
@@ -285,155 +287,155 @@ class _Rewriter:
         if isinstance(statement, ast.With):
             return self._with(statement, scope)
         if isinstance(statement, ast.Try):
-            return [_changed(statement, body=self.block(statement.body, scope))]
-        return self._site(place)
+            return [changed(statement, body=self.block(statement.body, scope))]
+        return self._simple(place)
 
     def _for(self, loop: ast.For, scope: _Scope) -> list[ast.stmt]:
         slot = self._slot(loop, "iterator")
-        iterator = ast.Call(_name(ISLICE), [loop.iter, ast.Constant(None)], [])
-        start: list[ast.stmt] = [_at(loop.iter, ast.Assign([_held(slot.key, ast.Store)], iterator))]
+        iterator = ast.Call(named(ISLICE), [loop.iter, ast.Constant(None)], [])
+        start: list[ast.stmt] = [at(loop.iter, ast.Assign([held(slot.key, ast.Store)], iterator))]
         body = self.block(loop.body, scope.inside(slot, loops=1), is_loop=True)
-        items: ast.expr = _held(slot.key)
+        items: ast.expr = held(slot.key)
         target = loop.target
         if self._has_target(loop.body):
             start = _unless_skipping(start, loop)
-            items = ast.IfExp(_skipping(), _flow("with_current", _held(slot.key)), items)
+            items = ast.IfExp(_skipping(), flow_call("with_current", held(slot.key)), items)
             target, body = self._binding_later(target, body)
-        new = _changed(loop, target=_at(loop.target, target), iter=_at(loop.iter, items), body=body)
+        new = changed(loop, target=at(loop.target, target), iter=at(loop.iter, items), body=body)
         return self._gated(slot.key, [_releasing([slot], [*start, new], loop)], loop, scope.depth)
 
     def _binding_later(self, target: ast.expr, body: list[ast.stmt]) -> tuple[ast.expr, list[ast.stmt]]:
         """Return a target and a body that keep the restored value of the real target while skipping."""
         key = next(self._keys)
-        binding = _at(target, ast.Assign([target], _pop(key)))
-        return _held(key, ast.Store), [*_unless_skipping([binding], target), *body]
+        binding = at(target, ast.Assign([target], _pop(key)))
+        return held(key, ast.Store), [*_unless_skipping([binding], target), *body]
 
     def _while(self, loop: ast.While, scope: _Scope) -> ast.stmt:
         test = loop.test
         if self._has_target(loop.body):
-            test = _at(test, ast.BoolOp(ast.Or(), [_skipping(), test]))
-        return _changed(loop, test=test, body=self.block(loop.body, scope.inside(loops=1), is_loop=True))
+            test = at(test, ast.BoolOp(ast.Or(), [_skipping(), test]))
+        return changed(loop, test=test, body=self.block(loop.body, scope.inside(loops=1), is_loop=True))
 
     def _if(self, choice: ast.If, scope: _Scope) -> ast.stmt:
         test = choice.test
         if self._has_target(choice.body) or self._has_target(choice.orelse):
             taken = ast.Constant(self._has_target(choice.body))
-            test = _at(test, ast.IfExp(_skipping(), taken, test))
+            test = at(test, ast.IfExp(_skipping(), taken, test))
         body = self.block(choice.body, scope)
-        return _changed(choice, test=test, body=body, orelse=self.block(choice.orelse, scope))
+        return changed(choice, test=test, body=body, orelse=self.block(choice.orelse, scope))
 
     def _with(self, statement: ast.With, scope: _Scope) -> list[ast.stmt]:
         slots = [self._slot(statement, "manager", index) for index in range(len(statement.items))]
         body = self.block(statement.body, scope.inside(*slots))
         for item, slot in reversed(list(zip(statement.items, slots, strict=True))):
-            manager: ast.expr = _flow("hold", ast.Constant(slot.key), item.context_expr)
+            manager: ast.expr = flow_call("hold", ast.Constant(slot.key), item.context_expr)
             target = item.optional_vars
             if self._has_target(statement.body):
-                manager = ast.IfExp(_skipping(), _flow("reopened", _held(slot.key)), manager)
+                manager = ast.IfExp(_skipping(), flow_call("reopened", held(slot.key)), manager)
                 if target is not None:
                     target, body = self._binding_later(target, body)
-            entered = ast.withitem(_at(item.context_expr, manager), target)
-            body = [_at(statement, ast.With([entered], body))]
+            entered = ast.withitem(at(item.context_expr, manager), target)
+            body = [at(statement, ast.With([entered], body))]
         return self._gated(slots[0].key, [_releasing(slots, body, statement)], statement, scope.depth)
 
-    def _site(self, place: Place) -> list[ast.stmt]:
-        """Return statements that let `Flow` choose the function that a statement calls."""
+    def _simple(self, place: Place) -> list[ast.stmt]:
+        """Return statements that can be saved within the loops of an expression, and within its callee."""
         statement: Any = place.statement
-        call = _call_in(statement, place.depth)
-        assert call is not None
-        key = next(self._keys)
-        is_target = self._target == Target(place.number, is_in_call=True)
+        is_target = self._has_target([statement])
         if timed_magic(statement) is not None:  # it passes its code to `Flow.transform`
             if is_target:
                 self.result.resumes_at = place
             return [statement]
-        value: ast.expr = _changed(call, func=_at(call.func, _flow("callee", ast.Constant(key), call.func)))
-        if is_target:
-            resumed = ast.Call(_flow("resumed_callee", ast.Constant(key)), [], [])
-            value = _at(call, ast.IfExp(_skipping(), resumed, value))
+        call = _call_in(statement, place.depth)
+        is_nested = call is not None and call is not statement.value
+        is_attribute = is_nested and isinstance(statement.value, ast.Attribute)
+        operands = []
+        if isinstance(statement, ast.AugAssign) or (is_nested and not is_attribute):
+            operands.append(self._slot(statement, "operand"))
 
-        if statement.value is call and not isinstance(statement, ast.AugAssign):
-            block = [_changed(statement, value=value)]
-        elif isinstance(statement.value, ast.Attribute):
-            block = [_changed(statement, value=_changed(statement.value, value=value))]
+        site = self._slot(statement, "loop", 1)
+        loops = ExpressionRewriter(self._keys, place.number, statement.lineno)
+        if call is None:
+            value = loops.rewrite(statement.value)
         else:
-            slot = self._slot(statement, "operand")
-            place = place._replace(slots=(*place.slots, slot))
-            block = _with_operand(statement, value, slot, is_target=is_target)
-        self.result.sites[key] = place
+            value = loops.rewrite(call, functools.partial(_with_callee, site.key))
+            if is_target:
+                resumed = ast.Call(flow_call("resumed_callee", ast.Constant(site.key)), [], [])
+                is_resumed = ast.BoolOp(ast.Or(), [_skipping(), is_held(site.key)])
+                value = at(call, ast.IfExp(is_resumed, resumed, value))
+            self.result.sites[site.key] = place._replace(slots=(*place.slots, *operands))
+            self.result.loops[site.key] = place._replace(progress=(*operands, site))
+        in_loop = place._replace(progress=(*operands, *loops.slots))
+        self.result.loops.update((slot.key, in_loop) for slot in loops.slots if slot.kind == "loop")
+        self.result.flags += loops.flags
         if is_target:
-            self.result.resumes_at = place
-        return self._gated(key, block, statement, place.depth)
+            self.result.resumes_at = place._replace(progress=(*in_loop.progress, site))
 
-    def _gated(self, key: int, block: list[ast.stmt], original: ast.stmt, depth: int) -> list[ast.stmt]:
+        if operands:
+            block = _with_operand(statement, value, operands[0], is_target=is_target)
+        elif is_attribute:
+            block = [changed(statement, value=changed(statement.value, value=value))]
+        else:
+            block = [changed(statement, value=value)]
+        return self._gated(site.key if call else None, block, statement, place.depth, loops.flags[:1])
+
+    def _gated(
+        self,
+        key: int | None,
+        block: list[ast.stmt],
+        original: ast.stmt,
+        depth: int,
+        flags: Sequence[str] = (),
+    ) -> list[ast.stmt]:
         """Return statements that run the original instead of the block once `Flow` has closed the gate."""
         if depth == 0:  # it runs once, and the cell's last expression must remain an expression
             return block
-        self.result.gates.append(key)
-        is_open = ast.Compare(ast.Constant(key), [ast.In()], [_name(OPEN)])
-        return [_at(original, ast.If(is_open, block, [original]))]
+        tests = list(map(named, flags))
+        if key is not None:
+            self.result.gates.append(key)
+            tests.append(ast.Compare(ast.Constant(key), [ast.In()], [named(OPEN)]))
+        is_open = ast.BoolOp(ast.Or(), tests) if len(tests) > 1 else tests[0]
+        return [at(original, ast.If(is_open, block, [original]))]
+
+
+def _with_callee(key: int, call: Any) -> ast.expr:
+    """Return a call that lets `Flow` choose its function."""
+    chosen: ast.expr = changed(call, func=at(call.func, flow_call("callee", ast.Constant(key), call.func)))
+    return chosen
 
 
 def _with_operand(statement: Any, value: ast.expr, slot: Slot, *, is_target: bool) -> list[ast.stmt]:
     """Return ``x += value`` or ``results.append(value)`` in a form that holds the first operand in `slot`."""
     if isinstance(statement, ast.AugAssign):
         assert isinstance(statement.target, ast.Name)
-        operand: ast.expr = _name(statement.target.id)
-        addition = ast.AugAssign(_held(slot.key, ast.Store), statement.op, value)
+        operand: ast.expr = named(statement.target.id)
+        addition = ast.AugAssign(held(slot.key, ast.Store), statement.op, value)
         rest: list[ast.stmt] = [addition, ast.Assign([statement.target], _pop(slot.key))]
     else:
         operand = statement.value.func
-        rest = [ast.Expr(_changed(statement.value, func=_at(operand, _held(slot.key)), args=[value]))]
-    start: list[ast.stmt] = [_at(statement, ast.Assign([_held(slot.key, ast.Store)], operand))]
+        rest = [ast.Expr(changed(statement.value, func=at(operand, held(slot.key)), args=[value]))]
+    start: list[ast.stmt] = [at(statement, ast.Assign([held(slot.key, ast.Store)], operand))]
     if is_target:
-        start = _unless_skipping(start, statement)
-    return start + [_at(statement, each) for each in rest]
-
-
-def _name(name: str) -> ast.expr:
-    return ast.Name(name, ast.Load())
-
-
-def _held(key: int, context: type[ast.expr_context] = ast.Load) -> ast.Subscript:
-    return ast.Subscript(_name(HELD), ast.Constant(key), context())
+        start = [at(statement, ast.If(flow_call("lacks", ast.Constant(slot.key)), start, []))]
+    return start + [at(statement, each) for each in rest]
 
 
 def _pop(key: int) -> ast.expr:
-    return ast.Call(ast.Attribute(_name(HELD), "pop", ast.Load()), [ast.Constant(key)], [])
-
-
-def _flow(method: str, *arguments: ast.expr) -> ast.expr:
-    return ast.Call(ast.Attribute(_name(FLOW), method, ast.Load()), list(arguments), [])
+    return ast.Call(ast.Attribute(named(HELD), "pop", ast.Load()), [ast.Constant(key)], [])
 
 
 def _skipping() -> ast.expr:
-    return ast.Attribute(_name(FLOW), "is_skipping", ast.Load())
+    return ast.Attribute(named(FLOW), "is_skipping", ast.Load())
 
 
 def _unless_skipping(statements: list[ast.stmt], like: ast.AST) -> list[ast.stmt]:
     if not statements:
         return []
-    return [_at(like, ast.If(ast.UnaryOp(ast.Not(), _skipping()), statements, []))]
+    return [at(like, ast.If(ast.UnaryOp(ast.Not(), _skipping()), statements, []))]
 
 
 def _releasing(slots: list[Slot], statements: list[ast.stmt], like: ast.AST) -> ast.stmt:
     """Return a statement that frees the slots as early as the interpreter would free their values."""
     # After a `finally` block, the frame would point at that block instead of the line that has raised.
-    release = _flow("releasing", *(ast.Constant(slot.key) for slot in slots))
-    return _at(like, ast.With([ast.withitem(release)], statements))
-
-
-def _changed(node: Node, **fields: Any) -> Node:
-    new = copy.copy(node)
-    vars(new).update(fields)
-    return new
-
-
-def _at(like: ast.AST, new: Node) -> Node:
-    """Give the new parts of a node the location of another node, so that tracebacks show the user's code."""
-    if hasattr(new, "lineno"):
-        return new
-    ast.copy_location(new, like)
-    for child in ast.iter_child_nodes(new):
-        _at(like, child)
-    return new
+    release = flow_call("releasing", *(ast.Constant(slot.key) for slot in slots))
+    return at(like, ast.With([ast.withitem(release)], statements))

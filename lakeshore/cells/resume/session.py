@@ -18,6 +18,7 @@ from lakeshore.cells.resume.files.log_handlers import LogHandlers
 from lakeshore.cells.resume.files.records import FileRecords
 from lakeshore.cells.resume.flow import Flow, Point, where
 from lakeshore.cells.resume.frameworks.aspect import Frameworks
+from lakeshore.cells.resume.journal.aspect import Journal
 from lakeshore.cells.resume.lossy import LossyPickles
 from lakeshore.cells.resume.modes import Modes
 from lakeshore.cells.resume.obstacles import Obstacle
@@ -55,6 +56,7 @@ ASPECTS: Final[tuple[type[Aspect], ...]] = (
     LossyPickles,
     Caveats,
     Frameworks,
+    Journal,
 )
 """They are prepared in this order, and restored in the reverse order, so that the random states come last."""
 _LASTING: Final = {
@@ -104,6 +106,7 @@ class Session(abc.ABC):
         """Complete the construction, since the aspects need the session. `file` names the cell's code."""
         self._aspects = aspects
         frameworks = next(aspect for aspect in aspects if isinstance(aspect, Frameworks))
+        self._journal = next(aspect for aspect in aspects if isinstance(aspect, Journal))
         self.flow = Flow(self.namespace, file, self._on_point, self.start_again, frameworks)
 
     @abc.abstractmethod
@@ -120,9 +123,15 @@ class Session(abc.ABC):
             self._report.notes.append(text)
             self._report.send()
 
-    def remark(self, text: str) -> None:
-        """Tell the user something that needs no attention."""
-        self._report.remarks.append(text)
+    def remark(self, text: str, replaces: str | None = None) -> None:
+        """Tell the user something that needs no attention, possibly in place of an earlier remark."""
+        others = [each for each in self._report.remarks if each != replaces]
+        self._report.remarks = [*others, text]
+
+    @property
+    def interval(self) -> float:
+        """The least number of seconds between two snapshots."""
+        return self._pace.interval
 
     def _is_due(self, depth: int) -> bool:
         if self._has_given_up or self._is_saving or self.sink.has_own_checkpoints:
@@ -143,7 +152,11 @@ class Session(abc.ABC):
 
     def _tick(self) -> None:
         self._set_flags()
-        if self._is_due(1):
+        self._journal.tick()
+        self.flow.tick()
+        if self._journal.is_keeping():
+            self._report.obstacle = None
+        elif self._is_due(1):
             self._report_delay()
         self._report.send()
 
@@ -208,6 +221,8 @@ class Session(abc.ABC):
         obstacle = str(error)
         if not isinstance(error, Obstacle):
             obstacle = f"taking a snapshot raised {described(error)}"
+        if self._journal.is_busy():  # it reports its own obstacles
+            return
         if depth == 1:
             self._report.note_obstacle(obstacle)
         else:

@@ -135,6 +135,15 @@ class Writer:
         self._sink = sink
         self._attempt = attempt
         self._contents = contents
+        self.batches: set[str] = set()  # those of the journal
+
+    def put_batch(self, batch: bytes) -> str:
+        """Store a batch of the journal, and return its name."""
+        split = Split(self._sink.content.is_possible)
+        name = split.add(Source.of(batch), batch)
+        self.batches.add(name)
+        self._sink.content.put("checkpoint", split)
+        return name
 
     def put_state(self, parcel: Parcel, sources: Sources, state: State) -> None:
         """Store the content of a state, and enter its names there."""
@@ -169,5 +178,5 @@ class Writer:
             raise Obstacle("the snapshot could not be stored. The cell's output has the reason")
 
     def drop_unused(self) -> None:
-        """Free all content but that of the latest committed snapshot."""
-        self._sink.content.keep("checkpoint", self._contents)
+        """Free all content but that of the latest committed snapshot, and the `batches`."""
+        self._sink.content.keep("checkpoint", [*self._contents, *self.batches])

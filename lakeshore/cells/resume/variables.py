@@ -14,7 +14,7 @@ from lakeshore.cells.resident.job_variables import JobVariables, Preview
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
-from lakeshore.cells.resume.position import ITERATOR, Position
+from lakeshore.cells.resume.position import ITEMS, ITERATOR, Position
 from lakeshore.operations.stored import Ending
 from lakeshore.wire.parcel_records import UPDATES, Kind, label_of
 
@@ -76,6 +76,8 @@ def _explained(subject: str, why: str) -> str:
     fix = "Create it within the loop, and delete it after each use"
     if subject.startswith(ITERATOR):
         fix = "Loop over a list of its items, or over a range of their indexes"
+    elif subject.startswith(ITEMS):
+        fix = "Loop over a list, and collect only values that can be pickled"
     return f"{subject} cannot be saved: {why}. {fix}"
 
 

@@ -51,6 +51,12 @@ class Figures(Aspect):
             pyplot.draw_if_interactive()  # the inline backend then shows it at the end of the cell
 
 
+def _open_figures() -> list[Any]:
+    helpers = libraries.loaded("matplotlib._pylab_helpers")
+    managers = [] if helpers is None else helpers.Gcf.get_all_fig_managers()
+    return [manager.canvas.figure for manager in managers]
+
+
 LIBRARY_ASPECTS.add("matplotlib", Figures)
 CLASSES.add("matplotlib:RcParams", Usage.SETTINGS)
-SUPPORT.add("matplotlib", Support(managers=["context", "rc_context"]))
+SUPPORT.add("matplotlib", Support(managers=["context", "rc_context"], open_objects=_open_figures))

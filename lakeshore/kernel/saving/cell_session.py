@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn, cast
 
+from blake3 import blake3
+
 from lakeshore.analysis import bytecode, dynamic
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resume import aspects, position, variables
@@ -48,6 +50,7 @@ _FIRST_SECONDS: Final = 20.0
 _MOST_ACCESSES: Final = 500
 _SAVED: Final = "saved at"
 _CHECKPOINT: Final = "checkpoint"
+_BATCH: Final = ".calls"
 
 
 class Source(NamedTuple):
@@ -302,6 +305,25 @@ class CellSession(Session):
         for name in sorted(needed & background.variables_of(running, self._image.shell_state.variables())):
             raise Obstacle(f"the cell shares `{name}` with a thread or a task, which cannot be saved")
         return needed
+
+    def put_calls(self, batch: bytes) -> str:
+        """Store a batch of the journal in a file, which is named after its digest."""
+        name = blake3(batch).hexdigest(16)
+        self.sink.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (self.sink.folder / f"{name}{_BATCH}").write_bytes(batch)
+        return name
+
+    def get_calls(self, name: str) -> bytes:
+        """Return a batch that an earlier attempt has stored."""
+        batch = (self.sink.folder / f"{name}{_BATCH}").read_bytes()
+        if blake3(batch).hexdigest(16) != name:
+            raise DispatchError("the finished calls are damaged")
+        return batch
+
+    def drop_calls(self) -> None:
+        """Delete all batches of the journal."""
+        for file in self.sink.folder.glob(f"*{_BATCH}"):
+            file.unlink(missing_ok=True)
 
     def save_checkpoint(self, value: Any, number: int, fingerprint: bytes) -> bool:
         """Store the state of a training call beside the newest save."""

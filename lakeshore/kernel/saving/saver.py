@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Final
 
 from lakeshore.cells.own_modules import module_origins
@@ -24,6 +23,7 @@ from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.pace import SHARE
 from lakeshore.cells.resume.process import trackers
 from lakeshore.cells.resume.rewrite import timed_magic
+from lakeshore.cells.resume.tracebacks import without_wrappers
 from lakeshore.cells.set_up.recorder import recording
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
@@ -38,13 +38,6 @@ from lakeshore.patching import tolerating
 from lakeshore.tracking import accesses, native
 from lakeshore.tracking.patches import reporting_looks
 
-_WRAPPERS: Final = (
-    "lakeshore.cells.resume.",
-    "lakeshore.integrations.",
-    "lakeshore.kernel.saving.",
-    "lakeshore.patching",
-    "lakeshore.tracking.",
-)
 _IDLE_SECONDS: Final = 0.25
 """The time without a request after which a save starts."""
 _AGAIN_SECONDS: Final = 3.0
@@ -95,7 +88,7 @@ class Saver:
         shell.run_code = functools.partial(_run_code, shell.run_code)
         shell.compile.cache = functools.partial(self._cache, shell.compile.cache)
         shell.transform_ast = functools.partial(self._transform, shell.transform_ast)
-        shell._get_exc_info = functools.partial(_without_wrappers, shell._get_exc_info)
+        shell._get_exc_info = functools.partial(without_wrappers, shell._get_exc_info)
         shell.kernel.getpass = self._image.secrets.recording(shell.kernel.getpass)
         shell.events.register("post_execute", self._note_change)  # a widget's message triggers it too
 
@@ -274,30 +267,6 @@ class Saver:
 
 def _ignore(*_: object) -> None:
     pass
-
-
-def _without_wrappers(get_exc_info: Callable[..., Any], *args: Any) -> Any:
-    """Return the error to show and to debug, without the frames that a plain kernel would not have."""
-    kind, error, first = get_exc_info(*args)
-    _unlink_wrappers(first)
-    waiting = [error]
-    seen = set()
-    while waiting:
-        each = waiting.pop()
-        if isinstance(each, BaseException) and id(each) not in seen:
-            seen.add(id(each))
-            _unlink_wrappers(each.__traceback__)
-            waiting += [each.__cause__, each.__context__]
-            waiting += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
-    return kind, error, first
-
-
-def _unlink_wrappers(entry: TracebackType | None) -> None:
-    while entry is not None and entry.tb_next is not None:
-        if str(entry.tb_next.tb_frame.f_globals.get("__name__")).startswith(_WRAPPERS):
-            entry.tb_next = entry.tb_next.tb_next
-        else:
-            entry = entry.tb_next
 
 
 def _run_code(run_code: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:

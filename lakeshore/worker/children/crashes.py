@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 MOST_CRASHES: Final = 10
 """How many crashes one job may resume from. A loop can store snapshots without ever getting further."""
+FINISHED_CALLS: Final = "has finished calls"
+"""The key of a remembered value that, if it is true, counts like a snapshot."""
 _KEY: Final = "crash"
 
 
@@ -31,6 +33,11 @@ def forgive(journals: Journals, how: str) -> bool:
     except DispatchError:
         return False
     return True
+
+
+def has_finished_calls(value: Any) -> bool:
+    """Return whether a remembered value shows that the cell has got further."""
+    return type(value) is dict and bool(value.get(FINISHED_CALLS))
 
 
 def crashes_in(remembered: Iterable[Any]) -> list[str]:

@@ -357,6 +357,7 @@ class _Conversation:
         self._is_announced = False  # whether readers know that a cancelled cell is storing its variables
         self._is_leaving = False
         self._has_new_snapshot = False  # whether the job's checkpoint is a snapshot of this attempt
+        self._has_new_calls = False
         self._has_resumed_snapshot = False
         self._holdings: Holdings | None = None
         self._refusal: Failed | None = None  # set if a piece of a large result or a notification is rejected
@@ -441,7 +442,9 @@ class _Conversation:
         elif kind == "start_over":
             self._answer(journals.start_over)
         elif kind == "remember":
-            self._answer(partial(journals.remember, wire.unpack(fields[0])))
+            value = wire.unpack(fields[0])
+            self._has_new_calls |= crashes.has_finished_calls(value)
+            self._answer(partial(journals.remember, value))
         elif kind == "remembered":
             self._answer(lambda: wire.pack(journals.remembered()))
         elif kind == "yielded_keys":
@@ -623,7 +626,7 @@ class _Conversation:
         """Return whether a cell that was killed has got further, and did not run out of memory."""
         usage = self._journals.usage
         lacks_memory = self._child.memory_kills.has_risen() or (usage is not None and usage.is_near_limit)
-        return self._has_new_snapshot and not lacks_memory
+        return (self._has_new_snapshot or self._has_new_calls) and not lacks_memory
 
 
 def _is_internal(line: str) -> bool:

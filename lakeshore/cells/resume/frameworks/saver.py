@@ -11,8 +11,8 @@ from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.flow import Point
 from lakeshore.cells.resume.frameworks.fingerprints import Fingerprint
 from lakeshore.cells.resume.frameworks.training import Invocation, Listener, Saved, Training
+from lakeshore.cells.resume.nodes import MOST_DEPTH
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.cells.resume.rewrite import MOST_DEPTH
 
 _LONG_EPOCH_SECONDS: Final = 600.0
 """After this long without an exact snapshot, one for which the framework must read its data again will do."""

@@ -56,10 +56,7 @@ class Saved(NamedTuple):
 
     def restore_random_states(self) -> None:
         """Undo the draws that the framework has made on its way back to the saved step."""
-        for name, state in self.random_states.items():
-            module = libraries.loaded(name)
-            if module is not None:
-                generators.GENERATORS[name].put(module, state)
+        generators.restore(self.random_states)
 
 
 class Listener(NamedTuple):

@@ -38,7 +38,7 @@ class Omissions(Aspect):
         check_pickles(objects)
         code = UserCode.of_cell(self.session)
         for cached in code.caches:
-            _check_cache(cached)
+            check_cache(cached)
         if any("id" in bytecode.globals_read(each.code) and "id" not in each.names for each in code.codes):
             self._check_ids(objects)
 
@@ -133,7 +133,7 @@ def _has(state: dict[str, Any], name: str) -> bool:
     return bool(value) if type(value) in PLAIN_TYPES else True
 
 
-def _check_cache(cached: Any) -> None:
+def check_cache(cached: Any) -> None:
     """Check that a cached function would compute the same results again, and that they cannot be modified."""
     if not cached.cache_info().currsize:
         return

@@ -1,0 +1,120 @@
+"""`Journal`: the series of calls in one attempt at a cell."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+import weakref
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final
+
+from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.journal.entries import Ledger, SeriesId
+from lakeshore.cells.resume.journal.series import Series, is_inside
+from lakeshore.integrations.features import Feature
+from lakeshore.integrations.imports import Patch, patched
+from lakeshore.patching import tolerating
+from lakeshore.tracking import accesses
+from lakeshore.worker.os_process import process_token
+
+SITES: Final = Feature[Patch]("resume")
+"""The patches of the functions that make many calls. They last for one cell, and use `open_series`."""
+_RECENT_SECONDS: Final = 600.0
+
+_watching: list[Journal] = []
+
+
+def current_session() -> Session | None:
+    """Return the attempt whose cell is running in this thread, or None."""
+    if not _watching or _watching[-1].thread != threading.get_ident() or accesses.is_unobserved():
+        return None
+    session = _watching[-1].session
+    if session.sink.process != process_token() or session.sink.has_own_checkpoints:
+        return None
+    return session
+
+
+def open_series(name: str, shared: object, *, is_concurrent: bool = False) -> Series | None:
+    """Begin a series of calls. Return None outside a cell's own thread, and within another series.
+
+    Parameters
+    ----------
+    name : str
+        What messages call the library's function.
+    shared : object
+        The user's function, or a tuple of it and the other inputs that all calls have.
+    """
+    if is_inside.get() or current_session() is None:
+        return None
+    with tolerating("record a call"):
+        return _watching[-1].open(name, shared, is_concurrent=is_concurrent)
+    return None
+
+
+class Journal(Aspect):
+    """The finished calls after the latest snapshot. Its fact is the number of earlier series, by name."""
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self.thread = threading.get_ident()
+        self._ledger = Ledger(session)
+        self._counts: Counter[str] = Counter()
+        self._series: weakref.WeakValueDictionary[SeriesId, Series] = weakref.WeakValueDictionary()
+
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[None]:
+        """Patch the functions that make many calls."""
+        _watching.append(self)
+        try:
+            with patched(SITES):
+                yield
+        finally:
+            _watching.remove(self)
+            self._close_series()
+
+    def open(self, name: str, shared: object, *, is_concurrent: bool) -> Series:
+        """Begin the next series of this name."""
+        id = SeriesId(name, self._counts[name])
+        self._counts[name] += 1
+        series = self._series[id] = Series(self._ledger, id, shared, is_concurrent=is_concurrent)
+        return series
+
+    def _live_series(self) -> list[Series]:
+        return [series for reference in self._series.valuerefs() if (series := reference()) is not None]
+
+    def _close_series(self) -> None:
+        for series in self._live_series():
+            series.is_open = False
+        self._ledger.close_series()
+
+    def tick(self) -> None:
+        """Let the series notice calls that have become slow."""
+        for series in self._live_series():
+            series.wake()
+
+    def is_busy(self) -> bool:
+        """Return whether calls are running that it tries to keep."""
+        return bool(self._ledger.observer.busy)
+
+    def is_keeping(self) -> bool:
+        """Return whether the cell's present work goes into the journal, so that it needs no snapshot."""
+        kept_at = self._ledger.kept_at
+        is_recent = kept_at is not None and time.monotonic() < kept_at + _RECENT_SECONDS
+        return is_recent and self.is_busy()
+
+    def facts(self) -> dict[str, int]:
+        """Return the numbers of the series so far."""
+        self._ledger.load()
+        return dict(self._counts)
+
+    def stored(self) -> None:
+        """Drop the calls whose results the snapshot has."""
+        self._close_series()
+        with self._ledger.working():
+            self._ledger.follow_snapshot(self._counts)
+
+    def prepare(self, facts: dict[str, int]) -> None:
+        """Continue to count the series."""
+        self._counts = Counter(facts)

@@ -1,0 +1,90 @@
+"""Pickle what a call has returned. Parts of its inputs stay the same objects when that is loaded."""
+
+from __future__ import annotations
+
+import importlib
+import io
+from typing import Any
+
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells import arrays
+from lakeshore.cells.pickling.picklers import VariablePickler
+from lakeshore.cells.pickling.table import Table
+from lakeshore.cells.resume.journal.entries import MOST_RESULT_BYTES
+from lakeshore.cells.resume.journal.inputs import Input, transient_pass
+from lakeshore.cells.resume.obstacles import NotKept
+from lakeshore.cells.resume.process import omissions
+from lakeshore.functions.pickler import Unpickler
+from lakeshore.text import size
+
+
+class _File(io.BytesIO):
+    def write(self, data: Any, /) -> int:
+        view = data.raw() if hasattr(data, "raw") else memoryview(data)
+        if self.tell() + view.nbytes > MOST_RESULT_BYTES:
+            raise NotKept(f"a result is larger than {size(MOST_RESULT_BYTES)}")
+        return super().write(view)
+
+
+class _Pickler(VariablePickler):
+    def __init__(self, file: _File, table: Table, inputs: list[Input]) -> None:
+        super().__init__(file, table, arrays.Anchors(), lambda _: True)  # buffers stay in the pickle
+        self._inputs = inputs
+        self.instances: list[Any] = []
+
+    def persistent_id(self, obj: Any) -> object:
+        if type(obj) not in ATOMS:
+            key = id(obj)
+            for place, each in enumerate(self._inputs):
+                if key in each.objects:
+                    return place, each.objects[key][0]
+        return super().persistent_id(obj)
+
+    def reducer_override(self, obj: Any) -> Any:
+        self.instances.append(obj)
+        if arrays.is_array(obj) and obj.base is not None and obj.size:
+            start, end = arrays.bounds(obj)
+            for each in self._inputs:
+                if any(low < end and start < high for low, high in map(arrays.bounds, each.arrays)):
+                    raise NotKept("a result shares its memory with another array")
+        return super().reducer_override(obj)
+
+
+def pack(outcome: object, table: Table, inputs: list[Input]) -> bytes:
+    """Return the pickle of what a call with these inputs has produced."""
+    file = _File()
+    pickler = _Pickler(file, table, inputs)
+    try:
+        with transient_pass():
+            pickler.dump(outcome)
+        omissions.check_pickles(pickler.instances)
+    except NotKept:
+        raise
+    except Exception:  # noqa: BLE001 - a user's object may raise anything
+        raise NotKept("a result cannot be pickled in full") from None
+    if pickler.instances and omissions.has_graph(pickler.instances):
+        raise NotKept("a result has a graph for computing gradients")
+    return file.getvalue()
+
+
+class _Loader(Unpickler):
+    def __init__(self, data: bytes, table: Table, inputs: list[Input]) -> None:
+        super().__init__(io.BytesIO(data))
+        self._table = table
+        self._inputs = inputs
+
+    def persistent_load(self, reference: Any) -> Any:
+        if isinstance(reference, str):
+            return importlib.import_module(reference).nan
+        if isinstance(reference, int):
+            return self._table.objects[reference]
+        place, index = reference
+        return self._inputs[place].by_index[index]
+
+
+def load(data: bytes, table: Table, inputs: list[Input]) -> Any:
+    """Return the value in a result of `pack`, given equal inputs."""
+    try:
+        return _Loader(data, table, inputs).load()
+    except Exception as error:  # noqa: BLE001 - loading runs the user's code, which may raise anything
+        raise NotKept(f"a result could not be loaded ({type(error).__name__})") from None

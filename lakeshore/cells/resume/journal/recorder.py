@@ -1,0 +1,222 @@
+"""`Recorder`: answer the calls of one series from the journal, or turn them into entries."""
+
+from __future__ import annotations
+
+import math
+import time
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from lakeshore.cells import generators
+from lakeshore.cells.resume.journal import effects, outcomes
+from lakeshore.cells.resume.journal.effects import Effects, Output
+from lakeshore.cells.resume.journal.entries import Entry, Ledger, SeriesId
+from lakeshore.cells.resume.journal.inputs import TOO_SLOW, Input, Inputs, parts_of
+from lakeshore.cells.resume.obstacles import NotKept
+from lakeshore.patching import tolerating
+
+_BATCH_SHARE: Final = 0.02
+"""The part of the time that comparing the shared inputs and storing batches may take."""
+_MOST_LOSSES: Final = 100
+"""After this many calls in a row that cannot be kept, only one in this many is examined."""
+
+
+@dataclass(slots=True)
+class Recording:
+    """A call that has begun.
+
+    Attributes
+    ----------
+    random_before : dict or None
+        The digests of the global generators, unless the call runs in another process.
+    answer : tuple or None
+        Its result and its output in an earlier attempt.
+    """
+
+    key: bytes = b""
+    inputs: list[Input] = field(default_factory=list)
+    random_before: dict[str, bytes] | None = None
+    effects: Effects = field(default_factory=Effects)
+    answer: tuple[Any, list[Output]] | None = None
+
+
+class _Finished(NamedTuple):
+    """A call whose shared inputs have yet to be compared."""
+
+    entry: Entry
+    shared: list[Input]
+
+
+class Recorder:
+    """The entries of a series whose calls all get the `shared` objects. Any thread may use it."""
+
+    def __init__(self, ledger: Ledger, id: SeriesId, shared: list[Any], *, is_concurrent: bool) -> None:
+        self._ledger = ledger
+        self._id = id
+        self._shared = shared
+        self._is_concurrent = is_concurrent
+        self._inputs = Inputs(ledger.session.namespace)
+        self._finished: list[_Finished] = []
+        self._finished_seconds = 0.0
+        self._finished_bytes = 0
+        self._next_batch_at = 0.0
+        self._needed_seconds = 0.0
+        self._n_losses = 0
+        self._has_reason = False
+        with ledger.working():
+            self._earlier = ledger.take_earlier(id)
+
+    def has_earlier(self) -> bool:
+        """Return whether entries of earlier attempts are left."""
+        return bool(self._earlier.entries)
+
+    def begin(self, item: object, *, is_here: bool) -> Recording | None:
+        """Read the inputs of a call, and look for its answer."""
+        if self._n_losses > _MOST_LOSSES and self._n_losses % _MOST_LOSSES and not self.has_earlier():
+            self._n_losses += 1
+            return None
+        recording = Recording()
+        with self._ledger.working(), tolerating("record a call"):
+            self._ledger.observer.add(self._id)
+            try:
+                recording.key, recording.inputs = self._acquire(item)
+            except NotKept as error:
+                recording.effects.problem = str(error)
+                return recording
+            if is_here:
+                recording.random_before = effects.random_digests(generators.states())
+            self._answer(recording)
+            return recording
+        return None
+
+    def _acquire(self, item: object) -> tuple[bytes, list[Input]]:
+        seconds = self._ledger.allowance() / 2  # the inputs are read again after the call
+        if seconds <= self._needed_seconds:
+            raise NotKept(TOO_SLOW)
+        try:
+            acquired = self._inputs.acquire(self._shared, list(parts_of(item)), seconds)
+        except NotKept as error:
+            if str(error) == TOO_SLOW:
+                self._needed_seconds = 2 * seconds
+            raise
+        self._needed_seconds = 0.0
+        return acquired
+
+    def _answer(self, recording: Recording) -> None:
+        equal = self._earlier.entries.get(recording.key)
+        if not equal or not _still_applies(equal[0], recording):
+            return
+        entry = equal.popleft()
+        if not equal:
+            del self._earlier.entries[recording.key]
+        try:
+            recording.answer = outcomes.load(entry.outcome, self._inputs.table, recording.inputs)
+        except NotKept as error:
+            self._ledger.note_repeated(self._id, str(error))
+            return
+        generators.restore(entry.random_after)
+        self._inputs.release(recording.inputs)
+        self._ledger.count_answer(self._id.name)
+
+    def finish(self, recording: Recording, result: object, seconds: float) -> None:
+        """Make an entry for a call that has returned, and store a batch if that is due."""
+        with self._ledger.working(), tolerating("record a call"):
+            self._inputs.release(recording.inputs)
+            shared = [each for each in recording.inputs if each.is_shared]
+            try:
+                entry = self._entry(recording, result, seconds)
+            except NotKept as error:
+                self._lose(seconds, error)
+            else:
+                self._finished.append(_Finished(entry, shared))
+                self._finished_seconds += seconds
+                self._finished_bytes += len(entry.outcome)
+            if self.has_earlier() and self._ledger.allowance() > 0:
+                self._inputs.compare(shared)  # the next answer must be for what this call has left
+            self._complete_batch_if_due()
+
+    def abandon(self, recording: Recording) -> None:
+        """End a call without an entry."""
+        with self._ledger.working():
+            self._inputs.release(recording.inputs)
+
+    def _entry(self, recording: Recording, result: object, seconds: float) -> Entry:
+        done = recording.effects
+        done.check()
+        self._inputs.compare(each for each in recording.inputs if not each.is_shared)
+        _check_unchanged(recording.inputs)
+        before, after = self._draws(recording)
+        outcome = outcomes.pack((result, done.output), self._inputs.table, recording.inputs)
+        return Entry(recording.key, seconds, outcome, done.read, before, after)
+
+    def _draws(self, recording: Recording) -> tuple[dict[str, bytes], dict[str, Any]]:
+        """Return `Entry.random_before` and `Entry.random_after`."""
+        before = recording.random_before
+        if before is None:
+            return {}, {}
+        states = generators.states()
+        digests = effects.random_digests(states)
+        drawn = {name: states[name] for name in before if digests.get(name, before[name]) != before[name]}
+        if not self._is_concurrent:
+            return {name: before[name] for name in drawn}, drawn
+        # Nothing tells which of the running calls has drawn. HTTP clients do so for the pause before a
+        # retry, and the numbers that follow then differ between uninterrupted runs too.
+        is_named = any(each.names_random for each in recording.inputs)
+        is_jitter = self._ledger.observer.is_online and not is_named
+        for name in drawn:
+            if name != "random" or not is_jitter:
+                raise NotKept(f"they draw from the global generator of `{name}` at the same time")
+        return {}, drawn
+
+    def _lose(self, seconds: float, error: NotKept) -> None:
+        self._n_losses += str(error) != TOO_SLOW
+        self._ledger.add_loss(self._id, seconds, None if self._has_reason else str(error))
+        self._has_reason = True
+        self._ledger.session.expect_obstacle(f"the calls of {self._id.name} are not kept, because {error}")
+
+    def _complete_batch_if_due(self) -> None:
+        began = time.monotonic()
+        if began < self._next_batch_at and not self._ledger.is_due(-math.inf, self._finished_bytes):
+            return
+        if self._ledger.is_due(self._finished_seconds, self._finished_bytes):
+            self._complete_batch()
+            pause = (time.monotonic() - began) / _BATCH_SHARE
+            self._next_batch_at = began + pause if self._ledger.interval else 0.0
+
+    def _complete_batch(self) -> None:
+        finished, self._finished = self._finished, []
+        self._finished_seconds = 0.0
+        self._finished_bytes = 0
+        self._inputs.compare({each for call in finished for each in call.shared})
+        for entry, shared in finished:
+            try:
+                _check_unchanged(shared)
+                self._ledger.add(self._id, entry)
+                self._n_losses = 0
+            except NotKept as error:
+                self._lose(entry.seconds, error)
+        self._ledger.store_if_due()
+
+    def rest(self) -> None:
+        """Learn that no call is running, so that the cell may now change the inputs."""
+        if self._id not in self._ledger.observer.busy:
+            return
+        with self._ledger.working(), tolerating("record a call"):
+            if self._inputs.are_in_use():  # another thread has just begun one
+                return
+            self._ledger.observer.discard(self._id)
+            self._complete_batch()
+            self._inputs.forget()
+
+
+def _check_unchanged(inputs: list[Input]) -> None:
+    for each in inputs:
+        if each.has_changed:
+            raise each.change()
+
+
+def _still_applies(entry: Entry, recording: Recording) -> bool:
+    """Return whether the generators and the files that an entry has used are as they were then."""
+    if not entry.random_before.items() <= (recording.random_before or {}).items():
+        return False
+    return all(effects.version_of(path) == version for path, version in entry.files.items())

@@ -1,0 +1,58 @@
+"""`Loop`: the progress of a statement through its items."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from lakeshore.integrations.features import Feature
+
+LEAST_SECONDS = 0.01
+"""Less work than this is not worth a snapshot, whatever the interval."""
+SAMPLE = 1000
+_CHEAP_SECONDS: Final = 10e-6
+"""If `SAMPLE` items or more take less than this on average, save points would slow the loop down."""
+
+
+class Loop:
+    """It is pickled with the variables. `n_done` is the number of its finished items."""
+
+    n_done = 0
+
+    def run(self, offer: Callable[[], object]) -> Any:
+        """Start or continue a library's method, call `offer` between its items, and return its result."""
+        raise NotImplementedError
+
+
+LOOPS: Final = Feature[Mapping[str, Callable[..., Loop | None]]]("resume")
+"""By class and name, what makes a loop of a bound method and its arguments, or None for a plain call."""
+COLLECTORS: Final = Feature[str]("resume")
+"""The names of a module's callables that do nothing with an iterator's items before they have all of them."""
+
+
+class Pulse:
+    """The save point of a running loop. `save` takes a snapshot and returns True, if one is due."""
+
+    def __init__(self, save: Callable[[], bool]) -> None:
+        self._save = save
+        self._started_at = time.monotonic()
+        self._next_at = self._started_at + LEAST_SECONDS
+        self._n_items = 0
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(None), ()  # a restored loop gets a new one
+
+    def offer(self) -> None:
+        """Take a snapshot if one is due."""
+        if time.monotonic() >= self._next_at and self._save():
+            self._next_at = time.monotonic() + LEAST_SECONDS
+
+    def elapsed(self) -> float:
+        """Return the seconds since the loop started or resumed."""
+        return time.monotonic() - self._started_at
+
+    def finds_cheap(self) -> bool:
+        """Count an item, and return whether the rest of the loop should run without save points."""
+        self._n_items += 1
+        return not self._n_items % SAMPLE and self.elapsed() < self._n_items * _CHEAP_SECONDS

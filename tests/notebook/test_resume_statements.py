@@ -1,0 +1,43 @@
+"""A job that is killed within one long statement keeps its finished items."""
+
+import pytest
+from long_cells import long_cells
+
+
+@pytest.fixture(scope="module")
+def long(tmp_path_factory):
+    with long_cells(tmp_path_factory.mktemp("long")) as compare:
+        yield compare
+
+
+@pytest.mark.quick
+def test_a_comprehension_resumes_with_all_effects_of_its_items(long):
+    ask = """
+import random
+from tqdm import tqdm
+random.seed(0)
+tokens = 0
+def ask(n):
+    global tokens
+    tokens += n
+    print("asked", n)
+    with open("answers.txt", "a") as file:
+        print(n, file=file)
+    return work(n) + random.random()
+"""
+    cell = "result = [ask(n) for n in tqdm(range(10))]"
+    outcome = long(ask, cell, check="result, tokens, open('answers.txt').read()", crash=[3, 9])
+    assert outcome.n_repeated == 2
+    assert "with 7 finished items" in outcome.text
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "result = {n: work(n) ** 2 for n in range(10)}",
+        "%%time\nresult = list(map(work, range(10)))",
+        "async def ask(n): return work(n)\nresult = [await ask(n) for n in range(10)]",
+    ],
+)
+def test_a_statement_resumes_after_its_worker_has_died(long, cell):
+    assert long(cell, victim="worker").n_repeated == 1
