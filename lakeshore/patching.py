@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Callable, Iterator
-from types import FunctionType, MethodType
+from types import FunctionType, MethodDescriptorType, MethodType
 from typing import Any, Final, NamedTuple, TypeVar
 
 T = TypeVar("T")
@@ -145,7 +145,9 @@ def _restore(owner: Any, name: str) -> None:
     if original is value:
         return
     is_of_class = type(original) is MethodType and original.__self__ is owner
-    if original is _MISSING or is_of_class:
+    bases = getattr(owner, "__bases__", ())
+    is_inherited = type(original) is MethodDescriptorType and original.__objclass__ in bases
+    if original is _MISSING or is_of_class or is_inherited:
         delattr(owner, name)  # this uncovers the method of its class, if there is one
     else:
         setattr(owner, name, original)

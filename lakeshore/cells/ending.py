@@ -12,11 +12,12 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells.bulks.columns import ids_of
+from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling.changes import Changes
 from lakeshore.cells.pickling.hashers import NoHash
-from lakeshore.cells.pickling.picklers import Probe, can_pickle, digest_of
+from lakeshore.cells.pickling.picklers import Copy, Probe, can_pickle, digest_of
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.stored import write_ending
 from lakeshore.cells.trained.left_behind import left_behind_note
@@ -114,7 +115,18 @@ def pack_outcome(table: Table, before: Mapping[str, Any], outcome: Outcome) -> t
         descriptions=descriptions(now, packer.probes, targets),
         notes=[left_behind_note(label, "job") for label in packer.left_behind],
     )
+    for why in filter(None, (client_obstacle(table.objects[number], table) for number in changes.lost)):
+        ending["notes"].append(f"only later jobs have the state of a client, because {why}")
     return ending, parcel
+
+
+def client_obstacle(obj: object, table: Table) -> str | None:
+    """Return why a numbered client can no longer be pickled, or None for any other object."""
+    if CLIENTS.for_class(type(obj)) is None:
+        return None
+    packer = Packer(table)
+    packer.add("it", Copy(obj))
+    return packer.refused.get("it")
 
 
 def _add_updates(packer: Packer, updates: list[Update], table: Table) -> list[int]:

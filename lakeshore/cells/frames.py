@@ -23,6 +23,7 @@ from lakeshore.analysis.bytecode import named_parameters
 from lakeshore.analysis.modules import is_users_definition, is_users_module
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
+from lakeshore.cells.clients import kinds, search
 from lakeshore.cells.descriptions import describe
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling.picklers import TooLarge
@@ -147,6 +148,7 @@ class _Recorder:
             for name, value in os.environ.items()
             if len(value) >= _SHORTEST_CREDENTIAL and is_private(name, value)
         ]
+        self._credentials += search.credentials_in(list(kinds.known.values()))
         self._room = _TOTAL_BYTES
         self._recorded: dict[int, Value] = {}
 
@@ -192,7 +194,7 @@ class _Recorder:
         kind = type(obj)
         if kind in _SIZED and len(obj) > _MOST_ITEMS:
             return self._summary(obj, _LARGE)
-        if kind is str and any(credential in obj for credential in self._credentials):
+        if kind in (str, bytes) and any(each in search.as_text(obj) for each in self._credentials):
             return self._summary(obj, "it may contain a credential")
         if kind in ATOMS:
             return None

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.cells.clients import lending
 from lakeshore.cells.frames import frames_of
 from lakeshore.cells.hardware import hardware
 from lakeshore.cells.inferred_inputs import infer_inputs
@@ -44,7 +45,7 @@ from lakeshore.cells.settings import early_settings, environment, process_settin
 from lakeshore.cells.shell import JobShell, apply_settings, job_shell, read_settings, register_sources
 from lakeshore.cells.stored import write_ending
 from lakeshore.context import run
-from lakeshore.errors import JobCancelled, NotImportable, TransportError
+from lakeshore.errors import JobCancelled, LakeshoreError, NotImportable, TransportError
 from lakeshore.install import install_command
 from lakeshore.operations.stored import Ending, files_frames, hardware_frames
 from lakeshore.patching import tolerating
@@ -90,6 +91,7 @@ def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
     with (
         _job_environment(cell, sink, snapshot) as notes,
         _own_modules(request),
+        lending.in_job([cell["code"], *(source.text for source in sources_of(cell).values())]),
         reporting_looks(),
         reporting_entropy(),
     ):
@@ -157,6 +159,9 @@ def _job_environment(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Itera
         modules = {}
         if not Path(cell["folder"]).is_dir():
             notes.append(f"the directory {cell['folder']} no longer exists, so the cell ran in {Path.cwd()}")
+    elif snapshot is not None:  # an earlier attempt may have left the credentials of its clients
+        with contextlib.suppress(OSError, LakeshoreError):
+            environment.take_over(run.invocation_id or "", take_all=False)
     if cell["python"] != sys.prefix:  # the kernel's packages may be incompatible with this interpreter
         path = [entry for entry in path if not entry.startswith(tuple(cell["prefixes"]))]
     of_earlier_cells = live_objects.current.credentials
@@ -297,6 +302,7 @@ def _execute(
         with_paths_of_host(shell),
         observing(reads, inferred.places),
         _resumable(shell, cell, variables, sink, reads, snapshot) as session,
+        lending.borrowing(table.numbers, reads),
         lookups.watching(),
         modules.watching(shell),
     ):

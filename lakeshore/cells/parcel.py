@@ -27,12 +27,13 @@ from lakeshore.cells import arrays
 from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.bulks.reading import Bulk, Slice
 from lakeshore.cells.bulks.transfer import Loaded
+from lakeshore.cells.clients import credentials, kinds, search
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.hashers import NoHash, PartsProbe
 from lakeshore.cells.pickling.input_digests import InputProbe
 from lakeshore.cells.pickling.picklers import Hasher, Probe, TooLarge, VariablePickler
 from lakeshore.cells.pickling.reductions import Call
-from lakeshore.cells.pickling.table import MISSING, Table
+from lakeshore.cells.pickling.table import LONG_TEXT, MISSING, Table
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.errors import DispatchError
 from lakeshore.functions import capture, columns
@@ -165,6 +166,19 @@ class _PartsPickler(VariablePickler):
         return columns.reduce_objects(obj, lines)
 
 
+class _HidingPickler(_PartsPickler):
+    """Also replaces credentials. A variable that is only a string is the user's own, and stays as it is."""
+
+    def __init__(self, replace: Callable[[str | bytes], object], *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._replace = replace
+
+    def persistent_id(self, obj: Any) -> object:
+        if type(obj) in (str, bytes) and len(obj) < LONG_TEXT and obj is not self.root:
+            return self._replace(obj)
+        return super().persistent_id(obj)
+
+
 class _InSteps(NamedTuple):
     """A file whose writes are steps of the pass."""
 
@@ -191,6 +205,8 @@ class Packer:
         For each rejected value, the reason.
     references : dict
         For each packed value, the numbers of the objects of earlier values that it refers to, in order.
+    hidden : Hidden or None
+        After `pack`, the credentials of the clients, if there are any.
     """
 
     def __init__(self, table: Table, hasher: Callable[[], Hasher] | None = None) -> None:
@@ -202,6 +218,7 @@ class Packer:
         self.probes: dict[str, Probe] = {}
         self.refused: dict[str, str] = {}
         self.references: dict[str, list[int]] = {}
+        self.hidden: credentials.Hidden | None = None
 
     @functools.cached_property
     def _owners(self) -> dict[int, object]:
@@ -278,6 +295,7 @@ class Packer:
         preferred = {arrays.bounds(anchor): anchor for anchor in anchors}
         chosen = arrays.Anchors(preferred.get(arrays.bounds(anchor), anchor) for anchor in needed)
         carriers = {id(anchor) for anchor in chosen}
+        self.hidden = self._find_credentials() if kinds.known or credentials.memory.received else None
         parcel = Parcel()
 
         def place(name: str) -> tuple[int | str, ...]:
@@ -300,6 +318,32 @@ class Packer:
             self._append(parcel, name, chosen, carriers)
         return parcel
 
+    def clients_in(self, name: str) -> list[Any]:
+        """Return the clients in a value that was added, apart from those that the table had before."""
+        seen = self.probes[name].seen
+        return [client for key, client in list(kinds.known.items()) if key in seen]
+
+    def _stored_code(self) -> Iterable[str] | None:
+        """Return the cells that are stored with the parcel, or None if it is the input of a job."""
+        return credentials.memory.code
+
+    def _find_credentials(self) -> credentials.Hidden:
+        names = list(filter(self.clients_in, self.probes))
+        for name in names:
+            search.remember_owners(obj for index, obj in self.probes[name].seen.values() if index)
+        code = self._stored_code()
+        clients = list(kinds.known.values())  # a job's results may quote the requests of any of them
+        if code is None:
+            clients = [client for client in clients if id(client) in self._table.numbers]
+            clients += [client for name in names for client in self.clients_in(name)]
+        return credentials.Hidden(clients, self._table, code)
+
+    def _pickler_for(self, name: str) -> Callable[..., _PartsPickler]:
+        if not self.hidden:
+            return _PartsPickler
+        replace = functools.partial(self.hidden.replace, name, has_client=bool(self.clients_in(name)))
+        return functools.partial(_HidingPickler, replace)
+
     def _rank(self, name: str) -> int:
         """Return the place of a value among those that could be packed in any order."""
         return 0
@@ -312,7 +356,7 @@ class Packer:
             anchors = self._anchors
         file = Segmented()
         buffers: list[pickle.PickleBuffer] = []
-        pickler = _PartsPickler(_InSteps(file), self._table, anchors, buffers.append)
+        pickler = self._pickler_for(name)(_InSteps(file), self._table, anchors, buffers.append)
         pickler.bulks = {key: bulk for key, bulk in self.probes[name].bulks.items() if self._is_whole(bulk)}
         try:
             with warnings.catch_warnings(action="ignore"):
@@ -409,7 +453,9 @@ class _Loader(Unpickler):
     def _is_by_value(self, cls: type) -> bool:
         return super()._is_by_value(cls) or id(cls) in self._table.numbers
 
-    def persistent_load(self, number: int | str | Loaded) -> Any:
+    def persistent_load(self, number: int | str | bytearray | Loaded) -> Any:
+        if isinstance(number, bytearray):
+            return credentials.resolve(number)
         if isinstance(number, Loaded):
             return number.root
         if isinstance(number, str):

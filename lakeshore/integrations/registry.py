@@ -24,16 +24,23 @@ _LIBRARIES: Final = (
     "lightgbm", "lightning", "mlflow", "nltk", "numba", "plotly", "pyarrow", "rich", "safetensors", "scipy",
     "seaborn", "tensorflow", "threadpoolctl", "torchinfo", "torchvision", "tqdm", "transformers", "wandb",
     "xarray", "xgboost", "comet_ml",
+    "boto3", "httpx", "openai", "requests", "sqlalchemy", "truststore",
 )  # fmt: skip
 _OTHER_PACKAGES: Final = {
     "PIL": "pillow",
     "_duckdb": "duckdb",
+    "anthropic": "openai",
+    "botocore": "boto3",
+    "httpcore": "httpx",
+    "httpcore2": "httpx",
+    "httpx2": "httpx",
     "jaxlib": "jax",
     "lightning_fabric": "lightning",
     "matplotlib_inline": "matplotlib",
     "mpl_toolkits": "matplotlib",
     "pylab": "matplotlib",
     "pytorch_lightning": "lightning",
+    "urllib3": "requests",
 }
 _BUILT_IN: Final = {name: name for name in _LIBRARIES} | _OTHER_PACKAGES
 _NO_FACTS: Final = Integration()

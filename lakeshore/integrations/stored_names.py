@@ -18,7 +18,7 @@ _MOVED: Final = {
     "cells.devices.reducers": {"torch.devices.reducers": "make_device make_generator make_storage"},
     "cells.opened.hdf5": {"h5py.pickling": "closed reopen"},
     "cells.resume.files.csv_chunks": {"pandas.resume": "_reopen"},
-    "cells.resume.files.tensorboard": {"torch.snapshots.tensorboard": "_writer"},
+    "cells.resume.files.tensorboard": {"torch.clients": "_writer"},
     "cells.resume.frameworks.keras": {"keras.training": "Checkpoint Progress"},
     "cells.resume.frameworks.keras_objects": {
         "keras.attributes": "fill_container ids_of indices_by_id node_keys"

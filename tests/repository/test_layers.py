@@ -76,7 +76,7 @@ NAMES_A_LIBRARY = {
     "queues/sync.py": "pandas",
 }
 """The only files outside `integrations` whose code names a user's library."""
-ORDINARY_WORDS = {"accelerate", "datasets", "rich", "transformers"}
+ORDINARY_WORDS = {"requests", "accelerate", "datasets", "rich", "transformers"}
 LIBRARY = sorted((ROOT / "lakeshore").rglob("*.py"))
 WIDGETS = sorted((ROOT / "widgets").rglob("*.py"))
 
@@ -288,7 +288,7 @@ def libraries_named_in(path: Path) -> set[str]:
                 words |= set(re.findall(r"[A-Za-z0-9]+", text)) - ORDINARY_WORDS
                 if isinstance(node, (ast.Constant, ast.alias, ast.ImportFrom)):
                     words.add(text.partition(".")[0])
-    return words.intersection(registry.packages())
+    return words.intersection(registry.packages()) - {"httpx", "httpcore"}  # lakeshore uses them itself
 
 
 @pytest.mark.slow

@@ -30,6 +30,8 @@ from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.bulks import slices
 from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS, Bulk, Seen, Slice, read_bulk
 from lakeshore.cells.bulks.transfer import reduce_bulk
+from lakeshore.cells.clients.kinds import CLIENTS
+from lakeshore.cells.clients.standard import reduce_client
 from lakeshore.cells.module_state import imported_function, reduce_module
 from lakeshore.cells.opened import reducers as opened
 from lakeshore.cells.own_modules.module_globals import reduce_with_globals
@@ -317,6 +319,8 @@ class VariablePickler(Pickler):
                 return rebuild.module_global, (home.__name__, name, kind.__name__)
         reduce = None if kind in self.dispatch_table else REDUCERS.for_class(kind)
         reduce = reduce or opened.standard_reducer(kind)
+        if reduce is None and CLIENTS.for_class(kind) and kind not in self.dispatch_table:
+            reduce = reduce_client
         if reduce is not None and (reduced := reduce(obj, self)) is not None:
             return reduced
         if issubclass(kind, dict) and id(libraries.attributes_of(obj)) == id(obj):

@@ -18,6 +18,7 @@ from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, rebuild, updates
 from lakeshore.cells.bulks.scalars import have_known_zones, is_scalar
+from lakeshore.cells.clients import kinds
 from lakeshore.cells.pickling.picklers import CLASS_CACHES, Copy, Probe, can_pickle, probe
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, REPEATABLE_SETTERS
 from lakeshore.cells.pickling.table import MISSING, Table
@@ -28,7 +29,7 @@ from lakeshore.integrations import libraries
 PLAIN_CONTAINERS: Final = (list, dict, set, bytearray)
 """The built-in types whose items are all of their state."""
 NAMESPACES: Final = (type, ModuleType)
-_BLANK_MAKERS: Final = (NEW_OBJECT, copyreg._reconstructor)  # type: ignore[attr-defined]
+_BLANK_MAKERS: Final = (NEW_OBJECT, kinds.blank, copyreg._reconstructor)  # type: ignore[attr-defined]
 _POINTER: Final = struct.calcsize("P")
 _BINDINGS: Final = ("pybind11", "nanobind")
 """Binding libraries whose classes ignore ``__setstate__`` on an object that is already initialized."""

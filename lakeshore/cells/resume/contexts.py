@@ -11,6 +11,7 @@ from types import MethodType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_definition, is_users_module
+from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.resume.features import CLASSES, SUPPORT, Usage
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.integrations import libraries
@@ -68,8 +69,10 @@ def _is_known_class(manager: Any) -> bool:
     is_listed = any(libraries.is_instance(manager, *kind) for kind in _CLASSES)
     if is_listed or CLASSES.for_class(type(manager)) is Usage.MANAGER:
         return True
+    if CLIENTS.for_class(type(manager)) is not None:
+        return True
     # A user's subclass of a library's manager still changes what that manager does.
-    owners = (owner for owner in type(manager).__mro__ if "__exit__" in vars(owner))
+    owners = (owner for owner in type(manager).__mro__ if vars(owner).keys() & {"__exit__", "__aexit__"})
     return all(owner is contextlib.AbstractContextManager or is_users_definition(owner) for owner in owners)
 
 
@@ -84,3 +87,9 @@ class Continued:
 
     def __exit__(self, *exc_info: Any) -> Any:
         return self._manager.__exit__(*exc_info)
+
+    async def __aenter__(self) -> None:
+        pass
+
+    async def __aexit__(self, *exc_info: Any) -> Any:
+        return await self._manager.__aexit__(*exc_info)

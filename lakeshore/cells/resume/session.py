@@ -12,6 +12,7 @@ from typing import Any, Final, NoReturn
 
 from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Aspect, Runner
+from lakeshore.cells.resume.databases import Databases
 from lakeshore.cells.resume.files.contents import FileContents
 from lakeshore.cells.resume.files.handles import OpenFiles
 from lakeshore.cells.resume.files.log_handlers import LogHandlers
@@ -44,6 +45,7 @@ ASPECTS: Final[tuple[type[Aspect], ...]] = (
     Surroundings,
     Modes,
     Reducers,
+    Databases,
     FileContents,
     FileRecords,
     OpenFiles,

@@ -6,7 +6,8 @@ import functools
 from collections.abc import Sequence
 from typing import Any
 
-from lakeshore.cells.ending import apply, variables_in
+from lakeshore.cells.clients import credentials
+from lakeshore.cells.ending import apply, client_obstacle, variables_in
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling.changes import names_holding
 from lakeshore.cells.pickling.table import Table
@@ -15,6 +16,7 @@ from lakeshore.cells.resume import live
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.position import ITEMS, ITERATOR, Position
+from lakeshore.context import run
 from lakeshore.operations.stored import Ending
 from lakeshore.wire.parcel_records import UPDATES, Kind, label_of
 
@@ -40,6 +42,7 @@ def pack(job_variables: JobVariables, aspects: Sequence[Aspect], position: Posit
         raise Obstacle(note)
     for aspect in aspects:
         aspect.check(table.objects)
+    credentials.keep_for_next_attempt(run.invocation_id or "")
     return preview
 
 
@@ -84,6 +87,9 @@ def _explained(subject: str, why: str) -> str:
 def _lost_change(numbers: list[int], table: Table) -> str:
     names = names_holding(numbers, variables_in(table.namespace), table)
     subject = f"`{names[0]}`" if names else "one of the notebook's objects"
+    why = client_obstacle(table.objects[numbers[0]], table)
+    if why is not None:
+        return _explained(subject, why)
     return (
         f"{subject} cannot be saved, since the cell has put an object into it that cannot be pickled. Remove "
         "that object after each use"

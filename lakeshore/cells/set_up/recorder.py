@@ -18,6 +18,7 @@ from lakeshore.analysis.modules import is_users_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.scopes import DEFINITIONS
 from lakeshore.analysis.side_effects import Dotted
+from lakeshore.cells.clients import lending, standard
 from lakeshore.cells.resume.process.addresses import Address, address_of, is_same
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors
 from lakeshore.cells.resume.rewrite import timed_magic
@@ -65,6 +66,8 @@ def recording(shell: Any, *, is_kernel: bool) -> Iterator[None]:
     def replace(run_code: _RunCode) -> _RunCode:
         @functools.wraps(run_code)
         async def recorded(code: CodeType, *args: Any, **kwargs: Any) -> Any:
+            with tolerating("open a database again that a job has changed"):
+                lending.follow_returned_files()
             watch = None
             with tolerating(_ACTION):
                 watch = _watch(code, shell.user_ns) if is_on else None
@@ -87,7 +90,7 @@ def recording(shell: Any, *, is_kernel: bool) -> Iterator[None]:
     patches = Patches()
     patches.add(lambda: shell, "run_code", replace, on_top=True)
     try:
-        with patched(RECORDERS):
+        with patched(RECORDERS, standard.PATCHES):
             yield
     finally:
         is_on = False  # our wrapper stays in use if another extension has wrapped it

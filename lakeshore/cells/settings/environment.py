@@ -134,6 +134,19 @@ def hand_over(id: str, private: Changes, *, with_all: bool) -> None:
         json.dump(content, file)
 
 
+def add_private(id: str, private: Mapping[str, str]) -> None:
+    """Add to the credentials file of a running job, for its later attempts on this machine."""
+    path = _folder() / id
+    content = _HandedOver(private={}, all=None)
+    with contextlib.suppress(FileNotFoundError):
+        content = json.loads(path.read_bytes())
+    if not private.items() <= content["private"].items():
+        content["private"].update(private)
+        with tempfile.NamedTemporaryFile("w", encoding="ascii", dir=path.parent, delete=False) as file:
+            json.dump(content, file)
+        Path(file.name).replace(path)
+
+
 def take_over(id: str, *, take_all: bool) -> None:
     """Set the variables in a job's credentials file. `take_all` also sets the rest of its environment."""
     try:

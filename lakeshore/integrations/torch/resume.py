@@ -10,10 +10,9 @@ from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Rebuild
 from lakeshore.cells.resume.features import CLASSES, MODES, PATCHES, REDUCERS, SUPPORT, Mode, Support, Usage
 from lakeshore.cells.resume.process.trackers import TRACKERS, Connection
 from lakeshore.integrations.base import Needs
-from lakeshore.integrations.torch.snapshots import graphs, loaders, modes, tensorboard
+from lakeshore.integrations.torch.snapshots import graphs, loaders, modes
 
 _MODULES: Final = "torch.nn.modules.module"
-_WRITER: Final = "torch.utils.tensorboard.writer:SummaryWriter"
 _NEEDS_HOOKS: Final = Needs("save the global hooks of modules", [f"{_MODULES}:_global_forward_hooks"])
 _NEEDS_KERNELS: Final = Needs("save the choice of attention kernels", ["torch._C:_get_math_sdp_enabled"])
 
@@ -42,6 +41,4 @@ CLASSES.add("torch:Generator", Usage.RANDOM)
 SUPPORT.add("torch", Support(managers=["fork_rng"], has_graph=graphs.has_graph))
 SUPPORT.add(_MODULES, Support(changed_globals=_global_hooks), _NEEDS_HOOKS)
 
-CLASSES.add(_WRITER, Usage.MANAGER)
-REDUCERS.add(_WRITER, tensorboard.reduce)
 TRACKERS.add("torch.distributed", Connection("torch.distributed", lambda module: module.is_initialized()))

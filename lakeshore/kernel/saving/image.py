@@ -148,7 +148,8 @@ class Image:
         """Return a packer for one save."""
         check_gpu()
         self.secrets.read_environment()
-        return WholePacker(self._table(aspects), self._crashes, self.secrets)
+        code = self._shell.history_manager.input_hist_raw
+        return WholePacker(self._table(aspects), self._crashes, self.secrets, code)
 
     def _table(self, aspects: Sequence[Aspect]) -> Table:
         return WholeTable(self.namespace, [*aspects, *self._reducers])

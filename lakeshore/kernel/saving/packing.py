@@ -5,13 +5,14 @@ from __future__ import annotations
 import contextlib
 import os
 import zlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
 from types import FunctionType
 from typing import Any, Final
 
 from lakeshore.cells import arrays
+from lakeshore.cells.clients.search import COOKIE
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.hashers import NoHash
@@ -103,10 +104,11 @@ def _key_of(name: str, value: object) -> bytes:
 class WholePacker(Packer):
     """Packs the values of one save."""
 
-    def __init__(self, table: Table, crashes: Crashes, secrets: Secrets) -> None:
+    def __init__(self, table: Table, crashes: Crashes, secrets: Secrets, code: Iterable[str] = ()) -> None:
         super().__init__(table, NoHash)
         self._crashes = crashes
         self._secrets = secrets
+        self._code = code
         self.originals: Mapping[str, Any] = {}
 
     def pack_all(self, values: Mapping[str, Any]) -> Parcel:
@@ -135,6 +137,7 @@ class WholePacker(Packer):
                 each.name
                 for each in parcel.records
                 if self._secrets.are_in(list(islice(parts, len(each.sizes))))
+                or self._would_lack_credential(each.name)
             ]
             if not private:
                 self._crashes.acquit(self.shared_values())
@@ -152,6 +155,14 @@ class WholePacker(Packer):
                 passes.step()
             if index:
                 yield obj
+
+    def _stored_code(self) -> Iterable[str]:
+        return self._code
+
+    def _would_lack_credential(self, name: str) -> bool:
+        """Return whether a value refers to a credential that the next process cannot find."""
+        used = self.hidden.used[name] if self.hidden else ()
+        return any(each.label != COOKIE and not self._secrets.is_inherited(each.variable) for each in used)
 
     def _rank(self, name: str) -> int:
         # A value precedes those that contain it, so it loads even if they do not.

@@ -46,6 +46,10 @@ class Secrets:
             ):
                 self._texts.add(value)
 
+    def is_inherited(self, name: str | None) -> bool:
+        """Return whether an environment variable still has the value that the next process gets too."""
+        return name is not None and name in self._inherited and self._inherited[name] == os.environ.get(name)
+
     def redacted(self, text: str) -> str:
         """Return a text without the secrets."""
         for secret in self._texts:

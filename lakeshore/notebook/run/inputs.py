@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis.bytecode import string_constants
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import parse_source
+from lakeshore.cells.clients import kinds, lending
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer, Parcel, references_digest
 from lakeshore.cells.pickling.table import Table, without_collections
@@ -189,6 +190,9 @@ def collect(
     if options.is_automatic and not collector.firm.isdisjoint(left):
         raise KernelVariable(min(collector.firm.intersection(left)))
     _check_sent(required, left, code)
+    if not job_inputs.link.is_local:
+        _check_far_clients(packer, collector.firm.intersection(names), options)
+    lending.lend(table.numbers, shares_files=table.shares_files)
 
     values = [namespace[name] for name in names]
     texts += [str(value) for value in values if issubclass(type(value), (str, PurePath))]
@@ -217,7 +221,7 @@ def collect(
         firm=sorted((packer.probes.keys() if collector.reads_any else collector.firm) - bases),
         assigned_here=lineage.variables.assigned_here(collector.firm),
         deletes=sorted(code.deletes & namespace.keys()),
-        sources=_sources(shell, {file, *(each.co_filename for each in collector.codes)}),
+        sources=_sources(shell, {file, *(each.co_filename for each in collector.codes)}, packer, texts),
         texts=_lines_of(texts),
         imports=imports,
         modules=modules,
@@ -252,7 +256,7 @@ def collect(
         names=sent,
         left=left | collector.unavailable,
         cell=cell,
-        private=private,
+        private=private | (packer.hidden.for_private_file() if packer.hidden else {}),
         shipment=shipment,
         used=_used_modules(code, collector, job_inputs),
         references=packer.references,
@@ -293,6 +297,23 @@ def _check_sent(required: Collection[str], left: dict[str, str], code: Code) -> 
             f"line {code.reads[name]} uses `{name}`, which cannot be sent to the worker: {left[name]}. "
             f"Create `{name}` in this cell or in an earlier job, or run the cell without %%lakeshore."
         )
+
+
+def _check_far_clients(packer: Packer, names: set[str], options: JobOptions) -> None:
+    """Raise for a client that another machine cannot create."""
+    for name in sorted(names & packer.probes.keys()):
+        clients = [each for each in packer.clients_in(name) if not kinds.has_own_pickle(each)]
+        # The worker may lack its key or its server. A client that a job has created is known to work there.
+        if options.is_automatic and clients and not any(id(each) in kinds.loaded for each in clients):
+            raise KernelVariable(name)
+        for reference in packer.hidden.used[name] if packer.hidden else ():
+            if options.is_hosted and reference.is_only_here():
+                label = reference.label
+                raise CaptureError(
+                    f"`{name}` cannot be sent to another machine, because its {label} is a credential, which "
+                    "is never stored. Put it into an environment variable on both machines, and create the "
+                    "client from that variable."
+                )
 
 
 def _used_modules(code: Code, collector: Collector, job_inputs: JobInputs) -> set[str]:
@@ -338,12 +359,14 @@ def _import_path() -> list[str]:
     return [str(entry) for entry in entries]
 
 
-def _sources(shell: Any, files: set[str]) -> dict[str, list[Any]]:
+def _sources(shell: Any, files: set[str], packer: Packer, used: list[str]) -> dict[str, list[Any]]:
     """Return `Cell.sources` for the files whose text is available."""
     numbers = getattr(shell.compile, "_filename_map", {})
     sources = {}
     for file in files:
         text = "".join(linecache.getlines(file)).removesuffix("\n")
+        if packer.hidden:  # the cell that defines a function may also create a client
+            text = packer.hidden.redacted(text, used)
         if text:
             sources[file] = list(CellSource(numbers.get(file), text))
     return sources

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final, TypedDict
 
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
+from lakeshore.cells.resume.databases import open_databases
 from lakeshore.cells.resume.files import backups, paths
 from lakeshore.cells.resume.files.events import Observer
 from lakeshore.cells.resume.files.first_log import FirstLog, LostAttempt
@@ -174,12 +175,13 @@ class FileContents(Aspect):
     def _outputs(self) -> dict[str, Output]:
         written = self._observer.written
         outputs = {}
+        databases = open_databases()  # they are never restored, and `_sync` would release their locks
         with self._observer.lock:
             for path, is_appended in list(written.items()):
                 version = paths.version_of(path)
                 if version is None:
                     del written[path]
-                else:
+                elif path not in databases:
                     outputs[path] = Output(version.size_bytes, version.modified_ns, is_appended)
         return outputs
 

@@ -1,0 +1,110 @@
+"""How a class declares that it is a client, and the clients that this process has."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import weakref
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, TypeVar
+
+from lakeshore.cells.clients.places import Place
+from lakeshore.integrations import libraries
+from lakeshore.integrations.features import Feature
+from lakeshore.integrations.registry import package_of
+
+T = TypeVar("T")
+
+
+class Client(NamedTuple):
+    """A class of clients, or of their parts. Each function receives an instance.
+
+    Attributes
+    ----------
+    reduce : callable
+        A reducer as in `REDUCERS`. Merely using the client must not change its result.
+    database : callable
+        Returns the file of the database that it has open, or None.
+    settle : callable
+        Completes its files, because another process is about to use them.
+    reopen : callable
+        Opens its database again, because the file has been replaced.
+    is_connected : callable
+        Returns whether it may reach a server without any event that shows this.
+    has_own_pickle : bool
+        Whether its library pickles it. Its credentials are then stored if it might not load otherwise.
+    """
+
+    reduce: Callable[[Any, Any], Any]
+    database: Callable[[Any], Place | None] = lambda _: None
+    settle: Callable[[Any], object] = lambda _: None
+    reopen: Callable[[Any], object] = lambda _: None
+    is_connected: Callable[[Any], bool] = lambda _: False
+    has_own_pickle: bool = False
+
+
+CLIENTS: Final = Feature[Client]("clients")
+"""The classes of clients, including their subclasses. A snapshot can continue their ``with`` blocks."""
+
+known: Final[weakref.WeakValueDictionary[int, Any]] = weakref.WeakValueDictionary()
+"""The clients that this process has pickled or loaded, and the objects that own them, by `id`."""
+loaded: Final[weakref.WeakValueDictionary[int, Any]] = weakref.WeakValueDictionary()
+"""Those that another process has created."""
+
+
+def remember(client: T) -> T:
+    """Add an object to `known`, and return it."""
+    with contextlib.suppress(TypeError):  # it has no weak references
+        known[id(client)] = client
+    return client
+
+
+def has_own_pickle(obj: object) -> bool:
+    """Return `Client.has_own_pickle` for a client or an owner."""
+    kind = CLIENTS.for_class(type(obj))
+    return kind is not None and kind.has_own_pickle
+
+
+def remember_loaded(client: T) -> T:
+    """Add an object to `known` and `loaded`, and return it."""
+    loaded[id(client)] = client
+    return remember(client)
+
+
+def with_kinds() -> list[tuple[Any, Client]]:
+    """Return the `known` clients, each with its declaration."""
+    found = ((each, CLIENTS.for_class(type(each))) for each in list(known.values()))
+    return [(each, kind) for each, kind in found if kind is not None]
+
+
+def blank(kind: Any) -> Any:
+    """Return a client without attributes."""
+    return remember_loaded(object.__new__(kind))
+
+
+def as_unused(client: object, *dropped: str, **initial: Any) -> tuple[Any, ...]:
+    """Reduce an object to its attributes, without those that use has added, and with some `initial` ones."""
+    attributes = dict(vars(client)) | initial
+    kept = {
+        name: value
+        for name, value in attributes.items()
+        if name not in dropped and not (_is_cached(client, name) and _is_untouched(value, client))
+    }
+    return blank, (type(client),), kept
+
+
+def _is_cached(owner: object, name: str) -> bool:
+    return isinstance(getattr(type(owner), name, None), functools.cached_property)
+
+
+def _is_untouched(value: object, owner: object) -> bool:
+    """Return False if a part has been replaced, as tracers do with ``client.chat.completions.create``."""
+    packages = {package_of(each.__module__) for each in type(owner).__mro__[:-1]} - {"__main__"}
+    if package_of(type(value).__module__) not in packages:
+        return False
+    for name, each in dict(libraries.attributes_of(value)).items():
+        if _is_cached(value, name) and not _is_untouched(each, value):
+            return False
+        if callable(getattr(type(value), name, None)):
+            return False
+    return True

@@ -1,0 +1,62 @@
+"""What happens to clients and their files before and after a job."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Container, Iterator
+from pathlib import Path
+
+from lakeshore.cells.clients import credentials, kinds, places
+from lakeshore.patching import tolerating
+from lakeshore.tracking import network
+from lakeshore.tracking.reads import Reads
+
+
+def lend(ids: Container[int], *, shares_files: bool) -> None:
+    """In a kernel, complete the files of the clients with these `ids`, which a job is about to get."""
+    for client, kind in kinds.with_kinds():
+        if id(client) in ids:
+            kind.settle(client)
+            if place := kind.database(client):
+                place.is_lent |= not shares_files
+
+
+def follow_returned_files() -> None:
+    """In a kernel, open the databases again whose files a host has replaced."""
+    for client, kind in kinds.with_kinds() if kinds.known else ():
+        place = kind.database(client)
+        if place is not None and place.is_lent and place.follow():
+            kind.reopen(client)
+
+
+@contextlib.contextmanager
+def in_job(code: list[str]) -> Iterator[None]:
+    """Load and pickle clients as a job does. `code` has the cells that are stored with it."""
+    credentials.take_from_environment()
+    credentials.memory.code = code
+    places.job.folder = Path.cwd()
+    try:
+        yield
+    finally:
+        credentials.memory.code = None
+        places.job.folder = None
+
+
+@contextlib.contextmanager
+def borrowing(ids: Container[int], reads: Reads) -> Iterator[None]:
+    """Let the cell in the block use the clients with these `ids`, which may be those of an earlier job."""
+    for client, kind in kinds.with_kinds():
+        if id(client) in ids and kind.is_connected(client):
+            reads.note_unverified(network.phrase_for("a client's connection"))
+        place = kind.database(client)
+        if place is not None and id(client) in ids:
+            sys.audit("sqlite3.connect", place.path)  # it was opened before the job's files were observed
+            if place.follow():
+                kind.reopen(client)
+    try:
+        yield
+    finally:
+        for client, kind in kinds.with_kinds():
+            with tolerating("complete the files of a client"):
+                kind.settle(client)

@@ -1,0 +1,289 @@
+"""Open a connection to a SQLite file again, with its options, functions and pragmas.
+
+A plain connection reveals neither its options nor its functions, and its class cannot be patched. The
+user's own calls of `sqlite3.connect` therefore return a subclass that records them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import gc
+import os
+import sqlite3
+import sys
+from collections.abc import Callable, Iterator
+from types import ModuleType
+from typing import Any, Final, NamedTuple
+from urllib.parse import parse_qs, quote, unquote, urlsplit
+
+from lakeshore.analysis.modules import is_users_module
+from lakeshore.cells.clients import calls
+from lakeshore.cells.clients.calls import Recorded
+from lakeshore.cells.clients.kinds import Client, remember
+from lakeshore.cells.clients.places import Place, SentPath, job
+from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.patching import Patches
+
+_PARAMETERS: Final = (
+    "database", "timeout", "detect_types", "isolation_level", "check_same_thread", "factory",
+    "cached_statements", "uri",
+)  # fmt: skip
+_METHODS: Final = (
+    "create_aggregate", "create_collation", "create_function", "create_window_function",
+    "enable_load_extension", "load_extension", "set_authorizer", "set_progress_handler", "set_trace_callback",
+    "setconfig", "setlimit",
+)  # fmt: skip
+_OBSERVERS: Final = ("set_authorizer", "set_trace_callback")
+_ATTRIBUTES: Final = ("isolation_level", "row_factory", "text_factory", "autocommit")
+_PRAGMAS: Final = (
+    "analysis_limit", "automatic_index", "busy_timeout", "cache_size", "cell_size_check", "foreign_keys",
+    "fullfsync", "ignore_check_constraints", "journal_mode", "journal_size_limit", "legacy_alter_table",
+    "locking_mode", "max_page_count", "mmap_size", "read_uncommitted", "recursive_triggers",
+    "reverse_unordered_selects", "secure_delete", "synchronous", "temp_store", "threads", "trusted_schema",
+    "wal_autocheckpoint", "query_only",
+)  # fmt: skip
+"""The settings that belong to a connection: https://www.sqlite.org/pragma.html"""
+_OF_LAST_QUERY: Final = ("description", "lastrowid", "rowcount")
+
+Pairs = tuple[tuple[str, Any], ...]
+
+
+class _Opening(NamedTuple):
+    """The arguments of `sqlite3.connect` apart from the path. `query` is that of a URI."""
+
+    options: Pairs
+    query: str
+
+
+class _State(NamedTuple):
+    attributes: Pairs
+    pragmas: Pairs
+    made: tuple[Recorded, ...]
+
+
+class Connection(sqlite3.Connection):
+    """A connection to a file."""
+
+    __slots__ = ("__weakref__", "_opening", "_place")
+    __module__ = "sqlite3"  # libraries choose their SQL dialect by it
+    _opening: _Opening
+    _place: Place
+
+
+for _name in _METHODS:
+    if hasattr(Connection, _name):
+        setattr(Connection, _name, calls.recording(getattr(Connection, _name)))
+
+
+def patch(patches: Patches, module: ModuleType) -> None:
+    """Record the connections that the user's code opens."""
+    patches.add(lambda: module, "connect", _recording)
+
+
+def _recording(connect: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(connect)
+    def recorded(*args: Any, **keywords: Any) -> Any:
+        options = dict(zip(_PARAMETERS, args, strict=False)) | keywords
+        is_users = is_users_module(str(sys._getframe(1).f_globals.get("__name__")))
+        path, query = _file_of(options.pop("database", ""))
+        if not is_users or not path or "factory" in options:
+            return connect(*args, **keywords)
+        db = connect(*args, **keywords, factory=Connection)
+        db._opening = _Opening(tuple(options.items()), query)
+        db._place = Place(path)
+        return remember(db)
+
+    recorded.__module__ = "sqlite3"  # a variable that has this function is pickled by name
+    return recorded
+
+
+def _file_of(database: Any) -> tuple[str, str]:
+    """Return the path, which is empty if there is no file, and the query of a URI."""
+    path = os.fsdecode(database)
+    query = ""
+    if path.startswith("file:"):
+        parts = urlsplit(path)
+        path = unquote(parts.path)
+        query = parts.query
+    is_in_memory = path == ":memory:" or parse_qs(query).get("mode") == ["memory"]
+    return "" if is_in_memory else path, query
+
+
+def _is_open(db: sqlite3.Connection) -> bool:
+    try:
+        return db.total_changes >= 0
+    except sqlite3.ProgrammingError:
+        return False
+
+
+def _rows(db: sqlite3.Connection, query: str) -> list[list[Any]]:
+    """Run a query, whatever factories the connection has."""
+    rows = sqlite3.Cursor(db).execute(query).fetchall()
+    return [[each.decode() if isinstance(each, bytes) else each for each in row] for row in rows]
+
+
+@contextlib.contextmanager
+def _unobserved(db: sqlite3.Connection) -> Iterator[None]:
+    """Hide our queries from the user's callbacks."""
+    observers = [call for call in calls.calls_of(db) if call.name in _OBSERVERS]
+    for call in observers:
+        getattr(sqlite3.Connection, call.name)(db, None)
+    try:
+        yield
+    finally:
+        for call in observers:
+            call.repeat(super(Connection, db))
+
+
+def pragmas_of(db: sqlite3.Connection) -> Pairs:
+    """Return the settings of a connection."""
+    pragmas = {name: value for name in _PRAGMAS for (value,) in _rows(db, f"pragma {name}")}
+    ((pragmas["case_sensitive_like"],),) = _rows(db, "select 'a' not like 'A'")
+    return tuple(pragmas.items())
+
+
+def set_pragmas(db: sqlite3.Connection, pragmas: Pairs) -> None:
+    """Give a connection the result of `pragmas_of`."""
+    present = dict(pragmas_of(db))
+    for name, value in pragmas:
+        # WAL mode belongs to the file, so it may be newer than the pickle.
+        if present.get(name, value) != value and "wal" not in (value, present[name]):
+            _rows(db, f"pragma {name} = {value}")
+
+
+def check(db: sqlite3.Connection, pickler: Any) -> None:
+    """Raise `Obstacle` if a connection has data that is not in its file."""
+    if db.in_transaction:
+        raise Obstacle("its connection has an open transaction. Call `commit()` after each change")
+    for _, name, _ in _rows(db, "pragma database_list"):
+        if name == "temp":
+            for (table,) in _rows(db, "select name from sqlite_temp_master"):
+                raise Obstacle(f"its connection has the temporary table `{table}`. Use an ordinary table")
+        elif name != "main":
+            raise Obstacle(f"its connection has the attached database `{name}`. Detach it after each use")
+    if _rows(db, "pragma locking_mode") == [["exclusive"]]:
+        raise Obstacle("its connection locks the file exclusively. Use `PRAGMA locking_mode = NORMAL`")
+    is_lent = job.folder is None and not pickler.table.shares_files
+    if is_lent and _rows(db, "pragma journal_mode") == [["wal"]]:
+        # A copy that came back would not match the log, which this connection keeps open.
+        raise Obstacle("a database in WAL mode cannot be lent to another machine. Use another `journal_mode`")
+
+
+def _state_of(db: Connection) -> _State:
+    with _unobserved(db):
+        pragmas = pragmas_of(db)
+    attributes = tuple((name, getattr(db, name)) for name in _ATTRIBUTES if hasattr(db, name))
+    return _State(attributes, pragmas, calls.calls_of(db))
+
+
+def _has_file(db: sqlite3.Connection) -> bool:
+    return _is_open(db) and any(file for _, _, file in _rows(db, "pragma database_list"))
+
+
+def _reduce(db: Any, pickler: Any) -> tuple[Any, ...] | None:
+    if type(db) is not Connection:
+        if type(db) is sqlite3.Connection and pickler.root is db and _has_file(db):
+            raise calls.unrecorded("connection")
+        return None
+    if not _is_open(db):
+        return blank, (), (), None, None, update
+    path = db._place.send(pickler)
+    with _unobserved(db):
+        check(db, pickler)
+    return blank, (), (path, db._opening, _state_of(db)), None, None, update
+
+
+def blank() -> Connection:
+    """Return a closed connection."""
+    db = Connection(":memory:")
+    db.close()
+    return remember(db)
+
+
+def update(db: Connection, sent: tuple[SentPath, _Opening, _State] | tuple[()]) -> None:
+    """Make a new or a used connection like one of the other process."""
+    if not sent:
+        db.close()
+        return
+    path, opening, state = sent
+    if _is_open(db):
+        db._place.received = path
+    else:
+        _open(db, Place.of(path), opening)
+    _configure(db, state)
+
+
+def _open(db: Connection, place: Place, opening: _Opening) -> None:
+    name = f"file:{quote(place.path)}?{opening.query}" if opening.query else place.path
+    sqlite3.Connection.__init__(db, name, **dict(opening.options))  # this clears the slots
+    db._place = place
+    db._opening = opening
+    calls.adopt(db, ())
+
+
+def _configure(db: Connection, state: _State) -> None:
+    with _unobserved(db):
+        set_pragmas(db, state.pragmas)
+    for name, value in state.attributes:
+        if getattr(db, name) != value:  # assigning some of them commits
+            setattr(db, name, value)
+    if state.made != calls.calls_of(db):
+        for call in state.made:
+            call.repeat(db)
+    calls.adopt(db, state.made)
+
+
+def _database(db: Any) -> Place | None:
+    return db._place if type(db) is Connection and _is_open(db) else None
+
+
+def checkpoint(db: sqlite3.Connection) -> None:
+    """Move the commits of WAL mode into the file, by which changes are detected."""
+    if _is_open(db) and not db.in_transaction:
+        with contextlib.suppress(sqlite3.Error), _unobserved(db):  # it is read-only, or of another thread
+            _rows(db, "pragma wal_checkpoint")
+
+
+def _reopen(db: Connection) -> None:
+    state = _state_of(db)
+    db.close()
+    _open(db, db._place, db._opening)
+    _configure(db, state)
+
+
+class Cursor(sqlite3.Cursor):
+    """A cursor that describes the last query of another process's cursor until it runs one itself."""
+
+    last: dict[str, Any]
+
+    def __getattribute__(self, name: str) -> Any:
+        if name.startswith("execute"):
+            self.last = {}
+        elif name in _OF_LAST_QUERY and self.last:
+            return self.last[name]
+        return super().__getattribute__(name)
+
+
+def _reduce_cursor(cursor: Any, _: Any) -> tuple[Any, ...] | None:
+    if type(cursor) not in (sqlite3.Cursor, Cursor) or type(cursor.connection) is not Connection:
+        return None
+    # A cursor releases its statement with the last row. Nothing else shows that without taking a row.
+    has_rows = any(type(each).__name__ == "Statement" for each in gc.get_referents(cursor))
+    if has_rows and cursor.description is not None and _is_open(cursor.connection):
+        raise Obstacle("its cursor has rows that were not read yet. Read them first, as with `fetchall()`")
+    last = tuple((name, getattr(cursor, name)) for name in _OF_LAST_QUERY)
+    return new_cursor, (cursor.connection, cursor.row_factory, cursor.arraysize, last)
+
+
+def new_cursor(db: Connection, row_factory: Any, arraysize: int, last: Pairs) -> Cursor:
+    """Return a cursor without unread rows."""
+    cursor = Cursor(db)
+    cursor.last = dict(last)
+    cursor.row_factory = row_factory
+    cursor.arraysize = arraysize
+    return cursor
+
+
+CONNECTION: Final = Client(_reduce, _database, checkpoint, _reopen)
+CURSOR: Final = Client(_reduce_cursor)

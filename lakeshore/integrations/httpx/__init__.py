@@ -1,0 +1,1 @@
+"""The integration of HTTPX, on which the clients of most model providers are built."""

@@ -1,0 +1,1 @@
+"""The integration of Requests, and of urllib3 beneath it."""

@@ -1,0 +1,52 @@
+"""Record the calls that create an engine and add its listeners."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from types import ModuleType
+from typing import Any
+
+from lakeshore.cells.clients import calls
+from lakeshore.cells.clients.places import Place
+from lakeshore.cells.settings.base import RECORDERS
+from lakeshore.patching import Patches
+
+PLACE = "_lakeshore_place"
+"""The attribute of an engine that has its SQLite file."""
+
+
+def _recording_engines(create_engine: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(create_engine)
+    def recorded(url: Any, **keywords: Any) -> Any:
+        engine = create_engine(url, **keywords)
+        calls.adopt(engine.pool, ())  # the listeners so far are those of the dialect
+        calls.adopt(engine, ())
+        calls.record(engine, "create_engine", [url], keywords)
+        name = engine.url.database or ":memory:"
+        if engine.name == "sqlite" and not name.startswith((":memory:", "file:")):
+            vars(engine)[PLACE] = Place(name)
+        return engine
+
+    recorded.__module__ = "sqlalchemy"  # a variable that has this function is pickled by name
+    return recorded
+
+
+def _patch(patches: Patches, sqlalchemy: ModuleType) -> None:
+    def recording_listeners(change: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(change)
+        def recorded(target: Any, *args: Any, **keywords: Any) -> None:
+            change(target, *args, **keywords)
+            if isinstance(target, (sqlalchemy.engine.Engine, sqlalchemy.pool.Pool)):
+                calls.record(target, change.__name__, args, keywords)
+
+        recorded.__module__ = "sqlalchemy.event"
+        return recorded
+
+    patches.add(lambda: sqlalchemy, "create_engine", _recording_engines)
+    patches.add(lambda: sqlalchemy.event, "remove", recording_listeners)
+    patches.add(lambda: sqlalchemy.event, "listen", recording_listeners)
+    patches.add(lambda: sqlalchemy.event.api, "listen", recording_listeners)  # `listens_for` calls this one
+
+
+RECORDERS.add("sqlalchemy", _patch)

@@ -1,0 +1,1 @@
+"""The integration of truststore, whose TLS contexts use the certificates of the system."""

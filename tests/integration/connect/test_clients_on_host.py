@@ -1,0 +1,38 @@
+"""The notebook's clients in jobs on a host."""
+
+import contextlib
+
+from lab_machine import SYSTEM_PYTHON
+from running import RUN
+
+from tests.notebook.conftest import Kernel
+
+START = """
+import httpx, os, sqlite3
+db = sqlite3.connect('rows.db')
+cursor = db.executescript('create table t (a)')
+def add(a):
+    cursor.execute('insert into t values (?)', [a])
+    db.commit()
+os.environ['TEAM_TOKEN'] = 'abc123' * 4
+client = httpx.Client(headers={'Authorization': 'Bearer ' + os.environ['TEAM_TOKEN']})
+literal = httpx.Client(auth=('me', 'hunter2'))
+"""
+
+
+def test_a_database_goes_there_and_back_and_credentials_need_the_environment(lab, home, tmp_path):
+    folder = tmp_path / "project"
+    folder.mkdir()
+    start = ["%load_ext lakeshore", f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}", START]
+    with contextlib.closing(Kernel(home, folder)) as kernel:
+        for cell in [*start, RUN + "add(1)", "add(2)", RUN + "add(3)", RUN + "add(4)"]:
+            reply = kernel.run(cell, 300)
+            assert reply.status == "ok", reply.text
+        assert kernel.value("[a for (a,) in db.execute('select a from t')]") == [1, 2, 3, 4]
+        assert "CaptureError" in kernel.run(RUN + "literal.auth", 300).text
+        cell = "n = len(client.headers['Authorization'])"
+        assert "TEAM_TOKEN is not set" in kernel.run(RUN + cell, 300).text
+        reply = kernel.run(RUN.replace("\n", " --env TEAM_TOKEN\n") + cell, 300)
+        assert kernel.value("n") == 31, reply.text
+        kernel.run("%lakeshore auto q", 300)
+        assert kernel.run("n = len(literal.headers)", 300).status == "ok"  # it runs in the kernel

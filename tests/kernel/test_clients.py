@@ -1,0 +1,31 @@
+"""The clients of a kernel whose process has died."""
+
+CLIENTS = """
+import getpass, httpx, os, sqlite3
+def client_with(key):
+    return httpx.Client(headers={'Authorization': f'Bearer {key}'})
+inherited, literal, typed = map(client_with, [os.environ['TEAM_TOKEN'], 'in-the-cell', getpass.getpass()])
+db, writing = sqlite3.connect('rows.db'), sqlite3.connect('rows.db')
+cursor = db.executescript('create table t (a); insert into t values (1)')
+writing.execute('insert into t values (2)');
+"""
+
+
+def test_clients_are_created_again_or_named(notebook, home, monkeypatch):
+    monkeypatch.setenv("TEAM_TOKEN", "abc123" * 4)
+    nb = notebook()
+    cell = nb.send(CLIENTS)
+    nb.client.get_stdin_msg(timeout=60)
+    nb.client.input("correct horse")
+    nb.wait(cell)
+    nb.wait_until_saved()
+    nb.kill()
+    seen = nb.run("cursor.execute('select a from t').fetchall(), literal.headers['Authorization']")
+    assert seen.value == "([(1,)], 'Bearer in-the-cell')"
+    named = dict(line.strip().split(": ", 1) for line in seen.text.splitlines() if line.startswith("  "))
+    assert named.keys() == {"typed", "writing"}
+    assert "transaction" in named["writing"]
+    nb.ok("assert inherited.headers['Authorization'] == 'Bearer ' + os.environ['TEAM_TOKEN']")
+    stored = b"".join(path.read_bytes() for path in home.rglob("*") if path.is_file())
+    assert b"correct horse" not in stored
+    assert b"abc123abc123" not in stored

@@ -1,0 +1,193 @@
+"""Clients in jobs and snapshots. All of them talk to the mock on the loopback interface."""
+
+import ast
+import os
+from pathlib import Path
+
+import pytest
+from long_cells import FRESH, long_cells
+from running import RUN
+from waiting import wait_until
+
+pytest.importorskip("openai")
+pytestmark = pytest.mark.slow
+
+KEY = "sk-inherited-0123456789abcdef"
+LOOP = "result = []\nfor n in range(6):\n    work(n)\n    "
+TABLE = (
+    "import sqlite3\ndb = sqlite3.connect('rows.db')\n"
+    "_ = db.executescript('create table t (a); insert into t values (7), (8)')"
+)
+ROWS = "db.execute('select a from t').fetchall()"
+ASK = "chat.completions.create(model='mock', messages=[{'role': 'user', 'content': f'row {n}'}])"
+CLIENTS = {
+    "OpenAI": (
+        "import openai\nclient, other = openai.OpenAI(), openai.AsyncOpenAI()",
+        f"[each.choices[0].message.content for each in (client.{ASK}, await other.{ASK})]",
+    ),
+    "httpx": (
+        (
+            "import httpx\ndef make(url):\n    client = httpx.Client(base_url=url)\n"
+            "    return {'client': client, 'get': lambda path: client.get(path).json()}\n"
+            "api = make(URL)\napi['client'].headers['X-Team'] = 'vision'\napi['get']('/')"
+        ),
+        "api['get'](f'/rows/{n}')",
+    ),
+    "sqlite3": (
+        (
+            f"{TABLE}\ndb.row_factory = sqlite3.Row\ndb.create_function('twice', 1, lambda a: 2 * a)\n"
+            "cursor = db.cursor()"
+        ),
+        "dict(cursor.execute('select twice(max(a)) + ? as b from t', [n]).fetchone())",
+    ),
+    "SQLAlchemy": (
+        (
+            "from sqlalchemy import create_engine\nimport pandas as pd\nengine = create_engine('sqlite:///e.db')\n"
+            "with engine.begin() as connection:\n    pd.DataFrame({'a': [3]}).to_sql('t', connection)"
+        ),
+        "int(pd.read_sql('select a from t', engine).a.sum())",
+    ),
+    "DuckDB": (
+        (
+            "import duckdb\nwith duckdb.connect('d.duckdb') as first:\n"
+            "    first.sql('create table t as select 7 a')\n"
+            "db = duckdb.connect('d.duckdb', read_only=True)\ndb.sql('set integer_division = true')"
+        ),
+        "db.execute('select a / 2 from t').fetchall()",
+    ),
+}
+
+
+@pytest.fixture(scope="module")
+def long(tmp_path_factory):
+    with long_cells(tmp_path_factory.mktemp("clients"), OPENAI_API_KEY=KEY) as long:
+        yield long
+
+
+def files_with(kernel, text):
+    files = (path for path in kernel.home.rglob("*") if path.is_file())
+    return [path.name for path in files if text.encode() in path.read_bytes()]
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_a_cell_resumes_with_the_client_of_an_earlier_cell(long, client):
+    make, use = CLIENTS[client]
+    long(make, f"{LOOP}result.append({use})", check=f"result, {use}")
+    assert not files_with(long.kernel, KEY)
+
+
+def test_a_cell_resumes_within_the_blocks_of_its_own_clients(long):
+    cell = f"""{TABLE}
+import duckdb, httpx, openai, requests
+ducks = duckdb.connect('d.duckdb')
+result = []
+with httpx.Client(base_url=URL) as client, db, requests.Session() as session, openai.OpenAI() as model:
+    for n in range(6):
+        work(n)
+        result += [client.get('/a').json(), session.get(URL).json(), ducks.sql('select 1').fetchall()]
+        result.append(model.{ASK}.choices[0].message.content)
+        db.execute('insert into t values (?)', [n])
+        db.commit()
+ducks.close()
+"""
+    outcome = long(cell, check=f"result, client.is_closed, {ROWS}")
+    assert "twice" not in outcome.text
+
+
+def test_a_writer_continues_in_its_default_directory(long):
+    long(
+        "from torch.utils.tensorboard import SummaryWriter\nwriter = SummaryWriter()\n"
+        "writer.add_scalar('loss', 9, -1)",
+        LOOP + "writer.add_scalar('loss', 6 - n, n)",
+        check="from tensorboard.backend.event_processing.event_accumulator import EventAccumulator\n"
+        "writer.add_scalar('loss', 0, 6); writer.close()\n"
+        "sorted(event.step for event in EventAccumulator(writer.log_dir).Reload().Scalars('loss'))",
+    )
+
+
+def test_the_notebooks_clients_are_updated_in_place(long):
+    long(
+        f"{TABLE}\nimport httpx\nclient = httpx.Client()\ncursor = db.cursor()\nids = id(db), id(client)",
+        "client.headers['X-Team'] = 'job'; client.cookies['a'] = 'b'; db.text_factory = bytes\n"
+        "cursor.execute('pragma foreign_keys = on'); cursor.execute('insert into t values (9)'); db.commit()",
+        check="ids == (id(db), id(client)), client.get(URL).json(), dict(client.cookies), db.text_factory, "
+        f"cursor.lastrowid, cursor.execute('pragma foreign_keys').fetchall(), {ROWS}",
+        crash=False,
+    )
+
+
+def test_rows_that_were_not_committed_are_inserted_once(long):
+    long(TABLE, LOOP + "db.execute('insert into t values (?)', [n])\ndb.commit()", check=ROWS, resumes=False)
+
+
+@pytest.mark.parametrize("mode", ["delete", "wal"])
+def test_commits_after_the_snapshot_are_named(long, mode):
+    cell = "for n in range(6):\n    db.execute('insert into t values (?)', [n]); db.commit(); work(n)"
+    outcome = long(TABLE, f"db.execute('pragma journal_mode = {mode}').fetchall()", cell, check="n")
+    assert "rows.db" in outcome.text
+    assert "twice" in outcome.text
+
+
+def test_a_transaction_that_a_job_leaves_open_is_named_and_can_be_committed(long):
+    long.prepare(TABLE)
+    seen = long.kernel.run(FRESH + "db.execute('insert into t values (9)');")
+    assert "transaction" in seen.text
+    assert long.kernel.ok(FRESH + "db.commit()", ROWS) == "[(7,), (8,), (9,)]"
+
+
+@pytest.mark.parametrize("mode", ["delete", "wal"])
+def test_a_job_is_reused_until_its_database_changes(long, mode):
+    long.prepare(TABLE, f"db.execute('pragma journal_mode = {mode}').fetchall(); db.close()")
+    folder = long.kernel.ok("os.getcwd()")
+
+    def run_all(change="pass"):
+        kernel = type(long.kernel)(long.kernel.folder, long.kernel.home)
+        try:
+            kernel.ok(f"import os, sqlite3; os.chdir({folder})", "db = sqlite3.connect('rows.db')", change)
+            return kernel.ok(RUN + f"result = os.getpid(), {ROWS}", "result")
+        finally:
+            kernel.close()
+
+    assert run_all() == run_all()
+    assert "(9,)" in run_all("sqlite3.connect('rows.db').executescript('insert into t values (9)')")
+
+
+def test_credentials_reach_the_job_but_not_the_store(long):
+    literal, in_file = (f"key-{os.urandom(9).hex()}" for _ in range(2))
+    long(
+        f"import httpx, openai, pathlib, requests\npathlib.Path('k').write_text({in_file!r})",
+        f"client = httpx.Client(headers={{'Authorization': 'Bearer {literal}'}})\n"
+        f"model = openai.OpenAI(api_key={literal!r})\n"
+        "def fail(client):\n    headers, key = client.headers, model.api_key\n    client.get('unknown://x')\n"
+        "session = requests.Session(); session.headers['X-Api-Key'] = os.environ['OPENAI_API_KEY']",
+        "own = openai.OpenAI(api_key=pathlib.Path('k').read_text())\nclient.headers['X-Team'] = 'a'\n"
+        f"{LOOP}responses = client.get(URL), session.get(URL)\n"
+        "result = [key[::-1] for key in (model.api_key, own.api_key, client.headers['Authorization'])]",
+        check="result, client.headers['Authorization'], responses[0].request.headers['Authorization']",
+    )
+    assert long.kernel.ok(FRESH + "own.api_key[::-1]") == repr(in_file[::-1])
+    failing = "fail(client)", "model.with_options(max_retries=0).post('/', cast_to=str, body=id)"
+    assert all(long.kernel.run(FRESH + cell).error for cell in failing)
+    assert [files_with(long.kernel, key) for key in (literal, in_file, KEY)] == [[], [], []]
+
+
+def test_the_jobs_of_a_sweep_get_the_clients(long):
+    long.prepare(TABLE, "import httpx\nclient = httpx.Client(base_url=URL)\nn = 0")
+    cell = f"open(f'out-{{n}}', 'w').write(str([client.get(f'/{{n}}').json()[0], {ROWS}]))"
+    long.kernel.ok(RUN.replace("\n", " --grid n=1,2\n") + cell)
+    folder = Path(ast.literal_eval(long.kernel.ok("os.getcwd()")))
+    wait_until(lambda: sum(bool(path.read_text()) for path in folder.glob("out-*")) == 2)
+    assert (folder / "out-2").read_text() == "['/2', [(7,), (8,)]]"
+
+
+def test_an_own_module_keeps_its_clients(long):
+    source = "import openai, sqlite3\nclient = openai.OpenAI()\ndb = sqlite3.connect('own.db')"
+    long.prepare(
+        f"open('services.py', 'w').write({source!r})", "import services\nfrom services import client"
+    )
+    seen = long.kernel.run(
+        FRESH + f"n = 1\nservices.client.{ASK}\nservices.db.execute('select 1').fetchall()"
+    )
+    assert seen.value == "[(1,)]", seen.text
+    assert long.kernel.ok(FRESH + f"client.{ASK}.choices[0].message.content") == "'ROW 1'"
+    assert not files_with(long.kernel, KEY)
