@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from lakeshore.planes.base import inherit_public_methods
     from lakeshore.planes.default import fetch_key
     from lakeshore.reuse.call_identity import identify
+    from lakeshore.shipping.own_folders.layout import pruning
     from lakeshore.worker.thread import start_worker
 
     hooks.fetch_key = fetch_key
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     hooks.kernel_command = run_in_shell
     hooks.load_pickled = loads
     hooks.load_variables = variables
+    hooks.pruning_files = pruning
     hooks.save_notebook = save_notebook
     hooks.show_queue = show_queue
     hooks.show_stream = show_stream

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import fnmatch
+import json
 import os
 import stat
 from collections import defaultdict
@@ -22,8 +24,9 @@ from lakeshore.planes.contract import Plane
 from lakeshore.planes.host_files import BATCH_BYTES, MISSING, Piece, Range
 from lakeshore.reuse.stale_files import LocalFiles
 from lakeshore.server.context import PRODUCERS, Call, ServerContext
-from lakeshore.server.fields import Fields, data, invocation_id, nested, number, several, text, whole
+from lakeshore.server.fields import Fields, data, flag, invocation_id, nested, number, several, text, whole
 from lakeshore.server.openapi import ApiRoute
+from lakeshore.shipping.own_folders.loading import own_files
 from lakeshore.shipping.written_files import changed_since
 from lakeshore.tracking import stamps
 from lakeshore.tracking.stamps import FileUse
@@ -32,6 +35,7 @@ _MOST_ITEMS: Final = 1_000_000
 _RANGE: Final = Fields(path=data(), start=whole("", 0, 2**63 - 1), n_bytes=whole("", 0, BATCH_BYTES))
 _READ: Final = Fields(ranges=several(nested(_RANGE), maximum=_MOST_ITEMS))
 _CHANGED: Final = Fields(folder=data(), since=number())
+_OWN: Final = Fields(id=invocation_id(), load=flag())
 _CHECK: Final = Fields(id=invocation_id(), copies=several(text(), maximum=_MOST_ITEMS))
 
 
@@ -41,6 +45,7 @@ def job_file_routes(context: ServerContext) -> list[ApiRoute]:
         context.route(host_files.READ, _read, PRODUCERS, body=_READ, answers={}, payload=True),
         context.route(host_files.CHANGED, _changed, PRODUCERS, body=_CHANGED, answers={}),
         context.route(host_files.CHECK, _check, PRODUCERS, body=_CHECK, answers={}, payload=True),
+        context.route(host_files.OWN, _own, PRODUCERS, body=_OWN, answers={}),
     ]
 
 
@@ -70,6 +75,14 @@ async def _changed(call: Call) -> dict[str, Any]:
     """Return the files in a directory that were modified since a time."""
     folder = Path(os.fsdecode(call.body["folder"]))
     return {"files": await asyncio.to_thread(changed_since, folder, call.body["since"])}
+
+
+async def _own(call: Call) -> dict[str, Any]:
+    """Compare the directory of a sweep with the files of one job, or load those."""
+    stored = StoredFacts(call.plane, call.body["id"])
+    await asyncio.to_thread(stored.read, until_ending=True)
+    files = await asyncio.to_thread(own_files, stored, load=call.body["load"])
+    return {"files": json.dumps(dataclasses.asdict(files))}  # JSON also takes names that are not Unicode
 
 
 async def _check(call: Call) -> dict[str, Any]:

@@ -23,6 +23,7 @@ from lakeshore.cells.pickling import passes
 from lakeshore.integrations import libraries
 from lakeshore.integrations.features import Feature
 from lakeshore.integrations.stored_names import aliases
+from lakeshore.shipping.own_folders.paths import own_path, shared_path
 
 __getattr__ = aliases(__name__)
 
@@ -377,7 +378,7 @@ def reduce_mapped(array: Any) -> tuple[Any, ...]:
     start = whole.offset + low - start_of_whole
     offset = address_of(array) - low  # not 0 if a stride is negative
     form = (array.shape, array.strides, array.dtype, array.flags.writeable)
-    return make_mapped, (str(whole.filename), start, high - low, offset, *form)
+    return make_mapped, (shared_path(str(whole.filename)), start, high - low, offset, *form)
 
 
 def make_mapped(
@@ -385,7 +386,7 @@ def make_mapped(
 ) -> Any:
     """Rebuild a memory map by mapping the same part of the file."""
     numpy = importlib.import_module("numpy")
-    span = numpy.memmap(file, "u1", "r+" if writable else "r", start, length)
+    span = numpy.memmap(own_path(file), "u1", "r+" if writable else "r", start, length)
     view = numpy.ndarray.__new__(numpy.memmap, shape, dtype, span, offset, strides)
     vars(view).update(vars(span))
     return view

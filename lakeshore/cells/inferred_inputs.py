@@ -13,6 +13,7 @@ from lakeshore.analysis import bytecode, modules
 from lakeshore.analysis.object_graph import is_text, reachable
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.request import Cell
+from lakeshore.shipping.own_folders.paths import in_tree, own_path
 from lakeshore.tracking import network
 from lakeshore.tracking.accesses import LONGEST_PATH
 from lakeshore.tracking.places import Places
@@ -44,8 +45,9 @@ class InferredInputs:
 
 def infer_inputs(cell: Cell, namespace: dict[str, Any]) -> InferredInputs:
     """Search a cell's strings, and the start of its variables, functions and modules."""
-    inferred = InferredInputs(Places(os.getcwd(), tuple(cell.get("own_files", ()))))  # noqa: PTH109 - a string is needed
-    inferred.places.add(cell["texts"])
+    of_store = cell.get("own_files", ())
+    inferred = InferredInputs(Places(os.getcwd(), (*of_store, *map(in_tree, of_store))))  # noqa: PTH109 - a string is needed
+    inferred.places.add(map(own_path, cell["texts"]))
     inferred.hosts = network.data_hosts_in(cell["texts"])
     if _SCRIPT.search(cell["code"]):  # its shell gets it on standard input
         inferred.hosts |= network.hosts_of_script(cell["texts"])
@@ -65,5 +67,5 @@ def infer_inputs(cell: Cell, namespace: dict[str, Any]) -> InferredInputs:
                 str(names[name]) for name in list(names) if name[:2] != "__" and is_text(names[name])
             )
     # Most of these are data, such as the names of images, so only their directories are looked up.
-    inferred.places.add_folders(sorted(text for text in texts if len(text) < LONGEST_PATH))
+    inferred.places.add_folders(sorted(own_path(text) for text in texts if len(text) < LONGEST_PATH))
     return inferred

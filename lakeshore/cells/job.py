@@ -52,6 +52,8 @@ from lakeshore.patching import tolerating
 from lakeshore.planes.place import is_this_machine, machine_id
 from lakeshore.shipping.job_imports import importing
 from lakeshore.shipping.moved_values import with_paths_of_host
+from lakeshore.shipping.own_folders import running
+from lakeshore.shipping.own_folders.paths import shared_path
 from lakeshore.text import encodable
 from lakeshore.tracking import accesses, network
 from lakeshore.tracking.observer import observing
@@ -274,7 +276,11 @@ def _execute(
 ) -> BaseException | None:
     """Run the cell and store its changes. Return the error that it raised, or None."""
 
+    own = running.current.get()
+
     def write_uses(uses: dict[str, FileUse]) -> None:
+        if own is not None:
+            uses = own.uses_of_project(uses, reads)
         if uses:
             sink.variables(files_frames(machine_id(), uses))
 
@@ -303,6 +309,7 @@ def _execute(
         observing(reads, inferred.places),
         _resumable(shell, cell, variables, sink, reads, snapshot) as session,
         lending.borrowing(table.numbers, reads),
+        contextlib.nullcontext() if own is None else own.following(reads, cell["texts"]),
         lookups.watching(),
         modules.watching(shell),
     ):
@@ -443,4 +450,4 @@ def _add_paths(ending: Ending, before: _Before) -> None:
     ending["appended"] = [str(entry) for entry in sys.path[first_old:] if entry not in before.path]
     with contextlib.suppress(OSError):  # the cell removed its folder
         folder = str(Path.cwd())
-        ending["folder"] = None if folder == before.folder else folder
+        ending["folder"] = None if folder == before.folder else shared_path(folder)

@@ -16,10 +16,12 @@ from lakeshore.errors import LakeshoreError, NotSupported
 from lakeshore.keys import KeyNotFound
 from lakeshore.notebook.returned.delivery import Delivery, JobFiles
 from lakeshore.notebook.returned.download import download
+from lakeshore.notebook.returned.own_files import load_notes, own_files
 from lakeshore.notebook.run.notes import Remark
 from lakeshore.operations.stored import Written
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import agent_url
+from lakeshore.planes.host_files import OwnFiles
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
 from lakeshore.planes.ssh.address import SshAddress
@@ -44,7 +46,9 @@ _SHARED: Final = (
 )
 
 
-def bring_back(row: JobRow, stored: Stored, shipment: SentFiles | None = None) -> list[str]:
+def bring_back(
+    row: JobRow, stored: Stored, shipment: SentFiles | None = None, loaded: OwnFiles | None = None
+) -> list[str]:
     """Apply what a finished job did to its files on a host to the working directory. Return notes."""
     folder = working_folder()
     if stored.folder is None or folder is None:
@@ -56,10 +60,13 @@ def bring_back(row: JobRow, stored: Stored, shipment: SentFiles | None = None) -
         if found:
             notes.append(Remark(_LEFT.format(some(found))))
         is_untouched = stored.has_listed_files and not (stored.written or stored.removed or stored.created)
-        if is_untouched or _is_here(stored):
+        if (is_untouched and loaded is None) or _is_here(stored):
             return notes
         try:
             job = JobFiles(row, stored, Returned(Path(folder)), sent["files"])
+            own = loaded or own_files(stored)
+            if own is not None:
+                job.follow(own, is_loaded=loaded is not None)
             notes += Delivery(job, sent["at"]).run()
         except (LakeshoreError, OSError) as error:  # the job's variables may still be loaded
             notes.append(
@@ -76,14 +83,33 @@ def bring_back_all(plane: Plane, ids: list[str]) -> list[str]:
         return ["the files that these jobs wrote are on the host. To download them, use %lakeshore fetch"]
     notes = []
     for row, stored in reversed(_finished(plane, ids)):  # so that each file is downloaded only once
-        data = None if stored.folder is None else plane.envelope(stored.id)
-        if data is None:
-            continue
-        envelope = Envelope.from_bytes(data, copy=False)
-        if envelope.cfg["origin"]["folder"] == working_folder():
-            cell = cell_of(envelope)
-            notes += bring_back(row, stored, None if cell is None else cell["identity"].get("shipment"))
+        notes += _bring_back_here(row, stored)
     return list(dict.fromkeys(notes))
+
+
+def _bring_back_here(row: JobRow, stored: Stored, loaded: OwnFiles | None = None) -> list[str]:
+    data = None if stored.folder is None else stored.plane.envelope(stored.id)
+    if data is None:
+        return []
+    envelope = Envelope.from_bytes(data, copy=False)
+    if envelope.cfg["origin"]["folder"] != working_folder():
+        return []
+    cell = cell_of(envelope)
+    return bring_back(row, stored, None if cell is None else cell["identity"].get("shipment"), loaded)
+
+
+def load_files(plane: Plane, id: str) -> list[str]:
+    """Give the directory of a sweep the files of one of its jobs, if that has finished. Return notes."""
+    row = plane.get(id)
+    if row is None or row["state"] not in TERMINAL:
+        return []
+    stored = Stored(plane, id)
+    stored.read(until_ending=agent_url(plane) is None)
+    loaded = own_files(stored, load=True)
+    if loaded is None:
+        return []
+    notes = load_notes(loaded, is_here=stored.folder is None or _is_here(stored))
+    return [*_bring_back_here(row, stored, loaded), *notes]
 
 
 def _finished(plane: Plane, ids: list[str]) -> list[tuple[JobRow, Stored]]:

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, NamedTuple
 
+from lakeshore import hooks
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
 from lakeshore.install import install_command
 from lakeshore.operations.find import rows_of
@@ -125,11 +126,12 @@ def prune(
         _check_none_is_kept(plane)
     deleted = 0
     batch = _PRUNE_LIMIT
-    while batch == _PRUNE_LIMIT:
-        batch = plane.prune(older_than=older_than, states=states or TERMINAL, limit=_PRUNE_LIMIT)
-        deleted += batch
-        if on_progress is not None:
-            on_progress(deleted)
+    with hooks.pruning_files(plane):
+        while batch == _PRUNE_LIMIT:
+            batch = plane.prune(older_than=older_than, states=states or TERMINAL, limit=_PRUNE_LIMIT)
+            deleted += batch
+            if on_progress is not None:
+                on_progress(deleted)
     capabilities(plane).compact()
     if before is None:
         return Pruned(deleted, 0)

@@ -144,9 +144,11 @@ class WorkspaceReport(TypedDict, total=False):
     """Facts about a job's directory on the host of an agent. `StoredFacts` describes them.
 
     A job reports ``folder`` when it starts. When it ends, it reports ``found``, and then the others.
+    A job of a sweep reports ``area`` on any machine.
     """
 
     folder: bytes
+    area: bytes
     found: list[str]
     sought: dict[str, int]
     missing: list[str]
@@ -280,6 +282,8 @@ class StoredFacts:
         The items of its log that came after it was cancelled.
     folder : str or None
         The job's directory, if it ran on the host of an agent.
+    area : str or None
+        Where its own files are, if it belongs to a sweep.
     written : list of Written
         The files that it wrote there.
     removed, created : list of str
@@ -316,6 +320,7 @@ class StoredFacts:
     ending: Ending | None = None
     output: list[dict[str, Any]] = field(default_factory=list)
     folder: str | None = None
+    area: str | None = None
     written: list[Written] = field(default_factory=list)
     removed: list[str] = field(default_factory=list)
     created: list[str] = field(default_factory=list)
@@ -399,6 +404,8 @@ class StoredFacts:
     def _take_workspace(self, report: WorkspaceReport) -> None:
         if "folder" in report:
             self.folder = os.fsdecode(report["folder"])
+        elif "area" in report:
+            self.area = os.fsdecode(report["area"])
         elif "missing" in report:
             self.missing = report["missing"]
             self.has_lacked_files = True

@@ -1,12 +1,14 @@
 """The routes through which a client reads and checks the files on an agent's host, and their client.
 
-None of them changes anything, so each is safe to repeat. Paths are bytes, as they need not be valid Unicode.
+Each of them is safe to repeat. Paths are bytes, as they need not be valid Unicode.
 """
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, cast
 
 from lakeshore.planes.contract import Plane
@@ -15,6 +17,7 @@ from lakeshore.planes.protocol import Route
 READ: Final = Route("POST", "/v1/agent/files/read", extension=True, later=True)
 CHANGED: Final = Route("POST", "/v1/agent/files/changed", extension=True, later=True)
 CHECK: Final = Route("POST", "/v1/agent/files/check", extension=True, later=True)
+OWN: Final = Route("POST", "/v1/agent/files/own", extension=True, later=True)
 BATCH_BYTES: Final = 8 * 1024 * 1024
 """The most data that one request may read."""
 MISSING: Final = "missing"
@@ -38,6 +41,36 @@ class Piece(NamedTuple):
     size_bytes: int
     modified_ns: int
     is_program: bool
+
+
+@dataclass(slots=True)
+class OwnFiles:
+    """How the directory of a sweep compares with the files that one of its jobs has kept for itself.
+
+    Attributes
+    ----------
+    names : list of str
+        The paths that the job has changed.
+    present : dict
+        The size and time of those files of which the directory has a job's version.
+    missing, edited : list of str
+        The files that somebody else has since removed or changed.
+    loaded, removed, kept, problems
+        The files that a load has replaced, has removed, has left because of an edit, and has failed to load.
+    is_gone : bool
+        Whether the job's files have been deleted.
+    """
+
+    names: list[str] = field(default_factory=list)
+    present: dict[str, list[int]] = field(default_factory=dict)
+    missing: list[str] = field(default_factory=list)
+    edited: list[str] = field(default_factory=list)
+    loaded: list[str] = field(default_factory=list)
+    removed: list[str] = field(default_factory=list)
+    kept: list[str] = field(default_factory=list)
+    problems: dict[str, str] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+    is_gone: bool = False
 
 
 class AgentFiles:
@@ -70,6 +103,10 @@ class AgentFiles:
         """
         findings = self._search(CHECK, {"id": id, "copies": list(copies)})["findings"]
         return {os.fsdecode(path): finding for path, finding in findings}
+
+    def own(self, id: str, *, load: bool) -> OwnFiles:
+        """Compare the directory of a sweep with a job's own files. With `load`, it gets them first."""
+        return OwnFiles(**json.loads(self._search(OWN, {"id": id, "load": load})["files"]))
 
     def _search(self, route: Route, body: dict[str, Any]) -> Any:
         return self._client.with_timeout(_SEARCH_SECONDS).request("files", route, body).body

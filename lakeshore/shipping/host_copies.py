@@ -165,6 +165,10 @@ class Copies:
                         path.unlink(missing_ok=True)
                     self._remove_unused(self._others())
 
+    def paths(self) -> list[str]:
+        """Return the files, placeholders and directories that are placed for the job."""
+        return [*self._files, *self._folders, *self.placeholders]
+
     def sent_contents(self) -> dict[str, str]:
         """Return the content names of the files that the job got, by their relative paths."""
         return {
@@ -424,9 +428,9 @@ class Copies:
     def _announce(self, use: IO[str], others: Uses) -> None:
         """Tell other jobs which paths this one uses, and mark the jobs that share its directory."""
         fcntl.flock(use, fcntl.LOCK_EX)
-        paths = [*self._files, *self._folders, *self.placeholders]
         json.dump(
-            Use(folder=str(self._folder), paths=paths, unnamed=[*self._unnamed, *self.placeholders]), use
+            Use(folder=str(self._folder), paths=self.paths(), unnamed=[*self._unnamed, *self.placeholders]),
+            use,
         )
         use.flush()
         self._use.with_suffix(".new").rename(self._use)

@@ -25,6 +25,7 @@ from lakeshore.analysis.parts import CONTENTS, instance_dict, is_of_the_process,
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.shipping.manifest import MOST_FILES
 from lakeshore.shipping.moved_paths import Move, moved, relocate
+from lakeshore.shipping.own_folders.paths import OwnMove, own_move
 
 _MOST_OBJECTS: Final = 100_000
 _MOST_ITEMS: Final = 500_000
@@ -35,7 +36,7 @@ _WITHOUT_PATHS: Final = ATOMS - {str}
 class MovedValues:
     """Moves values in both directions for one job."""
 
-    def __init__(self, move: Move) -> None:
+    def __init__(self, move: Move | OwnMove) -> None:
         self._move = move
         self._originals: dict[int, tuple[object, object]] = {}
         """The original of each moved value by its `id`, with the value, so that the `id` is not reused."""
@@ -71,7 +72,9 @@ def move_call(call: object, *, modules: Collection[str], move: Move) -> MoveBack
 class _Walk:
     """One pass through a value, to the host or, if it `is_return`, back."""
 
-    def __init__(self, move: Move, originals: dict[int, tuple[object, object]], *, is_return: bool) -> None:
+    def __init__(
+        self, move: Move | OwnMove, originals: dict[int, tuple[object, object]], *, is_return: bool
+    ) -> None:
         self._move = move
         self._originals = originals
         self._is_return = is_return
@@ -209,7 +212,7 @@ def moved_code(code: CodeType) -> CodeType:
 
 
 class _MovedLiterals(ast.NodeTransformer):
-    def __init__(self, move: Move) -> None:
+    def __init__(self, move: Move | OwnMove) -> None:
         self._move = move
 
     def visit_Constant(self, node: ast.Constant) -> ast.Constant:
@@ -221,16 +224,48 @@ class _MovedLiterals(ast.NodeTransformer):
 @contextlib.contextmanager
 def with_paths_of_host(shell: Any) -> Iterator[None]:
     """Move the paths in a shell's variables, the user's modules, the environment and the shell's code."""
-    move = moved.get()
+    with _with_paths(shell, moved.get()), _with_paths(shell, own_move.get()), _with_own_modules():
+        yield
+
+
+@contextlib.contextmanager
+def _with_own_modules() -> Iterator[None]:
+    """Let the modules of a sweep's job find its own files, through the import path and ``__file__``."""
+    move = own_move.get()
+    if move is not None:
+        _move_modules(move.to_host)
+    try:
+        yield
+    finally:
+        if move is not None:
+            _move_modules(move.to_submitter)
+
+
+def _move_modules(convert: Callable[[str], str]) -> None:
+    sys.path[:] = [convert(entry) if type(entry) is str else entry for entry in sys.path]
+    for names in _of_own_modules():
+        if type(names.get("__file__")) is str:
+            names["__file__"] = convert(names["__file__"])
+        if type(names.get("__path__")) is list:
+            names["__path__"][:] = map(convert, map(str, names["__path__"]))
+
+
+def _of_own_modules() -> list[Any]:
+    return [namespace_of(sys.modules[name]) for name in loaded_own_modules()]
+
+
+@contextlib.contextmanager
+def _with_paths(shell: Any, move: Move | OwnMove | None) -> Iterator[None]:
     if move is None or move.old == move.new:
         yield
         return
     values = MovedValues(move)
     literals = _MovedLiterals(move)
-    modules = [sys.modules[name] for name in loaded_own_modules()]
-    namespaces = [shell.user_ns, *map(namespace_of, modules)]
+    namespaces = [shell.user_ns, *_of_own_modules()]
     values.to_host(namespaces)
     environment = {name: text for name, text in os.environ.items() if move.to_host(text) != text}
+    if isinstance(move, OwnMove):
+        environment.pop("HOME", None)  # new caches there are no results of the job
     os.environ.update({name: move.to_host(text) for name, text in environment.items()})
     before = dict(os.environ)
     shell.ast_transformers.append(literals)
@@ -238,6 +273,8 @@ def with_paths_of_host(shell: Any) -> Iterator[None]:
         yield
     finally:
         shell.ast_transformers.remove(literals)
+        if isinstance(move, OwnMove):  # the next job gets the modules that this one has imported
+            namespaces += _of_own_modules()
         values.to_submitter([shell.values, *namespaces])
         for name, text in list(os.environ.items()):
             if text != before.get(name):

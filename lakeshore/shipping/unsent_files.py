@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,26 +33,30 @@ class Stopped(BaseException):
 class UnsentFiles:
     """Watches the accesses of a job whose files are in place.
 
+    `place` returns the path at which the job has one of the `copies`.
+
     Attributes
     ----------
     missing : set of str
         The relative paths that the job has lacked. A directory whose entries it needs ends with a slash.
     """
 
-    def __init__(self, copies: Copies, manifest: Manifest, move: Move) -> None:
+    def __init__(
+        self, copies: Copies, manifest: Manifest, move: Move, place: Callable[[str], str] = str
+    ) -> None:
         self.missing = set(copies.lacking)
         self._absent = frozenset(manifest.absent)
         self._hidden = tuple(f"{name}/" for name in manifest.hidden if name not in manifest.left)
         self._hidden_used: set[str] = set()
         self._has_programs = False
         self._scanned: set[str] = set()
-        self._copies = copies
-        self._move = move
-        self._unusable = set(copies.unusable)
+        self._placeholders = set(map(place, copies.placeholders))
+        self._move = move._replace(new=place(move.new))
+        self._unusable = set(map(place, copies.unusable))
         self._local_paths: set[str] = set()
         self._thread = (os.getpid(), threading.get_ident())
-        self._unlisted = tuple(f"{path}{os.sep}" for path in copies.unlisted)
-        lacking = (*copies.placeholders, *copies.unusable, *(f"{path}{os.sep}" for path in copies.unlisted))
+        self._unlisted = tuple(f"{place(path)}{os.sep}" for path in copies.unlisted)
+        lacking = (*self._placeholders, *self._unusable, *self._unlisted)
         self._incomplete = set(map(os.path.dirname, lacking))
 
     def note(self, access: Access, path: str) -> None:
@@ -81,14 +85,14 @@ class UnsentFiles:
 
     def _note_write(self, path: str) -> None:
         self._unusable.discard(path)
-        if path in self._copies.placeholders and is_placeholder(path):
+        if path in self._placeholders and is_placeholder(path):
             with unobserved():
                 Path(path).unlink()
 
     def _examine(self, access: Access, path: str) -> None:
         inside = f"{path}{os.sep}"
         name = path.removeprefix(f"{self._move.new}{os.sep}")
-        if path in self._unusable or (path in self._copies.placeholders and is_placeholder(path)):
+        if path in self._unusable or (path in self._placeholders and is_placeholder(path)):
             self._add(path)
         elif f"{name}/".startswith(self._hidden):
             self._hidden_used.add(name)
@@ -130,7 +134,7 @@ class UnsentFiles:
             fix = how_to_send("the directory that you submit from")
             why = "it is hidden or excluded"
             yield f"the job looked for {some(hidden)}, which was not sent, because {why}. {fix}"
-        scanned = (path for path in self._copies.placeholders if path.rpartition(os.sep)[0] in self._scanned)
+        scanned = (path for path in self._placeholders if path.rpartition(os.sep)[0] in self._scanned)
         skipped = [os.path.relpath(path, folder) for path in filter(is_placeholder, scanned)]
         skipped = sorted(name for name in skipped if not name.endswith(".ipynb"))
         if skipped:

@@ -34,9 +34,12 @@ from lakeshore.shipping.manifest import (
 from lakeshore.shipping.moved_paths import Move, moved
 from lakeshore.shipping.moved_values import MoveCall, move_call
 from lakeshore.shipping.outside_lookups import OutsideLookups
+from lakeshore.shipping.own_folders.layout import JobFolder
+from lakeshore.shipping.own_folders.paths import shared_path
+from lakeshore.shipping.own_folders.running import SweptJob, own_folder, tree_for
 from lakeshore.shipping.traces import JobPaths, Tracer
 from lakeshore.shipping.unsent_files import Stopped, UnsentFiles
-from lakeshore.shipping.written_files import Snapshot
+from lakeshore.shipping.written_files import Snapshot, is_reported, store_all
 from lakeshore.text import some
 from lakeshore.tracking.accesses import Access, unobserved, watching, watching_events
 from lakeshore.tracking.patches import reporting_looks
@@ -73,6 +76,8 @@ class HostedJob:
         Returns whether this is a process that the job has forked.
     remember, remembered : callable
         Store a value for the job's later attempts, and return those of the earlier ones.
+    swept : SweptJob or None
+        A job of a sweep gets its own version of the directory, once its files are in place.
     """
 
     options: FileOptions
@@ -88,6 +93,7 @@ class HostedJob:
     is_forked: Callable[[], bool]
     remember: Callable[[Any], None]
     remembered: Callable[[], list[Any]]
+    swept: SweptJob | None = None
 
 
 @contextlib.contextmanager
@@ -113,15 +119,24 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
         _fail_if_lacking(job, unsent)
         accesses = _Accesses(copies, folder, manifest)
         outside = OutsideLookups(folder, job.notebook_folders)
+        own = None
+        in_own_folder: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
+        if job.swept is not None:
+            tree = tree_for(job.swept, state, copies.paths())
+            own = tree.job
+            in_own_folder = own_folder(job.swept, tree)
+            unsent = UnsentFiles(copies, manifest, move, tree.move.tree.__add__)
+            outside = OutsideLookups(own.own, Path(f"{own.tree}{job.notebook_folders.resolve()}"))
         tracer = None
         # Many calls run in one directory at once, and each would store the files of all the others.
         if not job.options.get("is_call"):
             job.report(WorkspaceReport(folder=os.fsencode(folder)))
             near = (f"{folder}{os.sep}", f"{job.notebook_folders.resolve()}{os.sep}")
             tracer = Tracer(Snapshot(folder), near, copies, accesses.paths, job.remember)
-        traces.current.set(tracer)
+        traces.current.set(tracer if own is None else None)  # its own files outlast an attempt
         try:
             with (
+                in_own_folder,
                 reporting_looks(),
                 watching(accesses.note),
                 watching(unsent.note),
@@ -155,7 +170,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
                     job.note(text)
                 if tracer is not None:
                     _report_found(job, folder, tracer, outside.sought)
-                    _store_written(job, copies, tracer)
+                    _store_written(job, copies, tracer, own)
         _fail_if_lacking(job, unsent)
 
 
@@ -192,13 +207,41 @@ def _report_found(job: HostedJob, folder: Path, tracer: Tracer, sought: dict[str
         job.report(WorkspaceReport(found=[name for name in names if name.isprintable()], sought=sought))
 
 
-def _store_written(job: HostedJob, copies: Copies, tracer: Tracer) -> None:
+def _store_written(job: HostedJob, copies: Copies, tracer: Tracer, own: JobFolder | None) -> None:
     """Store and report the files that the job wrote in or near its directory."""
     written = tracer.written()
     copies.note_written(written)
+    if own is not None:
+        opened = {path: found for path, found in written.items() if path in tracer.paths.opened}
+        job.report(_own_report(job, own, opened, copies.sent_contents()))
+        return
     report = tracer.before.report(written, copies.sent_contents(), job.store)
     report["is_shared"] = copies.is_shared
     job.report(report)
+
+
+def _own_report(
+    job: HostedJob, own: JobFolder, shared: dict[str, os.stat_result], sent: dict[str, str]
+) -> WorkspaceReport:
+    """Store the files of a sweep's job: its own, and those that it has written together with the others."""
+    changes = {name: change.kind for name, change in own.record.changes.items() if is_reported(name)}
+    kept = {}
+    for name, kind in changes.items():
+        with contextlib.suppress(OSError):  # it has been removed
+            if kind == "appended":
+                shared[str(own.project / name)] = (own.project / name).stat()
+            elif kind == "written" and (own.kept / name).is_file():
+                shared.pop(str(own.project / name), None)
+                kept[str(own.kept / name)] = (own.kept / name).stat()
+    files = store_all(own.kept, kept, job.store) + store_all(own.project, shared, job.store)
+    touched = {*changes, *(file.name for file in files)}
+    return WorkspaceReport(
+        written=list(map(list, files)),
+        removed=[name for name, kind in changes.items() if kind == "removed"],
+        created=[name for name, kind in changes.items() if kind == "folder"],
+        sent={name: content for name, content in sent.items() if name in touched},
+        is_shared=False,
+    )
 
 
 class _Accesses:
@@ -217,6 +260,7 @@ class _Accesses:
 
     def note(self, access: Access, path: str) -> None:
         sent, opened, unsent = self.paths
+        path = shared_path(path)
         if access in ("read", "argument", "look", "append") and path not in sent and len(unsent) < MOST_FILES:
             unsent.add(path)
         if access == "read" and path in self._partial:

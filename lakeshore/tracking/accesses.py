@@ -10,6 +10,7 @@ import contextlib
 import functools
 import importlib.util
 import os
+import re
 import site
 import sys
 import threading
@@ -54,6 +55,11 @@ EventListener = Callable[[str, tuple[Any, ...]], None]
 
 LONGEST_PATH: Final = 1024
 """A string of this length or more is not taken for a path."""
+OWN_TREE: Final = ".lakeshore-tree"
+"""The directory below which a job of a sweep has its counterpart of each absolute path."""
+_REDIRECTION: Final = re.compile(
+    r"""(?P<operator>>>|>|\btee\s+(?:-a|--append)\s|\btee\s)\s*(?P<word>"[^"]+"|'[^']+'|[^\s;|&<>()'"]+)"""
+)
 _PATH_MAX: Final = 4096
 _NAME_MAX: Final = 255
 _SHARED_MEMORY: Final = "/dev/shm/"  # noqa: S108 - people keep data sets there
@@ -66,8 +72,9 @@ GLOBS: Final = frozenset({"glob.glob", "pathlib.Path.glob"})
 """The events that precede the listings for a pattern. Their arguments are understood by `glob_of`."""
 _READS: Final = frozenset({"os.listdir", "os.scandir", "sqlite3.connect"})
 _CHANGES: Final = frozenset({"os.rename", "os.remove", "os.rmdir", "os.mkdir", "os.truncate"})
+_OTHER_CHANGES: Final = ("os.link", "os.symlink", "os.utime", "os.chmod", "shutil.rmtree")
 _UNREPORTED: Final = frozenset(
-    {"os.link", "os.symlink", "socket.getaddrinfo", "http.client.send", COMMAND_ENDED, *GLOBS}
+    {*_OTHER_CHANGES, "socket.getaddrinfo", "http.client.send", COMMAND_ENDED, *GLOBS}
 )
 """The events that only an `EventListener` receives."""
 _ALL_EVENTS: Final = frozenset({"open", "os.putenv", *_OUTSIDE, *COMMANDS, *_READS, *_CHANGES, *_UNREPORTED})
@@ -232,6 +239,13 @@ def texts_of(command: Any) -> list[str]:
     return [os.fsdecode(argument) for argument in command]
 
 
+def redirections_in(texts: Iterable[str]) -> Iterator[tuple[str, bool]]:
+    """Yield each path to which a shell command may send output, and whether it appends to that file."""
+    for match in _REDIRECTION.finditer(" ".join(texts)):
+        path = os.path.expanduser(match["word"].strip("'\""))  # noqa: PTH111 - it raises no error
+        yield path, match["operator"] == ">>" or "-a" in match["operator"]
+
+
 def glob_of(event: str, arguments: tuple[Any, ...]) -> tuple[str, str]:
     """Return the absolute directory and the last part of the pattern in one of the events of `GLOBS`."""
     parts = arguments[:1] if event == "glob.glob" else arguments
@@ -358,7 +372,7 @@ def is_users_file(path: str) -> bool:
         return True
     if "/site-packages/" in path or "/__pycache__" in path or "/ipykernel_" in path:
         return False
-    return not (path + os.sep).startswith(_not_the_users())
+    return not (path.rpartition(OWN_TREE)[2] + os.sep).startswith(_not_the_users())
 
 
 def named_in(texts: Iterable[str]) -> set[str]:

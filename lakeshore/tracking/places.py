@@ -26,7 +26,7 @@ _SEPARATORS: Final = re.compile(r"""[\s='"<>|;,()]+""")
 _COMPUTED: Final = re.compile(r"[*?{%$\[]")
 _FILE_NAME: Final = re.compile(r"[\w./~-]*\w\.[A-Za-z]\w{0,11}")
 _PATTERN: Final = re.compile(r"[\w./~*?-]*[*?][\w.*?-]*")
-_ENVIRONMENTS: Final = frozenset({"pyvenv.cfg", "conda-meta"})
+ENVIRONMENTS: Final = frozenset({"pyvenv.cfg", "conda-meta"})
 """The entries by which a directory is a Python environment."""
 
 
@@ -166,7 +166,7 @@ def walk(
 
 def _listing_of(entries: list[os.DirEntry[str]], *, is_project: bool) -> Listing:
     listing = Listing([], [], [], has_code=any(entry.name.endswith(".py") for entry in entries))
-    if not is_project and any(entry.name in _ENVIRONMENTS for entry in entries):
+    if not is_project and any(entry.name in ENVIRONMENTS for entry in entries):
         return listing
     for entry in entries:
         if is_clutter(entry.name) or entry.name == "node_modules":

@@ -132,6 +132,19 @@ class Reads:
         """Return the paths that the job has certainly written or removed."""
         return self._record.written | self._record.databases
 
+    def changed(self) -> set[str]:
+        """Return the paths that were written or removed during the job."""
+        return self._record.written | self._record.observed
+
+    def is_output(self, path: str, use: FileUse) -> bool:
+        """Return whether a use describes a path as the job has left it, rather than as it has found it."""
+        record = self._record
+        return use.kind == "output" or record.has_changed(path) or _was_removed(path, record)
+
+    def first_stamp(self, path: str) -> Stamp | None:
+        """Return the stamp of a file that the job has read before any change, or None."""
+        return self._record.read.get(path)
+
     def _stamp(self, path: str) -> Stamp | None:
         stamp = stamp_of(path, hashed_bytes=self._room, in_use=self._in_use)
         if stamp is not None and stamp.digest is not None:

@@ -59,9 +59,11 @@ from lakeshore.worker.reporting.written_keys import record_keys
 from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:
+    from lakeshore.operations.stored import WorkspaceReport
     from lakeshore.shipping.git_trees.mount import Mount
     from lakeshore.shipping.manifest import FileOptions
     from lakeshore.shipping.moved_values import MoveCall
+    from lakeshore.shipping.own_folders.running import SweptJob
     from lakeshore.worker.remote import RemoteFiles
 
 T = TypeVar("T")
@@ -137,7 +139,7 @@ class _Run:
         output.current.set(self._sink)
         remote, process = self._rules.remote, self._sink.process
         try:
-            outcome = self._call(None) if remote is None else self._call_mounted(remote)
+            outcome = self._call_here(None) if remote is None else self._call_mounted(remote)
         except BaseException as exc:
             os_process.exit_if_forked(process, exc)
             if self._sink.figures is not None and isinstance(exc, Exception):
@@ -158,11 +160,46 @@ class _Run:
                 is_hosted = settings.client_environment() and not is_in_kernel
                 if isinstance(origin, dict) and "directory" in origin and is_hosted:
                     return self._call_hosted(mount, origin, remote)
-                return self._call(mount)
+                return self._call_here(mount)
         except TransportError as exc:
             if exc.code == "archive_refused":
                 return failed(exc, refused=True)
             raise
+
+    def _call_here(self, mount: Mount | None) -> Done | Failed:
+        """Call the function in the working directory, of which a job of a sweep gets its own version."""
+        swept = self._swept()
+        if swept is None:
+            return self._call(mount)
+        from lakeshore.shipping.own_folders.running import own_folder, tree_for
+
+        with own_folder(swept, tree_for(swept, settings.read().home)):
+            return self._call(mount)
+
+    def _swept(self) -> SweptJob | None:
+        cfg = self._envelope.cfg
+        if "own_folder" not in cfg or not self._rules.allow_pickled or not Path.cwd().name:
+            return None
+        from lakeshore.operations.members import Members
+        from lakeshore.shipping.own_folders.running import SweptJob
+
+        return SweptJob(
+            id=self._claimed.id,
+            option=cfg["own_folder"],
+            members=Members.of(self._envelope),
+            is_beside_kernel=os_process.folder_of(cfg) == str(Path.cwd()),
+            note=self._note,
+            report=self._report,
+            is_forked=self._is_forked,
+        )
+
+    def _note(self, text: str) -> None:
+        self._sink.write("stderr", f"lakeshore: {text}\n")
+
+    def _report(self, facts: WorkspaceReport) -> None:
+        from lakeshore.operations.stored import workspace_frames
+
+        self._sink.variables(workspace_frames(facts))
 
     def _call_hosted(self, mount: Mount | None, origin: dict[str, Any], remote: RemoteFiles) -> Done | Failed:
         """Call the function in its directory on the host of an agent, with the files that were sent."""
@@ -200,7 +237,6 @@ class _Run:
         if "files" not in cfg:
             unload_kept_modules()
             return self._call(mount)
-        from lakeshore.operations.stored import workspace_frames
         from lakeshore.shipping.workspace import HostedJob, workspace
 
         job = HostedJob(
@@ -211,12 +247,13 @@ class _Run:
             notebook_folders=root / os_process.NOTEBOOK_FOLDERS,
             mount=mount,
             open_content=self._open,
-            note=lambda text: self._sink.write("stderr", f"lakeshore: {text}\n"),
-            report=lambda facts: self._sink.variables(workspace_frames(facts)),
+            note=self._note,
+            report=self._report,
             store=store,
             is_forked=self._is_forked,
             remember=self._sink.remember,
             remembered=self._sink.remembered if claimed.fence > 1 else list,
+            swept=self._swept(),
         )
         with workspace(job) as relocate:
             return self._call(mount, relocate)

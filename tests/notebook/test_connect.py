@@ -134,26 +134,37 @@ for epoch in range(4):
 for name in ("model.pt", f"model-{lr}.pt"):
     with open(name, "w") as file:
         file.write(str(model["w"]))
+!echo {lr} >> rows.csv
 """
 
 
-def test_a_loaded_job_of_a_sweep_names_the_file_that_a_later_job_has_overwritten(notebook, tmp_path):
+def test_a_loaded_job_of_a_sweep_brings_its_files(notebook, tmp_path):
     (tmp_path / "steps.py").write_text("def size(lr):\n    return lr\n")
     (tmp_path / "target.txt").write_text("2")
     kernel = notebook()
     ok(kernel, "%lakeshore connect gpubox")
     ok(kernel, "import steps\nlr, model = 9.0, {'w': 0.0}")
+    (tmp_path / "rows.csv").write_text("lr\n")
+    (tmp_path / "model.pt").write_text("old")
     ok(kernel, SWEEP)
+    ok(kernel, "%lakeshore wait _lakeshore")
+    assert (tmp_path / "model.pt").read_text() == "old"
+    assert "3 of 3" in ok(kernel, SWEEP)
     output = ok(kernel, "ids = _lakeshore\n%lakeshore load")
     assert kernel.value("(lr, model)") == (0.5, {"w": 2.0})
     assert (tmp_path / "model-0.5.pt").read_text() == "2.0"
-    assert "lakeshore: model.pt changed after this job" in output
-    ok(kernel, re.search(r"To download the job's version: (%lakeshore fetch \w+)", output)[1])
     assert (tmp_path / "model.pt").read_text() == "2.0"
-
-    output = ok(kernel, "%lakeshore load {ids[1]}")
     assert "changed after" not in output
-    assert "a later version of model.pt on the host" in output
+
+    ok(kernel, "%lakeshore load {ids[0]}\n%lakeshore wait ids")
+    assert (tmp_path / "model.pt").read_text() == "1.0"
+    assert (tmp_path / "model-1.0.pt").read_text() == "4.0"
+    assert sorted((tmp_path / "rows.csv").read_text().split()) == ["0.25", "0.5", "1.0", "lr"]
+    assert "has 1.0" in ok(kernel, "%%lakeshore run\nprint('has', open('model.pt').read())")
+
+    (tmp_path / "model.pt").write_text("mine")
+    assert "kept your version of model.pt" in ok(kernel, "%lakeshore load {ids[2]}")
+    assert (tmp_path / "model.pt").read_text() == "mine"
 
 
 def test_the_examples_of_the_guide_run(notebook):

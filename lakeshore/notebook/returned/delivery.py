@@ -15,7 +15,7 @@ from lakeshore.notebook.returned.download import download
 from lakeshore.notebook.run.notes import Remark
 from lakeshore.operations.stored import Written
 from lakeshore.planes.contract import JobRow
-from lakeshore.planes.host_files import AgentFiles
+from lakeshore.planes.host_files import AgentFiles, OwnFiles
 from lakeshore.shipping.returned import (
     SMALL_BYTES,
     SMALL_TOTAL_BYTES,
@@ -59,6 +59,8 @@ class JobFiles:
     ----------
     written : list of Written
         The files that the job wrote. A name that no worker would report is left out.
+    removed : list of str
+        The files and directories that it removed.
     """
 
     def __init__(self, row: JobRow, stored: Stored, returned: Returned, sent: Mapping[str, str]) -> None:
@@ -67,10 +69,29 @@ class JobFiles:
         self.sent = {**sent, **stored.sent}
         self.origin = Origin.of(row, stored)
         written = stored.written
-        if stored.folder and not stored.has_listed_files and row["state"] != State.SUCCEEDED:  # it was killed
+        self.removed = stored.removed
+        self._is_loaded = False
+        was_killed = not stored.has_listed_files and row["state"] != State.SUCCEEDED
+        if stored.folder and was_killed and stored.area is None:
             changed = AgentFiles(stored.plane).changed(stored.folder, row["submitted_at"])
             written = [Written(*fields) for fields in changed]
         self.written = [file for file in written if is_returnable(file.name)]
+
+    def follow(self, own: OwnFiles, *, is_loaded: bool) -> None:
+        """Replace the files of a sweep's job with the versions that the host's directory has got."""
+        stored = {(file.name, file.size_bytes, file.modified_ns): file.content for file in self.written}
+        names = set(own.names)
+        self.written = [file for file in self.written if file.name not in names and not own.is_gone]
+        for name, (size_bytes, modified_ns) in own.present.items():
+            if is_returnable(name):
+                content = stored.get((name, size_bytes, modified_ns))
+                self.written.append(Written(name, size_bytes, modified_ns, content))
+        self.removed = self.removed if is_loaded else []
+        self._is_loaded = is_loaded
+
+    def has_arrived(self, name: str) -> bool:
+        """Return whether a path needs no update. The loaded job of a sweep also overrides later ones."""
+        return not self._is_loaded and self.returned.has_seen(name, self.origin)
 
     def host_file(self, file: Written) -> HostFile:
         """Return what is needed to download a file."""
@@ -110,7 +131,7 @@ class Delivery:
         wanted = []
         try:
             # In this order, files come before their folder.
-            for name in sorted(filter(is_returnable, stored.removed), reverse=True):
+            for name in sorted(filter(is_returnable, self._job.removed), reverse=True):
                 with self._handling(name):
                     self._remove(name)
             for name in filter(is_returnable, stored.created):
@@ -144,7 +165,7 @@ class Delivery:
 
     def _remove(self, name: str) -> None:
         path = self._returned.project / name
-        if not self._is_within_reach(name) or self._returned.has_seen(name, self._job.origin):
+        if not self._is_within_reach(name) or self._job.has_arrived(name):
             return
         if path.is_dir():
             with contextlib.suppress(OSError):  # it has files that the job never saw
@@ -158,7 +179,7 @@ class Delivery:
         self._returned.note(name, self._job.origin)
 
     def _create(self, name: str) -> None:
-        if not _is_outside(name) and not self._returned.has_seen(name, self._job.origin):
+        if not _is_outside(name) and not self._job.has_arrived(name):
             (self._returned.project / name).mkdir(parents=True, exist_ok=True)
             self._returned.note(name, self._job.origin)
 
@@ -166,7 +187,7 @@ class Delivery:
         """Clear a file's local place, and return True, unless what is there should stay."""
         name = file.name
         path = self._returned.project / name
-        if self._returned.has_seen(name, self._job.origin):
+        if self._job.has_arrived(name):
             return False
         if not self._is_within_reach(name):
             self._names[_OUTSIDE].append(name)

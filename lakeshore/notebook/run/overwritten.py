@@ -1,4 +1,4 @@
-"""Notes for the files that no longer belong to a loaded job, as when all jobs of a sweep write `model.pt`."""
+"""Notes for the files that no longer belong to a loaded job, as when several jobs write `../model.pt`."""
 
 from __future__ import annotations
 
@@ -9,9 +9,7 @@ from typing import Final
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import NotSupported
 from lakeshore.notebook.returned.delivery import JobFiles
-from lakeshore.operations.members import Members
 from lakeshore.operations.stored import StoredFacts, Written
-from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.host_files import AgentFiles, Range
@@ -41,7 +39,7 @@ def overwritten_notes(plane: Plane, id: str) -> list[str]:
             return _on_host(row, stored)
         if stored.machine is None or is_this_machine(stored.machine):
             return _on_this_machine(stored)
-        return _on_other_machine(stored)
+    return []
 
 
 def _outputs(stored: StoredFacts) -> dict[str, FileUse]:
@@ -60,28 +58,13 @@ def _on_this_machine(stored: StoredFacts) -> list[str]:
     return [f"{_CHANGED.format(some(names))}. {_OWN_NAMES}"] if names else []
 
 
-def _on_other_machine(stored: StoredFacts) -> list[str]:
-    """Its files cannot be checked, but one other job of a sweep shows which names all of them use."""
-    outputs = _outputs(stored)
-    members = Members.of(listed_envelope(stored.plane, stored.id)) if outputs else None
-    others = [] if members is None else [id for id in members.reused + members.ids() if id != stored.id]
-    if not others or stored.plane.get(others[-1]) is None:
-        return []
-    other = StoredFacts(stored.plane, others[-1])
-    other.read(until_ending=True)
-    shared = sorted(outputs.keys() & _outputs(other).keys())
-    if not shared:
-        return []
-    doubt = "so the worker's version may not match the loaded variables"
-    return [f"other jobs of the sweep also wrote {some(shared)}, {doubt}. {_OWN_NAMES}"]
-
-
 def _on_host(row: JobRow, stored: Stored) -> list[str]:
     folder = working_folder()
     if stored.folder is None or folder is None:
         return []
     job = JobFiles(row, stored, Returned(Path(folder)), {})
-    written = job.written[:_MOST_FILES]
+    shared = [file for file in job.written if stored.area is None or file.name.startswith("../")]
+    written = shared[:_MOST_FILES]
     there = _changed_on_host(stored, stored.folder, written)
     here = [file for file in written if _differs_here(job, file, is_changed_on_host=file in there)]
     notes = []

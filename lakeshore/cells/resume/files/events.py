@@ -6,7 +6,6 @@ import contextlib
 import functools
 import io
 import os
-import re
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any, Final
@@ -21,9 +20,6 @@ from lakeshore.tracking.accesses import Access
 from lakeshore.tracking.reads import MOST_FILES
 
 _WRITING: Final = os.O_WRONLY | os.O_RDWR
-_REDIRECTION: Final = re.compile(
-    r"""(?P<operator>>>|>|\btee\s+(?:-a|--append)\s|\btee\s)\s*(?P<word>"[^"]+"|'[^']+'|[^\s;|&<>()'"]+)"""
-)
 
 
 class Observer:
@@ -248,11 +244,11 @@ class Observer:
         if isinstance(command, (str, bytes, os.PathLike)):
             command = [command]
         texts = [os.fsdecode(argument) for argument in command]
-        for match in _REDIRECTION.finditer(" ".join(texts)):
-            path = paths.target_of(os.path.expanduser(match["word"].strip("'\"")))  # noqa: PTH111 - a str
+        for word, is_appended in accesses.redirections_in(texts):
+            path = paths.target_of(word)
             if not _is_followed(path) or paths.is_folder(path):
                 continue
-            if match["operator"] == ">>" or "-a" in match["operator"]:
+            if is_appended:
                 self._append(path)
                 self._redirected.add(path)
             elif self.log is None or paths.version_of(path) is None or path in self._remains.leftovers:

@@ -24,6 +24,7 @@ from lakeshore.notebook.run import background
 from lakeshore.notebook.run.apply_result import ledger_of
 from lakeshore.notebook.run.grid.axes import JOB_LIMIT, MOST_JOBS, Grid, Point
 from lakeshore.notebook.run.grid.earlier import Reuse
+from lakeshore.notebook.run.grid.folders import baseline
 from lakeshore.notebook.run.grid.loading import Swept
 from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.notebook.run.notes import listed
@@ -153,12 +154,15 @@ class GridRun:
         members = Members.new([name] * len(points), None, [], reused=[reused[n] for n in sorted(reused)])
         ids = dict(zip(points, members.ids(), strict=True))
         seen: dict[str, Point] = {}
-        with self._run.submitter() as submitter:
+        with (
+            baseline(self._plane, self._cell, members, self._notes) as of_folder,
+            self._run.submitter() as submitter,
+        ):
             for number, point in points.items():
                 with self._inputs_at(point) as (cell, inputs):
                     _check_stored(inputs)
                     self._check_differ(seen.setdefault(_fingerprint(inputs), point), point)
-                    cfg = {"name": name, **self._cfg_of(point, inputs)}
+                    cfg = {"name": name, **of_folder, **self._cfg_of(point, inputs)}
                     if len(points) + len(reused) > 1:
                         cfg["sweep"] = members.cfg()
                     submitter.add(cell, inputs, id=ids[number], cfg=cfg)

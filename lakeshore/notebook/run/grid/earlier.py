@@ -8,6 +8,7 @@ from typing import Any
 from lakeshore.cells.pickling.table import without_collections
 from lakeshore.notebook.interrupts import uninterrupted
 from lakeshore.notebook.panels.surface import can_ask
+from lakeshore.notebook.returned.own_files import own_files
 from lakeshore.notebook.run.inputs import Inputs
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.restore import restore_inputs
@@ -57,6 +58,8 @@ class Reuse:
             earlier = compare(self._plane, row, inputs.cell, self._jobs, self._shell.user_ns)
             if earlier is None or not waits_for_all(earlier.envelope, cell):
                 continue
+            if not earlier.differences.changed and row["state"] in TERMINAL:
+                _compare_own_files(earlier)
             if earlier.redrawn and not self._may_restore(earlier):
                 earlier.differences.changed += [f"`{name}`" for name in earlier.redrawn]
             if earlier.verdict != "same":
@@ -89,7 +92,7 @@ class Reuse:
         return dict(self._same)
 
     def _accept_shared_outputs(self) -> None:
-        """Reuse the jobs whose only flaw is that another reused job has written the same files later."""
+        """Reuse the jobs whose only flaw is that another one has overwritten a file such as ``../x``."""
         if not any(each.differences.overwritten for each in self._others.values()):
             return
         written: set[str] = set()
@@ -121,6 +124,16 @@ class Reuse:
                 f"the earlier jobs continue; stop them with %lakeshore cancel {' '.join(unfinished)}"
             )
         return notes
+
+
+def _compare_own_files(earlier: Earlier) -> None:
+    """Add the job's outputs that anything other than a sweep has changed to its differences."""
+    stored = StoredFacts(earlier.plane, earlier.row["id"])
+    stored.read(until_ending=True)
+    files = own_files(stored)
+    if files is not None:
+        earlier.differences.changed += ["the job's files"] if files.is_gone else files.missing
+        earlier.differences.unsure += [f"{name} (written by that job)" for name in files.edited]
 
 
 def _combinations(n: int) -> str:

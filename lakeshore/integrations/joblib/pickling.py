@@ -1,0 +1,33 @@
+"""End the pool that joblib keeps between calls, if its processes are in the directory of another job."""
+
+import os
+import sys
+
+from lakeshore.cells.opened.reducers import CLOSERS
+from lakeshore.integrations.base import Needs
+from lakeshore.tracking.stamps import identity_of
+
+_POOLS = "joblib.externals.loky.reusable_executor"
+
+
+def _close_outdated() -> None:
+    pool = sys.modules[_POOLS]._executor
+    if pool is not None and not all(map(_is_here, list(pool._processes or ()))):
+        pool.shutdown()
+
+
+def _is_here(pid: int) -> bool:
+    import psutil  # a kernel does not need it
+
+    try:
+        folder = f"/proc/{pid}/cwd" if sys.platform == "linux" else psutil.Process(pid).cwd()
+    except psutil.Error:
+        return False
+    return identity_of(folder) == identity_of(os.curdir)
+
+
+CLOSERS.add(
+    "joblib",
+    _close_outdated,
+    Needs("give joblib's processes the job's directory", [f"{_POOLS}:_executor"], attributes=["_processes"]),
+)

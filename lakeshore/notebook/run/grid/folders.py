@@ -1,0 +1,56 @@
+"""The kernel's part in giving each job of a sweep its own files. See `lakeshore.shipping.own_folders`."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+
+from IPython.core.error import UsageError
+
+from lakeshore import settings
+from lakeshore.notebook.run.submission import Prepared
+from lakeshore.operations.members import Members
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
+from lakeshore.shipping.own_folders.baseline import take
+from lakeshore.shipping.own_folders.layout import Area, discard
+from lakeshore.shipping.own_folders.leases import Guard, Guarded
+from lakeshore.shipping.own_folders.running import FolderOption
+from lakeshore.tracking.accesses import unobserved
+
+_guards: list[Guard] = []
+"""They keep large inputs as they were while jobs are queued. Each ends with its baseline, or the kernel."""
+
+
+@contextlib.contextmanager
+def baseline(
+    plane: Plane, cell: Prepared, members: Members, notes: list[str]
+) -> Iterator[dict[str, FolderOption]]:
+    """Keep the directory as it is for the jobs that the block submits. Yield their further options."""
+    store = capabilities(plane).path
+    option = FolderOption(area=None, store=None if store is None else str(store))
+    with contextlib.ExitStack() as undo:
+        # Otherwise the first job takes the baseline, on its machine and after the jobs that it waits for.
+        if store is not None and not (cell.after or cell.after_any):
+            try:
+                with unobserved():
+                    area = Area.of(Path.cwd(), settings.read().home)
+                    undo.callback(discard, area.baseline(members.first))
+                    notes += _take(area, members, option["store"])
+            except OSError as error:
+                raise UsageError(
+                    f"the sweep could not keep the present state of its directory: {error}. Check that the "
+                    "disk has space."
+                ) from None
+            option["area"] = str(area.path)
+        yield {"own_folder": option}
+        undo.pop_all()
+
+
+def _take(area: Area, members: Members, store: str | None) -> list[str]:
+    taken = take(area, members.first, Path.cwd(), members.reused + members.ids(), store)
+    links = (taken.source_of(entry) for entry in taken.entries.values() if entry.kind == "link")
+    _guards[:] = [guard for guard in _guards if not guard.has_ended()]
+    _guards.append(Guard(Guarded(str(taken.path), dict.fromkeys(links, ""))))
+    return taken.notes()

@@ -1,0 +1,119 @@
+"""`Appends`: find the files to which a job only adds rows, and add those rows to the project's version."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+from collections import Counter, defaultdict
+from pathlib import Path, PurePosixPath
+from typing import Final, Literal
+
+from lakeshore.planes.place import short_id
+from lakeshore.shipping.own_folders import copying
+from lakeshore.shipping.own_folders.layout import JobFolder
+
+MOST_BYTES: Final = 256 * 1024 * 1024
+"""If a job appends more to one file, that file is its own, like one that it has replaced."""
+TABLES: Final = (".csv", ".tsv", ".jsonl")
+_NUMBER: Final = re.compile(rb"(^|[\s,;:=|])[-+]?\.?\d[\d.e+-]*($|[\s,;:|}])")
+_PIECE_BYTES: Final = 1 << 20
+
+Use = Literal["append", "write", "remove", "look", "read"]
+
+
+class Appends:
+    """How a job has used its files, over all of its attempts."""
+
+    def __init__(self, job: JobFolder) -> None:
+        self._job = job
+        self._log = job.path / "uses"
+        self._uses = defaultdict[str, set[Use]](set)
+        with contextlib.suppress(OSError, ValueError):  # a killed attempt may have left half a line
+            for use, name in map(json.loads, self._log.read_text().splitlines()):
+                self._uses[name].add(use)
+
+    def note(self, use: Use, name: str) -> None:
+        """Record a use of a path. A look or a read only counts before the first write."""
+        uses = self._uses[name]
+        if use not in uses and not (use in ("look", "read") and "write" in uses):
+            uses.add(use)
+            with self._log.open("a") as log:
+                log.write(f"{json.dumps([use, name])}\n")
+
+    def includes(self, name: str, original: Path | None) -> bool:
+        """Return whether the job would have kept the rows that other jobs have added to a file."""
+        uses = self._uses.get(name, set())
+        if any("remove" in self._uses.get(str(each), ()) for each in (name, *PurePosixPath(name).parents)):
+            return False
+        own = self._job.own / name
+        n_added = own.stat().st_size - (0 if original is None else original.stat().st_size)
+        if not 0 <= n_added <= MOST_BYTES:
+            return False
+        if original is None:  # a job that finds no file often begins with a header
+            return "append" in uses and ("write" not in uses or "look" in uses)
+        if "write" in uses:
+            is_added = "read" in uses and name.endswith(TABLES)
+        else:
+            is_added = "append" in uses or name.endswith(TABLES)
+        return is_added and _starts_with(own, original)
+
+    def merge(self, name: str, added: bytes, *, is_new: bool) -> None:
+        """Make `added` the job's part of the project's file. A resumed job may have taken back some rows."""
+        shared = self._job.project / name
+        record = self._job.merged / short_id(name)
+        merged = record.read_bytes() if record.exists() else b""
+        if added == merged:
+            return
+        record.parent.mkdir(exist_ok=True)
+        shared.parent.mkdir(parents=True, exist_ok=True)
+        if shared.exists() and shared.stat().st_nlink > 1:  # the baseline has it too
+            copying.put(shared, shared)
+        if not added.startswith(merged):
+            # Other jobs may rely on the header.
+            first = merged.splitlines(keepends=True)[0]
+            kept = first if is_new and self._is_header(name, first) else b""
+            _withdraw(shared, merged.removeprefix(kept))
+            merged = kept if added.startswith(kept) else b""
+        rows = added.removeprefix(merged)
+        with shared.open("a+b") as file:
+            file.seek(0)
+            first = file.readline(_PIECE_BYTES)
+            if is_new and not merged and self._is_header(name, first):
+                rows = rows.removeprefix(first)
+            file.write(rows)
+        record.write_bytes(added)
+
+    def has_merged(self, name: str) -> bool:
+        """Return whether the project's file has rows of this job."""
+        return (self._job.merged / short_id(name)).exists()
+
+    def _is_header(self, name: str, line: bytes) -> bool:
+        may_have_one = name.endswith((".csv", ".tsv")) or "look" in self._uses.get(name, ())
+        return may_have_one and line.endswith(b"\n") and line[:1] != b"{" and not _NUMBER.search(line)
+
+
+def _starts_with(path: Path, start: Path) -> bool:
+    with path.open("rb") as whole, start.open("rb") as part:
+        while piece := part.read(_PIECE_BYTES):
+            if whole.read(len(piece)) != piece:
+                return False
+    return True
+
+
+def _withdraw(path: Path, rows: bytes) -> None:
+    """Remove the last occurrence of each row from a file."""
+    if not rows or not path.exists():
+        return
+    content = path.read_bytes()
+    before, found, after = content.rpartition(rows)
+    if found and (before[-1:] in (b"", b"\n") or not rows.endswith(b"\n")):
+        path.write_bytes(before + after)
+        return
+    unwanted = Counter(rows.splitlines(keepends=True))
+    kept = []
+    for line in reversed(content.splitlines(keepends=True)):
+        unwanted[line] -= 1
+        if unwanted[line] < 0:
+            kept.append(line)
+    path.write_bytes(b"".join(reversed(kept)))

@@ -1,0 +1,227 @@
+"""`Baseline`: the project as it was when a sweep began."""
+
+from __future__ import annotations
+
+import contextlib
+import heapq
+import os
+import shutil
+import stat
+import subprocess
+import tempfile
+from collections import deque
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final, Literal, NamedTuple
+
+from lakeshore import settings
+from lakeshore.file_version import FileVersion, PortableVersion
+from lakeshore.shipping.own_folders import copying
+from lakeshore.shipping.own_folders.layout import Area, discard, read_data, write_data
+from lakeshore.shipping.returned import LINK_PREFIX, state_of
+from lakeshore.text import some
+from lakeshore.tracking.places import ENVIRONMENTS, is_shared
+from lakeshore.tracking.stamps import identity_of, open_files
+
+MOST_ENTRIES: Final = 150_000
+_FOLDER_ENTRIES: Final = 50
+"""A directory takes as much space in each job's tree as this many links."""
+COPIED_BYTES: Final = 4 * 1024 * 1024
+"""The total size of the files that are copied. The others are linked."""
+_BLOCK_BYTES: Final = 4096
+_OF_TOOLS: Final = frozenset({".git", ".hg", ".svn", "node_modules", ".ipynb_checkpoints"})
+
+
+class Entry(NamedTuple):
+    """One path of the project.
+
+    Attributes
+    ----------
+    kind : str
+        All jobs use the original of a ``shared`` path, and of a directory that is too ``large``.
+    source : str
+        The place of a file's content, relative to the baseline, or the target of a symbolic link.
+    """
+
+    kind: Literal["folder", "copy", "clone", "link", "symlink", "shared", "large"]
+    size_bytes: int = 0
+    modified_ns: int = 0
+    source: str = ""
+
+    @classmethod
+    def of(cls, path: str) -> Entry:
+        """Describe a path, whose content stays where it is."""
+        found = os.lstat(path)
+        if stat.S_ISLNK(found.st_mode):
+            return cls("symlink", source=str(Path(path).readlink()))
+        if stat.S_ISDIR(found.st_mode):
+            return cls("folder", modified_ns=found.st_mtime_ns)
+        kind: Literal["link", "shared"] = "link" if stat.S_ISREG(found.st_mode) else "shared"
+        return cls(kind, *FileVersion.of(found).portable, source=path)
+
+    @property
+    def is_file(self) -> bool:
+        """Whether it is a regular file of which each job has its own version."""
+        return self.kind in ("copy", "clone", "link")
+
+    @property
+    def state(self) -> str:
+        """The `state_of` the path."""
+        return str(PortableVersion(self.size_bytes, self.modified_ns)) if self.is_file else self.source
+
+
+class Baseline(NamedTuple):
+    """The entries of a project by their names, each after its directory."""
+
+    path: Path
+    entries: dict[str, Entry]
+
+    @classmethod
+    def read(cls, path: Path) -> Baseline:
+        """Return the baseline in a directory."""
+        return cls(path, {name: Entry(*fields) for name, fields in read_data(path / "index").items()})
+
+    def source_of(self, entry: Entry) -> str:
+        """Return the path of a file's content."""
+        return os.path.join(self.path, entry.source)  # noqa: PTH118 - this runs for each file of a data set
+
+    def notes(self) -> list[str]:
+        """Return a note if the jobs share directories because of their size."""
+        large = [name for name, entry in self.entries.items() if entry.kind == "large"]
+        if not large:
+            return []
+        return [
+            (
+                f"the jobs of the sweep share {some(large)} through a symbolic link, because it has too many "
+                "files. They see each other's changes there, so write results to another directory"
+            )
+        ]
+
+
+def take(area: Area, sweep: str, project: Path, members: Sequence[str], store: str | None) -> Baseline:
+    """Return a sweep's baseline. Unless it exists, take it now, without the files of its `members`."""
+    path = area.baseline(sweep)
+    path.parent.mkdir(exist_ok=True)
+    with area.placing() as placed:
+        if path.exists():
+            return Baseline.read(path)
+        entries = _Scan(project, area, store).entries()
+        for job in filter(None, map(area.job, members)):  # new jobs start like those that the sweep reuses
+            for name, change in sorted(job.record.changes.items(), reverse=True):
+                if change.kind == "written" and name in placed and placed[name].job == job.id:
+                    if placed[name].state == state_of(project / name) and not change.before:
+                        entries.pop(name, None)
+                elif change.kind == "folder" and not any(each.startswith(f"{name}/") for each in entries):
+                    entries.pop(name, None)
+        draft = Path(tempfile.mkdtemp(suffix=".new", dir=path.parent))
+        try:
+            _keep_files(entries, draft)
+            write_data(draft / "index", entries)
+            write_data(draft / "members", dict.fromkeys(members))
+            if not path.exists():  # on a disk without locks, another job may have been faster
+                draft.rename(path)
+        finally:
+            discard(draft)
+    return Baseline.read(path)
+
+
+def _keep_files(entries: dict[str, Entry], folder: Path) -> None:
+    """Put the content of each file into a directory. Small files near the top are most often edited."""
+    names = [name for name, entry in entries.items() if entry.is_file]
+    names.sort(key=lambda name: (name.count("/"), entries[name].size_bytes))
+    in_use = open_files()
+    room_bytes = COPIED_BYTES
+    can_clone = True
+    for number, name in enumerate(names):
+        source = entries[name].source
+        entry = entries[name]._replace(source=f"{number:x}")
+        target = f"{folder}/{entry.source}"
+        fits = entry.size_bytes + _BLOCK_BYTES <= room_bytes and os.access(source, os.R_OK)
+        # Closing a file here would release the locks that a database of this process holds on it.
+        is_open = (fits or can_clone) and identity_of(source) in in_use
+        can_clone = can_clone and (is_open or copying.clone(source, target))
+        try:
+            if can_clone and not is_open:
+                entries[name] = _as_copied(entry._replace(kind="clone"), target)
+            elif fits:
+                (_copy_in_program if is_open else shutil.copy2)(source, target)
+                entries[name] = _as_copied(entry._replace(kind="copy"), target)
+                room_bytes -= entry.size_bytes + _BLOCK_BYTES
+            else:
+                copying.link(source, target)
+                entries[name] = entry
+        except FileNotFoundError:  # it has just been removed
+            del entries[name]
+
+
+def _as_copied(entry: Entry, copy: str) -> Entry:
+    """Return an entry with the version of its copy, since the file may have changed after the scan."""
+    return Entry.of(copy)._replace(kind=entry.kind, source=entry.source)
+
+
+def _copy_in_program(source: str, target: str) -> None:
+    done = subprocess.run(["cp", "-p", source, target], capture_output=True, check=False)  # noqa: S603, S607
+    if done.returncode:
+        shutil.copy2(source, target)  # for the error
+
+
+class _Scan:
+    """Lists a project. If it is too large, the largest directories at its top are left out as a whole."""
+
+    def __init__(self, project: Path, area: Area, store: str | None) -> None:
+        self._project = project
+        self._store = () if store is None else (store,)
+        self._ours = {str(area.path.parent), str(settings.read().home)} - {str(project)}
+        self._is_home = is_shared(str(project))
+
+    def entries(self) -> dict[str, Entry]:
+        entries = dict(self._listing(""))
+        walks = {name: self._below(name) for name, entry in entries.items() if entry.kind == "folder"}
+        found: dict[str, dict[str, Entry]] = {name: {} for name in walks}
+        sizes = sorted((0, name) for name in walks)
+        room = MOST_ENTRIES
+        while sizes and room > 0:  # always continue with the smallest
+            size, top = heapq.heappop(sizes)
+            item = next(walks[top], None)
+            if item is None:
+                entries |= found[top]
+                continue
+            name, entry = item
+            found[top][name] = entry
+            cost = _FOLDER_ENTRIES if entry.kind == "folder" else 1
+            room -= cost
+            heapq.heappush(sizes, (size + cost, top))
+        return entries | {top: Entry("large", source=str(self._project / top)) for _, top in sizes}
+
+    def _below(self, top: str) -> Iterator[tuple[str, Entry]]:
+        waiting = deque([top])
+        while waiting:
+            for name, entry in self._listing(f"{waiting.popleft()}/"):
+                yield name, entry
+                if entry.kind == "folder":
+                    waiting.append(name)
+
+    def _listing(self, prefix: str) -> Iterator[tuple[str, Entry]]:
+        folder = f"{self._project}/{prefix}"
+        with contextlib.suppress(FileNotFoundError):  # it has just been removed
+            for last in filter(is_users_name, os.listdir(folder)):  # noqa: PTH208 - strings are faster
+                with contextlib.suppress(FileNotFoundError):
+                    path = folder + last
+                    entry = Entry.of(path)
+                    if path.startswith(self._store) or (entry.kind == "folder" and self._is_shared(path)):
+                        entry = Entry("shared", source=path)
+                    yield prefix + last, entry
+
+    def _is_shared(self, path: str) -> bool:
+        """Return whether a directory belongs to a tool, or cannot be listed."""
+        folder = Path(path)
+        if folder.name in _OF_TOOLS or path in self._ours or not os.access(path, os.R_OK | os.X_OK):
+            return True
+        if self._is_home and folder.parent == self._project and folder.name.startswith((".", "Library")):
+            return True
+        return any(os.path.lexists(folder / name) for name in ENVIRONMENTS)
+
+
+def is_users_name(last: str) -> bool:
+    """Return whether an entry of a directory is neither cached bytecode nor a temporary file of ours."""
+    return last != "__pycache__" and not last.startswith((LINK_PREFIX, ".nfs"))

@@ -1,0 +1,91 @@
+"""Copy and link files, so that each keeps its modification time, and nobody sees half of a copy."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import functools
+import os
+import shutil
+import sys
+from pathlib import Path
+from typing import Any, Final
+
+_FICLONE: Final = 0x40049409
+
+
+def clone(source: str, target: str) -> bool:
+    """Make a copy that takes no space, as APFS, Btrfs and XFS can. Return whether that was possible."""
+    if sys.platform == "darwin":
+        return bool(_libc().clonefile(os.fsencode(source), os.fsencode(target), 0) == 0)
+    import fcntl  # Windows has none
+
+    try:
+        with Path(source).open("rb") as old, Path(target).open("xb") as new:
+            fcntl.ioctl(new, _FICLONE, old.fileno())
+        shutil.copystat(source, target)
+    except OSError:
+        Path(target).unlink(missing_ok=True)
+        return False
+    return True
+
+
+@functools.cache
+def _libc() -> Any:
+    return ctypes.CDLL(None)
+
+
+def link(source: str, target: str) -> None:
+    """Give a file a second name. It is a symbolic link if the file is another user's or on another disk."""
+    try:
+        os.link(source, target, follow_symlinks=False)
+    except FileNotFoundError:
+        raise
+    except OSError:
+        Path(target).symlink_to(source)
+
+
+def put(source: Path, target: Path, *, may_link: bool = False) -> None:
+    """Replace `target` with a copy of a file or of a symbolic link."""
+    target.parent.mkdir(parents=True, exist_ok=True)
+    draft = target.with_name(f".lakeshore-{os.urandom(8).hex()}")
+    try:
+        if source.is_symlink():
+            draft.symlink_to(source.readlink())
+        elif not clone(str(source), str(draft)) and not (may_link and _has_linked(source, draft)):
+            shutil.copy2(source, draft)
+        draft.replace(target)
+    finally:
+        draft.unlink(missing_ok=True)
+
+
+def _has_linked(source: Path, target: Path) -> bool:
+    with contextlib.suppress(OSError):
+        target.hardlink_to(source)
+        return True
+    return False
+
+
+def detach(path: Path) -> None:
+    """Replace a link with a copy of its file. If that fails, the link is removed, so the file is safe."""
+    try:
+        put(path.resolve(), path)
+    except OSError:
+        path.unlink(missing_ok=True)
+        raise
+
+
+def extend(source: Path, copy: Path, most_bytes: int) -> bool:
+    """Update a copy in place if its file has only grown, since a viewer of logs keeps it open."""
+    found = source.lstat()
+    if source.is_symlink() or copy.is_symlink() or copy.stat().st_nlink > 1:
+        return False
+    if not copy.stat().st_size < found.st_size <= most_bytes:
+        return False
+    content = source.read_bytes()
+    with copy.open("r+b") as file:
+        if not content.startswith(file.read()):
+            return False
+        file.write(content[file.tell() :])
+    os.utime(copy, ns=(found.st_atime_ns, found.st_mtime_ns))
+    return True

@@ -1,0 +1,206 @@
+"""Where the files of a project's sweeps are kept, and the records about them.
+
+::
+
+    AREA/placed                     which job has put each file into the project
+    AREA/baselines/SWEEP/           the project when the sweep began
+    AREA/jobs/JOB/record
+    AREA/jobs/JOB/.lakeshore-tree/  the job's view of the file system, while it runs
+    AREA/jobs/JOB/kept/             the files that it has written, once it has ended
+    AREA/jobs/JOB/originals/        the versions that it has replaced or removed
+    AREA/jobs/JOB/merged/           the rows that it has added to the project's files
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+import time
+import zlib
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final, Literal, NamedTuple
+
+from lakeshore import settings
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.place import short_id
+from lakeshore.shipping.returned import LINK_PREFIX
+from lakeshore.tracking.accesses import OWN_TREE
+
+KEPT_DAYS: Final = 30
+
+
+class Change(NamedTuple):
+    """What a job has done to a path, and the `state_of` that path before and after."""
+
+    kind: Literal["written", "appended", "removed", "folder"]
+    before: str
+    after: str
+
+
+class Placed(NamedTuple):
+    """The job that last changed a path of the project, the path's `state_of` since, and how that happened."""
+
+    job: str
+    state: str
+    way: Literal["created", "replaced", "merged", "loaded"]
+
+
+@dataclass(slots=True)
+class Record:
+    """The facts about one job.
+
+    Attributes
+    ----------
+    members : list of str
+        All jobs of its sweep, including the reused ones.
+    changes : dict
+        By name, as of the end of its last attempt.
+    sent : dict
+        The fields of an `Entry` for each path that was sent with it, and that the baseline lacks.
+    """
+
+    project: str
+    sweep: str
+    members: list[str]
+    state: Literal["new", "running", "stopped", "succeeded"] = "new"
+    changes: dict[str, Change] = field(default_factory=dict)
+    sent: dict[str, Any] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+
+
+class Area(NamedTuple):
+    """The directory for the sweeps of one project."""
+
+    path: Path
+
+    @classmethod
+    def of(cls, project: Path, home: Path) -> Area:
+        """Return the area in `home`, or else in the project, since hard links cannot leave a disk."""
+        home.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (home / "sweeps").mkdir(mode=0o700, exist_ok=True)
+        path = home / "sweeps" / short_id(str(project))
+        if not path.exists() and project.stat().st_dev != home.stat().st_dev:
+            with contextlib.suppress(OSError):  # such as a read-only disk, or one without links
+                _link_into(project, path)
+        path = path.resolve()
+        path.mkdir(exist_ok=True)
+        return cls(path)
+
+    def baseline(self, sweep: str) -> Path:
+        """Return the directory of a sweep's baseline."""
+        return self.path / "baselines" / sweep
+
+    def job(self, id: str) -> JobFolder | None:
+        """Return the directory of a job, or None if the job has not started."""
+        fields = read_data(self.path / "jobs" / id / "record")
+        if not fields:
+            return None
+        record = Record(**fields)
+        record.changes = {name: Change(*change) for name, change in record.changes.items()}
+        return JobFolder(self, id, record)
+
+    @contextlib.contextmanager
+    def placing(self) -> Iterator[dict[str, Placed]]:
+        """Keep other jobs from changing the project. Yield the ledger, and store it after the block."""
+        import fcntl  # Windows has none
+
+        with (self.path / "lock").open("w") as lock:
+            with contextlib.suppress(OSError):  # some network disks have no locks
+                fcntl.flock(lock, fcntl.LOCK_EX)
+            before = {name: Placed(*fields) for name, fields in read_data(self.path / "placed").items()}
+            placed = dict(before)
+            try:
+                yield placed
+            finally:
+                if placed != before:
+                    write_data(self.path / "placed", placed)
+                with contextlib.suppress(OSError):
+                    fcntl.flock(lock, fcntl.LOCK_UN)  # a forked process may have the descriptor too
+
+
+def _link_into(project: Path, path: Path) -> None:
+    inside = project / f"{LINK_PREFIX}sweeps"
+    inside.mkdir(mode=0o700, exist_ok=True)
+    (inside / ".gitignore").write_text("*\n")
+    trial = inside / str(os.getpid())
+    trial.symlink_to(".gitignore")
+    trial.unlink()
+    if not path.is_symlink():
+        path.symlink_to(inside)
+
+
+class JobFolder:
+    """The directory of one job. `own` is its counterpart of the `project`."""
+
+    def __init__(self, area: Area, id: str, record: Record) -> None:
+        self.area = area
+        self.id = id
+        self.record = record
+        self.project = Path(record.project)
+        self.path = area.path / "jobs" / id
+        self.tree = self.path / OWN_TREE
+        self.own = Path(f"{self.tree}{record.project}")
+        self.kept = self.path / "kept"
+        self.originals = self.path / "originals"
+        self.merged = self.path / "merged"
+
+    def save(self) -> None:
+        """Store the record."""
+        write_data(self.path / "record", {name: getattr(self.record, name) for name in Record.__slots__})
+
+    def others(self) -> list[JobFolder]:
+        """Return the other jobs of the sweep that have started."""
+        return list(filter(None, (self.area.job(id) for id in self.record.members if id != self.id)))
+
+
+def read_data(file: Path) -> dict[str, Any]:
+    """Return what `write_data` has stored, which is nothing if the file is missing or damaged."""
+    with contextlib.suppress(OSError, zlib.error):
+        return dict(json.loads(zlib.decompress(file.read_bytes())))
+    return {}
+
+
+def write_data(file: Path, data: dict[str, Any]) -> None:
+    """Replace a file of records. It is compressed, since it may list a data set."""
+    file.parent.mkdir(parents=True, exist_ok=True)
+    draft = file.with_suffix(f".{os.getpid()}")
+    draft.write_bytes(zlib.compress(json.dumps(data).encode(), level=1))
+    draft.replace(file)
+
+
+def discard(folder: Path) -> None:
+    """Delete a directory, so that it is never seen half deleted."""
+    with contextlib.suppress(OSError):  # there is none
+        shutil.rmtree(folder.rename(f"{folder}.{time.time_ns()}"), ignore_errors=True)
+
+
+def _folders_in(home: Path) -> list[Path]:
+    return [folder for kind in ("jobs", "baselines") for folder in home.glob(f"sweeps/*/{kind}/*")]
+
+
+def discard_old(home: Path) -> None:
+    """Delete the jobs and baselines that have not been used for `KEPT_DAYS`."""
+    for folder in _folders_in(home):
+        with contextlib.suppress(OSError):  # another process is doing the same
+            if time.time() - folder.stat().st_mtime > KEPT_DAYS * 86400:
+                discard(folder)
+
+
+@contextlib.contextmanager
+def pruning(plane: Plane) -> Iterator[None]:
+    """Delete this machine's files of the jobs that the block deletes. Other stores may have some too."""
+    folders = [
+        each for each in _folders_in(settings.read().home) if not each.suffix and _is_used(each, plane)
+    ]
+    yield
+    for folder in folders:
+        if not _is_used(folder, plane):
+            discard(folder)
+
+
+def _is_used(folder: Path, plane: Plane) -> bool:
+    return any(map(plane.get, read_data(folder / "members") or [folder.name]))

@@ -1,0 +1,156 @@
+"""Give the project all files of one job, or only compare the two."""
+
+from __future__ import annotations
+
+import contextlib
+import filecmp
+import os
+from pathlib import Path
+
+from lakeshore.file_version import FileVersion
+from lakeshore.operations.stored import StoredFacts
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.host_files import OwnFiles
+from lakeshore.shipping.own_folders import copying
+from lakeshore.shipping.own_folders.baseline import Baseline
+from lakeshore.shipping.own_folders.layout import KEPT_DAYS, Area, Change, JobFolder, Placed, discard
+from lakeshore.shipping.own_folders.publishing import is_vacant, publish
+from lakeshore.shipping.own_folders.tree import Tree
+from lakeshore.shipping.returned import ABSENT, state_of
+from lakeshore.states import TERMINAL
+
+
+def own_files(stored: StoredFacts, *, load: bool) -> OwnFiles:
+    """Compare the project with the files of a finished job of this machine, after loading them if asked."""
+    job = Area(Path(stored.area or "")).job(stored.id)
+    if job is None:
+        why = f"they are kept for {KEPT_DAYS} days after their last use"
+        return OwnFiles(notes=[f"the job's own files are no longer available, because {why}"], is_gone=True)
+    if load or job.record.state == "running":
+        _wind_up(job, stored.plane)
+    return compare(job, load=load)
+
+
+def _wind_up(chosen: JobFolder, plane: Plane) -> None:
+    """Do what the sweep's killed and cancelled jobs could not."""
+    rows = filter(None, map(plane.get, chosen.record.members))
+    unfinished = {row["id"] for row in rows if row["state"] not in TERMINAL}
+    for job in (chosen, *chosen.others()):
+        baseline = job.area.baseline(job.record.sweep)
+        if job.record.state == "running" and job.id not in unfinished and baseline.exists():
+            tree = Tree(job, Baseline.read(baseline))
+            tree.finish(has_succeeded=False)
+            publish(tree)
+    if not unfinished:
+        discard(chosen.area.baseline(chosen.record.sweep))
+
+
+def compare(job: JobFolder, *, load: bool) -> OwnFiles:
+    """Return how the project compares with a job's files."""
+    os.utime(job.path)
+    with job.area.placing() as placed:
+        files = _Files(job, placed)
+        if load:
+            files.load()
+        return files.compared()
+
+
+class _Files:
+    def __init__(self, job: JobFolder, placed: dict[str, Placed]) -> None:
+        self._job = job
+        self._placed = placed
+        self._found = OwnFiles(names=list(job.record.changes), notes=list(job.record.notes))
+
+    def load(self) -> None:
+        changes = self._job.record.changes
+        removed = [name for name, change in changes.items() if change.kind == "removed"]
+        for name in dict.fromkeys([*reversed(removed), *changes]):  # files are removed before their directory
+            try:
+                self._apply(name, changes[name])
+            except OSError as error:
+                self._found.problems[name] = error.strerror or str(error)
+        self._undo_other_loads()
+
+    def _is_placed(self, name: str) -> bool:
+        return name in self._placed and self._placed[name].state == state_of(self._job.project / name)
+
+    def _is_edited(self, name: str, change: Change) -> bool:
+        """Return whether a file has a version that neither the job has seen, nor a job has written."""
+        job = self._job
+        state = state_of(job.project / name)
+        if is_vacant(state) or state in (change.before, change.after):
+            return False
+        if self._is_placed(name):  # merged rows may include the user's
+            return self._placed[name].way == "merged" and self._placed[name].job not in job.record.members
+        known = [job.kept / name]
+        if state_of(job.originals / name) == change.before:
+            known.append(job.originals / name)
+        return not any(_is_equal(job.project / name, each) for each in known)
+
+    def _apply(self, name: str, change: Change) -> None:
+        job = self._job
+        shared = job.project / name
+        if change.kind == "appended":
+            return
+        if shared.is_dir() and not shared.is_symlink():
+            if change.kind != "folder":
+                with contextlib.suppress(OSError):  # it has files that the job never saw
+                    shared.rmdir()
+            if change.kind != "written":
+                return
+        if self._is_edited(name, change):
+            self._found.kept.append(name)
+        elif change.kind == "written":
+            self._write(name, change)
+        else:
+            shared.unlink(missing_ok=True)
+            if change.kind == "folder":
+                shared.mkdir(parents=True)
+            elif change.before:
+                self._found.removed.append(name)
+                self._placed[name] = Placed(job.id, ABSENT, "loaded")
+
+    def _write(self, name: str, change: Change) -> None:
+        job = self._job
+        shared = job.project / name
+        # Two jobs may write files of one size within one tick of the clock.
+        if self._is_placed(name) and self._placed[name].job == job.id and state_of(shared) == change.after:
+            return
+        if state_of(job.kept / name) != change.after:
+            raise OSError("the job's version has been overwritten or deleted")
+        copying.put(job.kept / name, shared)
+        self._placed[name] = Placed(job.id, state_of(shared), "loaded")
+        self._found.loaded.append(name)
+
+    def _undo_other_loads(self) -> None:
+        """Bring back the files that this job has left alone, and that the load of another one has changed."""
+        job = self._job
+        for other in job.others():
+            for name in other.record.changes.keys() - job.record.changes.keys():
+                shared = job.project / name
+                before = other.record.changes[name].before
+                was_loaded = self._placed.get(name) == Placed(other.id, state_of(shared), "loaded")
+                if was_loaded and before and state_of(other.originals / name) == before:
+                    copying.put(other.originals / name, shared)
+                    self._placed[name] = Placed(job.id, state_of(shared), "replaced")
+                    self._found.loaded.append(name)
+
+    def compared(self) -> OwnFiles:
+        found = self._found
+        changes = self._job.record.changes
+        for name in dict.fromkeys([*changes, *found.loaded]):
+            shared = self._job.project / name
+            change = changes.get(name)
+            if self._is_placed(name) and shared.is_file():
+                found.present[name] = list(FileVersion.of(shared.stat()).portable)
+            elif change is None or change.kind not in ("written", "appended"):
+                continue
+            elif not os.path.lexists(shared) and not change.before:
+                found.missing.append(name)
+            elif change.kind == "appended" or self._is_edited(name, change):
+                found.edited.append(name)
+        return found
+
+
+def _is_equal(one: Path, other: Path) -> bool:
+    return one.is_file() and other.is_file() and filecmp.cmp(one, other, shallow=False)

@@ -1,0 +1,201 @@
+"""`Tree`: build a job's own version of the project, find what the job has changed, and keep only that."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from lakeshore.file_version import FileVersion
+from lakeshore.shipping.own_folders import copying
+from lakeshore.shipping.own_folders.appends import Appends
+from lakeshore.shipping.own_folders.baseline import Baseline, Entry, is_users_name
+from lakeshore.shipping.own_folders.layout import Change, JobFolder, discard
+from lakeshore.shipping.own_folders.paths import OwnMove
+from lakeshore.shipping.placed_files import adopt_written
+from lakeshore.shipping.returned import ABSENT, state_of
+from lakeshore.text import some
+from lakeshore.tracking.stamps import identity_of
+
+_UNKEPT: Final = (
+    "{} was changed in place during the sweep, and lakeshore could not keep a version for each job. If the "
+    "cell uses it, the job's result may be wrong. If the cell writes it, delete it before the sweep"
+)
+
+
+class Tree:
+    """The files of one job. The directories above the project have links to their real entries."""
+
+    def __init__(self, job: JobFolder, baseline: Baseline) -> None:
+        self.job = job
+        self.baseline = baseline
+        self.entries = baseline.entries | {name: Entry(*fields) for name, fields in job.record.sent.items()}
+        shared = (each.source + os.sep for each in self.entries.values() if each.kind in ("shared", "large"))
+        self.move = OwnMove(str(job.project), str(job.tree), tuple(shared))
+        self.appends = Appends(job)
+        self._inside = f"{job.own}{os.sep}"
+        self._unkept: set[str] = set()
+
+    def name_of(self, path: str) -> str | None:
+        """Return a path relative to the job's directory, or None if it is outside."""
+        return path.removeprefix(self._inside) if path.startswith(self._inside) else None
+
+    def build(self) -> None:
+        """Create the tree, with the changes of earlier attempts. One that was killed has left its tree."""
+        job = self.job
+        if job.record.state == "running" and job.own.is_dir():
+            return
+        discard(job.tree)
+        job.own.mkdir(parents=True)
+        for real, own in self._parents():
+            with contextlib.suppress(PermissionError):
+                for entry in real.iterdir():
+                    with contextlib.suppress(FileExistsError):  # it leads to the project
+                        (own / entry.name).symlink_to(entry)
+        for name, entry in self.entries.items():
+            if name not in job.record.changes:
+                self._create(self._inside + name, entry)
+        for name, entry in self.entries.items():
+            if entry.kind == "folder" and name not in job.record.changes:  # people look for the latest run
+                os.utime(self._inside + name, ns=(entry.modified_ns, entry.modified_ns))
+        for name, change in job.record.changes.items():
+            if change.kind == "folder":
+                (job.own / name).mkdir(parents=True, exist_ok=True)
+            elif change.kind != "removed":
+                copying.put(job.kept / name, job.own / name)
+        job.record.state = "running"
+        job.save()
+
+    def _parents(self) -> Iterator[tuple[Path, Path]]:
+        return zip(self.job.project.parents, self.job.own.parents, strict=False)
+
+    def _create(self, path: str, entry: Entry) -> None:
+        source = self.baseline.source_of(entry)
+        if entry.kind == "folder":
+            Path(path).mkdir()
+        elif entry.kind == "link":
+            copying.link(source, path)
+        elif not entry.is_file:
+            Path(path).symlink_to(self.move.to_host(entry.source))
+        elif entry.kind == "copy" or not copying.clone(source, path):
+            shutil.copy2(source, path)
+
+    def links(self) -> dict[str, str]:
+        """Return `Guarded.links`."""
+        links = {}
+        for name, entry in self.entries.items():
+            if entry.kind == "link" and self.is_linked(name):
+                source = self.baseline.source_of(entry)
+                is_users = identity_of(source) == identity_of(f"{self.job.project}/{name}")
+                links[self._inside + name] = source if is_users and name not in self.job.record.sent else ""
+        return links
+
+    def is_linked(self, name: str) -> bool:
+        """Return whether one of the project's files is still a link, and not the job's own copy."""
+        try:
+            found = os.lstat(self._inside + name)
+        except OSError:
+            return False
+        if not stat.S_ISLNK(found.st_mode):
+            return stat.S_ISREG(found.st_mode) and found.st_nlink > 1
+        entry = self.entries.get(name)
+        if entry is None or entry.kind != "link":
+            return False
+        return state_of(self._inside + name) in (f"{self.job.project}/{name}", self.baseline.source_of(entry))
+
+    def change_of(self, name: str) -> Change | None:
+        """Return what the job has done to a path so far, or None."""
+        path = self._inside + name
+        entry = self.entries.get(name)
+        before = ABSENT if entry is None else entry.state
+        try:
+            now = Entry.of(path)
+        except OSError:
+            return None if entry is None else Change("removed", before, ABSENT)
+        if now.kind == "folder":
+            return None if entry is not None and entry.kind == "folder" else Change("folder", before, ABSENT)
+        after = self.move.to_submitter(now.state)
+        if after == before or now.kind == "shared":
+            return None
+        if entry is not None and entry.kind == "link" and self._is_original(name, entry):
+            return None
+        original = Path(self.baseline.source_of(entry)) if entry is not None and entry.is_file else None
+        is_appended = now.is_file and self.appends.includes(name, original)
+        return Change("appended" if is_appended else "written", before, after)
+
+    def _is_original(self, name: str, entry: Entry) -> bool:
+        """Return whether a file is the baseline's. Record it if somebody has changed that in place."""
+        try:
+            own = FileVersion.of(Path(self._inside + name).stat()).portable
+            kept = FileVersion.of(Path(self.baseline.source_of(entry)).stat()).portable
+        except OSError:
+            return self.is_linked(name)
+        if own == kept and str(own) != entry.state:
+            self._unkept.add(name)
+        return own == kept or str(own) == entry.state
+
+    def _names(self) -> Iterator[str]:
+        for folder, folders, files in os.walk(self.job.own):
+            folders[:] = filter(is_users_name, folders)
+            prefix = f"{folder}{os.sep}".removeprefix(self._inside)
+            yield from (prefix + last for last in (*folders, *filter(is_users_name, files)))
+
+    def finish(self, *, has_succeeded: bool) -> None:
+        """Keep the job's changes, and delete the rest."""
+        job = self.job
+        for name, entry in self.entries.items():
+            if entry.kind == "symlink":
+                adopt_written(self._inside + name)
+        found = ((name, self.change_of(name)) for name in sorted({*self.entries, *self._names()}))
+        job.record.changes = {name: change for name, change in found if change is not None}
+        discard(job.kept)
+        for name, change in job.record.changes.items():
+            self._keep(name, change)
+        self._move_out()
+        if self._unkept:
+            job.record.notes = [_UNKEPT.format(some(sorted(self._unkept)))]
+        job.record.state = "succeeded" if has_succeeded else "stopped"
+        job.save()
+        discard(job.tree)
+        # A path that the job has written into a file or a native object now leads to the project.
+        job.own.parent.mkdir(parents=True)
+        job.own.symlink_to(job.project)
+
+    def _keep(self, name: str, change: Change) -> None:
+        job = self.job
+        entry = self.entries.get(name)
+        if entry is not None and entry.is_file and change.kind != "appended":
+            with contextlib.suppress(OSError):  # another job's `load` then cannot bring it back
+                copying.put(
+                    Path(self.baseline.source_of(entry)).resolve(), job.originals / name, may_link=True
+                )
+        if change.kind in ("removed", "folder"):
+            return
+        if (job.own / name).is_symlink():
+            (job.kept / name).parent.mkdir(parents=True, exist_ok=True)
+            (job.kept / name).symlink_to(change.after)
+        else:
+            copying.put(job.own / name, job.kept / name, may_link=True)
+
+    def _move_out(self) -> None:
+        """Move what the job has created beside the project, such as ``../models``, to its real place."""
+        for real, own in self._parents():
+            for entry in own.iterdir():
+                if not self.job.own.is_relative_to(entry) and state_of(entry) != str(real / entry.name):
+                    self._put_outside(entry, real / entry.name)
+
+    def _put_outside(self, own: Path, real: Path) -> None:
+        name = os.path.relpath(own, self.job.own)
+        if own.is_dir() and not own.is_symlink():
+            real.mkdir(exist_ok=True)
+            for entry in own.iterdir():
+                self._put_outside(entry, real / entry.name)
+        elif not own.is_symlink() and self.appends.includes(name, None):
+            with self.job.area.placing():
+                self.appends.merge(name, own.read_bytes(), is_new=True)
+        else:
+            copying.put(own, real, may_link=True)

@@ -1,0 +1,200 @@
+"""Each job of `%%lakeshore run --grid` has its own files."""
+
+import ast
+import sys
+
+import pytest
+from running import project
+from waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+LARGE = b"old\n" * 1_500_000
+"""A file that is linked instead of copied."""
+
+
+@pytest.fixture(scope="module")
+def shared_kernel(tmp_path_factory):
+    with project(tmp_path_factory.mktemp("sweeps")) as start:
+        yield start()
+
+
+@pytest.fixture
+def here(tmp_path):
+    (tmp_path / "project").mkdir()
+    return tmp_path / "project"
+
+
+@pytest.fixture
+def kernel(shared_kernel, here):
+    shared_kernel.ok(f"%cd {here}", "import os, shutil, time\nfrom pathlib import Path\nn = 0")
+    return shared_kernel
+
+
+def sweep(kernel, cell, values="[1,2]", *, wait=True):
+    seen = kernel.run(f"%%lakeshore run --grid n={values}\n{cell.strip()}")
+    assert seen.error is None, seen.text
+    kernel.ok("ids = _lakeshore")
+    if wait:
+        kernel.ok("%lakeshore wait ids")
+    return seen.text
+
+
+def results(kernel):
+    ids = ast.literal_eval(kernel.ok("ids"))
+    return [ast.literal_eval(kernel.ok(f"%lakeshore load {id} result", "result")) for id in ids]
+
+
+WRITERS = """
+import ctypes, sqlite3
+names = ['python', 'shell', 'program', 'native', 'mapped']
+before = {open(name).read(3) for name in names}
+open('python', 'w').write(str(n))
+!echo {n} > shell
+!cp python pro""gram
+os.rename('native', 'moved')
+descriptor = ctypes.PyDLL(None).open(b'moved', os.O_WRONLY | os.O_TRUNC)  # it keeps the GIL
+os.write(descriptor, b'%d' % n)
+os.close(descriptor)
+os.rename('moved', 'native')
+mapped[0] = ord(str(n))
+with sqlite3.connect('data.db') as db:
+    db.execute('insert into t values (1)')
+    count = db.execute('select count(*) from t').fetchone()[0]
+db.close()
+del db
+result = before, ''.join(open(name).read(1) for name in names), count
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it tests leases")
+def test_no_writer_reaches_the_large_file_of_the_user_or_of_another_job(kernel, here):
+    names = ["python", "shell", "program", "native", "mapped"]
+    for name in names:
+        (here / name).write_bytes(LARGE)
+    kernel.ok(
+        "import numpy, sqlite3\nmapped = numpy.memmap('mapped', mode='r+')",
+        "sqlite3.connect('data.db').executescript('create table t as select zeroblob(6000000)');",
+    )
+    sweep(kernel, WRITERS)
+    assert results(kernel) == [({"old"}, "11111", 2), ({"old"}, "22222", 2)]
+    assert [name for name in names if (here / name).read_bytes() != LARGE] == []
+    kernel.ok("%lakeshore load {ids[1]}")
+    assert [(here / name).read_text()[0] for name in names] == ["2"] * 5
+    assert kernel.ok("chr(mapped[0])") == "'2'"
+
+
+PATHS = """
+import late
+result = sorted(os.listdir(OUT)), open('../data/x').read(), os.path.exists('late.txt')
+shutil.rmtree(OUT)
+OUT.mkdir()
+best = OUT / 'best'
+best.write_text(str(n))
+Path(f'own-{n}').write_text('new')
+Path(f'../beside-{n}').touch()
+early.save(n)
+late.FILE.write_text(str(n))
+if n == 1:
+    os.remove('notes')
+"""
+
+
+def test_load_switches_between_jobs_and_keeps_the_users_changes(kernel, here):
+    for name in ("out/stale", "../data/x", "notes", "own-1"):
+        (here / name).parent.mkdir(exist_ok=True)
+        (here / name).write_text("old")
+    start = "from pathlib import Path\n"
+    (here / "early.py").write_text(
+        start + "def save(n): Path(__file__).with_suffix('.txt').write_text(str(n))"
+    )
+    (here / "late.py").write_text(start + "FILE = Path(__file__).resolve().with_suffix('.txt')")
+    kernel.ok("import early\nOUT = Path.cwd() / 'out'")
+    sweep(kernel, PATHS)
+    assert results(kernel) == [(["stale"], "old", False)] * 2
+    assert [(here / name).read_text() for name in ("own-1", "own-2", "../beside-2")] == ["new", "new", ""]
+
+    for number in (0, 1):
+        kernel.ok(f"%lakeshore load {{ids[{number}]}}")
+        assert {(here / name).read_text() for name in ("out/best", "early.txt", "late.txt")} == {
+            str(number + 1)
+        }
+        assert (here / "notes").exists() == bool(number)
+    assert not (here / "out/stale").exists()
+    assert kernel.ok("str(best)") == repr(str(here / "out/best"))
+
+    (here / "out/best").write_text("mine")
+    assert "kept your version of out/best" in kernel.run("%lakeshore load {ids[0]}").text
+    assert [(here / name).read_text() for name in ("out/best", "early.txt")] == ["mine", "1"]
+
+
+ROWS = r"""
+def write(name, mode, text):
+    with open(name, mode) as file:
+        file.write(text)
+if not os.path.exists('header.csv'):
+    write('header.csv', 'w', 'n\n')
+write('header.csv', 'a', f'{n}\n')
+exists = Path('mode.csv').exists()
+write('mode.csv', 'a' if exists else 'w', ('' if exists else 'n\n') + f'{n}\n')
+!echo {n} >> shell.csv
+write('whole.csv', 'w', open('whole.csv').read() + f'{n}\n')
+if os.path.exists('own.csv'):
+    os.remove('own.csv')
+write('own.csv', 'a', f'n\n{n}\n')
+result = {open(name + '.csv').read() for name in ('header', 'mode', 'shell', 'whole', 'own')}
+assert n != 3
+"""
+
+
+def test_the_rows_of_all_jobs_are_merged_even_if_one_fails(kernel, here):
+    for name in ("shell.csv", "whole.csv"):
+        (here / name).write_text("n\n")
+    sweep(kernel, ROWS, "[1,2,3]", wait=False)
+    assert results(kernel) == [{"n\n1\n"}, {"n\n2\n"}, {"n\n3\n"}]
+    kernel.ok("%lakeshore load {ids[1]}")
+    found = {file.stem: "".join(file.read_text().split()) for file in here.iterdir()}
+    assert found == {"header": "n123", "mode": "n123", "shell": "n123", "whole": "n123", "own": "n2"}
+
+
+LIVE = """
+with open(f'log-{n}', 'w', buffering=1) as log:
+    for step in 'ab':
+        print(step, file=log)
+        while not os.path.exists(f'../flags/{step}'):
+            time.sleep(0.02)
+result = open('small').read(3), open('large').read(3), len(os.listdir())
+"""
+
+
+def test_logs_can_be_watched_and_inputs_can_be_edited_during_a_sweep(kernel, here):
+    (here / "small").write_text("old")
+    (here / "large").write_bytes(LARGE)
+    (here / "../flags").mkdir()
+    sweep(kernel, LIVE, wait=False)
+    for name in ("small", "large"):
+        (here / name).write_text("new")
+    wait_until(lambda: (here / "log-1").exists() and (here / "log-1").read_text() == "a\n")
+    with (here / "log-1").open() as viewer:
+        viewer.read()
+        (here / "../flags/a").touch()
+        wait_until(lambda: viewer.read() == "b\n")
+    (here / "../flags/b").touch()
+    assert results(kernel) == [("old", "old", 3)] * 2
+
+
+def test_an_extended_sweep_starts_alike_and_pruning_frees_the_space(kernel, here):
+    cell = "result = os.path.exists('out/best'), open('x').read()\n"
+    cell += "os.mkdir('out')\nopen('out/best', 'w').write(str(n))"
+    (here / "x").write_text("old")
+    sweep(kernel, cell)
+    assert "2 of 3" in sweep(kernel, cell, "[1,2,3]")
+    assert results(kernel) == [(False, "old")] * 3
+    kernel.ok("%lakeshore load {ids[1]}")
+    (here / "x").write_text("new")
+    assert "x changed" in sweep(kernel, cell, wait=False)
+    kernel.run("%lakeshore wait ids")
+
+    kernel.ok("%lakeshore prune --older-than 0s --yes")
+    assert list(kernel.home.glob("sweeps/*/*/*")) == []
+    assert (here / "out/best").read_text() == "2"
