@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import posixpath
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from fnmatch import fnmatchcase
 from itertools import islice
 from pathlib import Path
@@ -98,16 +98,21 @@ def _bring_back_here(row: JobRow, stored: Stored, loaded: OwnFiles | None = None
     return bring_back(row, stored, None if cell is None else cell["identity"].get("shipment"), loaded)
 
 
-def load_files(plane: Plane, id: str) -> list[str]:
-    """Give the directory of a sweep the files of one of its jobs, if that has finished. Return notes."""
+def load_files(plane: Plane, id: str, check_trust: Callable[[], None], *, is_wanted: bool) -> list[str]:
+    """Load the files of a sweep's finished job, or only name them unless that `is_wanted`. Return notes."""
     row = plane.get(id)
     if row is None or row["state"] not in TERMINAL:
         return []
     stored = Stored(plane, id)
     stored.read(until_ending=agent_url(plane) is None)
-    loaded = own_files(stored, load=True)
+    if stored.area is not None:
+        check_trust()
+    loaded = own_files(stored, load=is_wanted)
     if loaded is None:
         return []
+    if not is_wanted:
+        note = f"the job's version of {some(loaded.unloaded)} is only loaded together with all variables"
+        return [note] if loaded.unloaded else []
     notes = load_notes(loaded, is_here=stored.folder is None or _is_here(stored))
     return [*_bring_back_here(row, stored, loaded), *notes]
 

@@ -11,8 +11,8 @@ from lakeshore.cells.load import load
 from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.cells.request import cell_of
 from lakeshore.errors import PickleRefused
-from lakeshore.notebook.job_refs import envelope_of
 from lakeshore.notebook.fetch import bring_back_all, load_files
+from lakeshore.notebook.job_refs import envelope_of
 from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.notebook.run.background_load import BackgroundLoad
 from lakeshore.notebook.run.grid.loading import adopted_values
@@ -61,12 +61,13 @@ def load_into(
     now: bool,
 ) -> list[str]:
     """Assign a job's variables (all, or only `names`) in the notebook, and return the lines to print."""
+    of_files = load_files(plane, id, check_trust, is_wanted=not names)  # first, as a variable may open one
     if names:
         with _recorded(shell, plane, id, is_whole=False):
-            return _load_variables(shell, plane, id, check_trust, names, now=now)
+            return _load_variables(shell, plane, id, check_trust, names, now=now) + of_files
     with _recorded(shell, plane, id, is_whole=True), adopted_values(shell.user_ns, plane, id) as adopted:
         lines = _load_variables(shell, plane, id, check_trust, names, now=now) + adopted
-    return lines + load_files(plane, id) + overwritten_notes(plane, id)
+    return lines + of_files + overwritten_notes(plane, id)
 
 
 def _recorded(

@@ -53,6 +53,8 @@ class OwnFiles:
         The paths that the job has changed.
     present : dict
         The size and time of those files of which the directory has a job's version.
+    unloaded : list of str
+        The files of which it lacks this job's version.
     missing, edited : list of str
         The files that somebody else has since removed or changed.
     loaded, removed, kept, problems
@@ -63,6 +65,7 @@ class OwnFiles:
 
     names: list[str] = field(default_factory=list)
     present: dict[str, list[int]] = field(default_factory=dict)
+    unloaded: list[str] = field(default_factory=list)
     missing: list[str] = field(default_factory=list)
     edited: list[str] = field(default_factory=list)
     loaded: list[str] = field(default_factory=list)

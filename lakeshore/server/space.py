@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
+from lakeshore import hooks
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.operations.space import N_LARGEST
 from lakeshore.planes import protocol
@@ -93,7 +94,7 @@ class SpaceRoutes(Routes):
     async def prune(self, call: Call) -> dict[str, Any]:
         """Delete old finished jobs."""
         known = await self._jobs_with_files(call)
-        count = await self._context.write(call.plane.prune, **call.body)
+        count = await self._context.write(_prune, call.plane, **call.body)
         if count:
             await self._in_storage(lambda: self._list(call.ns).remove(_absent(call.plane, known)))
             await self._context.write(call.plane.compact)
@@ -180,6 +181,11 @@ class SpaceRoutes(Routes):
         with contextlib.suppress(PlaneUnavailable, OSError):
             return await self._context.use_storage(work) or 0
         return 0
+
+
+def _prune(plane: Plane, **options: Any) -> int:
+    with hooks.pruning_files(plane):
+        return plane.prune(**options)
 
 
 def _absent(plane: NamespaceStore, ids: set[str]) -> set[str]:

@@ -22,7 +22,7 @@ from typing import Any, Final, TypedDict
 from lakeshore.analysis.modules import is_own_source
 from lakeshore.planes.place import is_this_machine, machine_id
 from lakeshore.shipping.manifest import SentModule, modules_in
-from lakeshore.shipping.moved_values import moved_code
+from lakeshore.shipping.moved_values import moved_code, moved_file
 
 _INTERPRETER: Final = (sys.prefix, sys.base_prefix)
 
@@ -75,6 +75,11 @@ class _SentImporter(SourceLoader):
     def get_code(self, fullname: str) -> CodeType | None:
         code = super().get_code(fullname)
         return code and moved_code(code)
+
+    def exec_module(self, module: ModuleType) -> None:
+        if module.__file__ is not None:
+            module.__file__ = moved_file(module.__file__)
+        super().exec_module(module)
 
     def get_resource_reader(self, fullname: str) -> FileReader:
         """Let `importlib.resources` find the files beside a package's modules."""

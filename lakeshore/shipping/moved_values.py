@@ -14,6 +14,7 @@ import os
 import sys
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterator
+from contextvars import ContextVar
 from itertools import islice
 from pathlib import PurePath
 from types import CodeType, FunctionType, MethodType, ModuleType
@@ -31,6 +32,7 @@ _MOST_OBJECTS: Final = 100_000
 _MOST_ITEMS: Final = 500_000
 """The limits of a walk. A path beyond them stays as it is, and its use fails with an explanation."""
 _WITHOUT_PATHS: Final = ATOMS - {str}
+_of_modules: ContextVar[OwnMove | None] = ContextVar("lakeshore_of_modules", default=None)
 
 
 class MovedValues:
@@ -232,13 +234,22 @@ def with_paths_of_host(shell: Any) -> Iterator[None]:
 def _with_own_modules() -> Iterator[None]:
     """Let the modules of a sweep's job find its own files, through the import path and ``__file__``."""
     move = own_move.get()
-    if move is not None:
-        _move_modules(move.to_host)
+    if move is None:
+        yield
+        return
+    _move_modules(move.to_host)
+    token = _of_modules.set(move)
     try:
         yield
     finally:
-        if move is not None:
-            _move_modules(move.to_submitter)
+        _of_modules.reset(token)
+        _move_modules(move.to_submitter)
+
+
+def moved_file(file: str) -> str:
+    """Return the ``__file__`` of a module that is imported now from a source that was sent."""
+    move = _of_modules.get()
+    return file if move is None else move.to_host(file)
 
 
 def _move_modules(convert: Callable[[str], str]) -> None:

@@ -183,6 +183,13 @@ def test_logs_can_be_watched_and_inputs_can_be_edited_during_a_sweep(kernel, her
     assert results(kernel) == [("old", "old", 3)] * 2
 
 
+def test_the_processes_of_a_pool_use_the_files_of_their_job(kernel):
+    pytest.importorskip("joblib")
+    kernel.ok("from joblib import Parallel, delayed")
+    sweep(kernel, "Path('x').write_text(str(n))\nresult = Parallel(2)([delayed(Path('x').read_text)()])")
+    assert results(kernel) == [["1"], ["2"]]
+
+
 def test_an_extended_sweep_starts_alike_and_pruning_frees_the_space(kernel, here):
     cell = "result = os.path.exists('out/best'), open('x').read()\n"
     cell += "os.mkdir('out')\nopen('out/best', 'w').write(str(n))"

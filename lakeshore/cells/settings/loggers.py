@@ -14,6 +14,7 @@ from lakeshore.integrations import libraries
 from lakeshore.integrations.base import Trait
 from lakeshore.integrations.registry import facts_of
 from lakeshore.patching import tolerating
+from lakeshore.shipping.own_folders.paths import own_path, shared_path
 
 
 class _Handler(NamedTuple):
@@ -50,7 +51,7 @@ def read() -> _Loggers:
 def _form_of(handler: Any) -> _Handler | None:
     """Describe a standard handler. Return None for any other, since a library sets up its own subclasses."""
     if type(handler) is logging.FileHandler:
-        target = handler.baseFilename
+        target = shared_path(handler.baseFilename)
     elif type(handler) is logging.StreamHandler:
         target = "stdout" if handler.stream is sys.stdout else "stderr"
     else:
@@ -97,7 +98,7 @@ def _new_handler(target: str) -> Any:
     if target in ("stdout", "stderr"):
         return logging.StreamHandler(getattr(sys, target))
     if Path(target).parent.is_dir():
-        return logging.FileHandler(target, delay=True)
+        return logging.FileHandler(own_path(target), delay=True)
     return None
 
 

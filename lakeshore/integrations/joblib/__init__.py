@@ -1,1 +1,1 @@
-"""joblib."""
+"""The integration of joblib."""

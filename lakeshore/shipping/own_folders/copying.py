@@ -6,12 +6,14 @@ import contextlib
 import ctypes
 import functools
 import os
+import re
 import shutil
 import sys
 from pathlib import Path
 from typing import Any, Final
 
 _FICLONE: Final = 0x40049409
+_WAL_HEADER: Final = re.compile(rb"SQLite format 3\0..\x02", re.DOTALL)
 
 
 def clone(source: str, target: str) -> bool:
@@ -88,4 +90,24 @@ def extend(source: Path, copy: Path, most_bytes: int) -> bool:
             return False
         file.write(content[file.tell() :])
     os.utime(copy, ns=(found.st_atime_ns, found.st_mtime_ns))
+    return True
+
+
+def overwrite(source: Path, target: Path, descriptor: int) -> bool:
+    """Copy into a file that this process writes, so that a memory map or a log handler stays attached.
+
+    Return False if it only reads the file, since the values that it has mapped must not change.
+    """
+    import fcntl  # Windows has none
+
+    is_read = fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY
+    with source.open("rb") as file:  # SQLite would apply its write-ahead log to the wrong database
+        has_log = target.name.endswith(("-wal", "-shm")) or _WAL_HEADER.match(file.read(19))
+    is_link = source.is_symlink() or target.is_symlink() or target.stat().st_nlink > 1
+    # Reading a map beyond the end of its file would kill the process.
+    if is_read or has_log or is_link or source.stat().st_size < target.stat().st_size:
+        return False
+    with source.open("rb") as old, target.open("r+b") as new:
+        shutil.copyfileobj(old, new)
+    shutil.copystat(source, target)
     return True

@@ -27,6 +27,7 @@ from typing import Any, Final, Literal, NamedTuple
 from lakeshore import settings
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.place import short_id
+from lakeshore.shipping.cluster_sharing import STATE
 from lakeshore.shipping.returned import LINK_PREFIX
 from lakeshore.tracking.accesses import OWN_TREE
 
@@ -193,9 +194,9 @@ def discard_old(home: Path) -> None:
 @contextlib.contextmanager
 def pruning(plane: Plane) -> Iterator[None]:
     """Delete this machine's files of the jobs that the block deletes. Other stores may have some too."""
-    folders = [
-        each for each in _folders_in(settings.read().home) if not each.suffix and _is_used(each, plane)
-    ]
+    home = settings.read().home
+    found = _folders_in(home) + _folders_in(home / "agent" / "work" / STATE)
+    folders = [each for each in found if not each.suffix and _is_used(each, plane)]
     yield
     for folder in folders:
         if not _is_used(folder, plane):

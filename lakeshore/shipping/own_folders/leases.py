@@ -24,13 +24,15 @@ from typing import Final, NamedTuple
 
 import psutil
 
-from lakeshore.shipping.own_folders.copying import detach
+from lakeshore.shipping.own_folders.copying import detach, put
 
 if sys.platform == "linux":
     import fcntl
     import resource
 
 _SPARE_DESCRIPTORS: Final = 64
+_BUSY_BYTES: Final = 256 * 1024 * 1024
+"""A file up to this size is copied at once if some program already has it open for writing."""
 _LOOK_SECONDS: Final = 1.0
 _STOP_SECONDS: Final = 10.0
 
@@ -122,15 +124,33 @@ def _take_leases(guarded: Guarded) -> dict[int, list[str]]:
             found = os.stat(path)  # noqa: PTH116 - this runs for each file of a data set
             files[found.st_dev, found.st_ino].append(path)
     leases = {}
+    busy: list[Path] = []
     for paths in list(files.values())[: most - _SPARE_DESCRIPTORS]:
         with contextlib.suppress(OSError):  # it cannot be read
             descriptor = os.open(paths[0], os.O_RDONLY)
             try:
                 fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_RDLCK)
                 leases[descriptor] = paths
-            except OSError:  # it is open for writing, another user's, or on a network disk
+            except OSError as error:  # it is open for writing, another user's, or on a network disk
                 os.close(descriptor)
+                if isinstance(error, BlockingIOError):
+                    busy += map(Path, paths)
+    if busy and _has_leases(guarded.folder):  # NFS gives the same error for all files
+        for file in busy:
+            with contextlib.suppress(OSError):  # it stays a link
+                if file.stat().st_size <= _BUSY_BYTES:
+                    put(file.resolve(), file)
     return leases
+
+
+def _has_leases(folder: str) -> bool:
+    trial = Path(folder, ".lakeshore-lease")
+    with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+        trial.touch()
+        stack.callback(trial.unlink)
+        fcntl.fcntl(stack.enter_context(trial.open()), fcntl.F_SETLEASE, fcntl.F_RDLCK)
+        return True
+    return False
 
 
 def _detach_all(guarded: Guarded, paths: list[str], file: os.stat_result) -> None:

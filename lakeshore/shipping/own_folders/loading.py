@@ -18,6 +18,8 @@ from lakeshore.shipping.own_folders.publishing import is_vacant, publish
 from lakeshore.shipping.own_folders.tree import Tree
 from lakeshore.shipping.returned import ABSENT, state_of
 from lakeshore.states import TERMINAL
+from lakeshore.text import some
+from lakeshore.tracking.stamps import identity_of, open_files
 
 
 def own_files(stored: StoredFacts, *, load: bool) -> OwnFiles:
@@ -60,6 +62,8 @@ class _Files:
         self._job = job
         self._placed = placed
         self._found = OwnFiles(names=list(job.record.changes), notes=list(job.record.notes))
+        self._in_use = open_files()
+        self._open: list[str] = []
 
     def load(self) -> None:
         changes = self._job.record.changes
@@ -70,6 +74,20 @@ class _Files:
             except OSError as error:
                 self._found.problems[name] = error.strerror or str(error)
         self._undo_other_loads()
+        if self._open:
+            self._found.notes.append(
+                f"the notebook has {some(self._open)} open, and may see the former content until you open "
+                "it again"
+            )
+
+    def _put(self, source: Path, name: str) -> None:
+        shared = self._job.project / name
+        identity = identity_of(str(shared))
+        descriptor = None if identity is None else self._in_use.get(identity)
+        if descriptor is not None:
+            self._open.append(name)
+        if descriptor is None or not copying.overwrite(source, shared, descriptor):
+            copying.put(source, shared)
 
     def _is_placed(self, name: str) -> bool:
         return name in self._placed and self._placed[name].state == state_of(self._job.project / name)
@@ -118,7 +136,7 @@ class _Files:
             return
         if state_of(job.kept / name) != change.after:
             raise OSError("the job's version has been overwritten or deleted")
-        copying.put(job.kept / name, shared)
+        self._put(job.kept / name, name)
         self._placed[name] = Placed(job.id, state_of(shared), "loaded")
         self._found.loaded.append(name)
 
@@ -131,7 +149,7 @@ class _Files:
                 before = other.record.changes[name].before
                 was_loaded = self._placed.get(name) == Placed(other.id, state_of(shared), "loaded")
                 if was_loaded and before and state_of(other.originals / name) == before:
-                    copying.put(other.originals / name, shared)
+                    self._put(other.originals / name, name)
                     self._placed[name] = Placed(job.id, state_of(shared), "replaced")
                     self._found.loaded.append(name)
 
@@ -141,6 +159,8 @@ class _Files:
         for name in dict.fromkeys([*changes, *found.loaded]):
             shared = self._job.project / name
             change = changes.get(name)
+            if change is not None and change.kind == "written" and state_of(shared) != change.after:
+                found.unloaded.append(name)
             if self._is_placed(name) and shared.is_file():
                 found.present[name] = list(FileVersion.of(shared.stat()).portable)
             elif change is None or change.kind not in ("written", "appended"):

@@ -188,6 +188,7 @@ def own_folder(swept: SweptJob, tree: Tree) -> Iterator[None]:
     own_move.set(tree.move)
     has_succeeded = False
     try:
+        tree.repair()
         os.chdir(job.own)
         with accesses.watching_events(writes.on_event), accesses.watching(writes.on_access):
             yield

@@ -38,6 +38,7 @@ class Tree:
         self.move = OwnMove(str(job.project), str(job.tree), tuple(shared))
         self.appends = Appends(job)
         self._inside = f"{job.own}{os.sep}"
+        self._is_untouched = False
         self._unkept: set[str] = set()
 
     def name_of(self, path: str) -> str | None:
@@ -67,8 +68,18 @@ class Tree:
                 (job.own / name).mkdir(parents=True, exist_ok=True)
             elif change.kind != "removed":
                 copying.put(job.kept / name, job.own / name)
+        self._is_untouched = True
         job.record.state = "running"
         job.save()
+
+    def repair(self) -> None:
+        """Replace the links through which somebody has written between `build` and the start of the guard."""
+        for name, entry in self.entries.items() if self._is_untouched else ():
+            if entry.kind != "link" or name in self.job.record.changes:
+                continue
+            source = self.baseline.source_of(entry)
+            if identity_of(self._inside + name) != identity_of(source) and state_of(source) == entry.state:
+                copying.put(Path(source), self.job.own / name)
 
     def _parents(self) -> Iterator[tuple[Path, Path]]:
         return zip(self.job.project.parents, self.job.own.parents, strict=False)
@@ -134,9 +145,12 @@ class Tree:
             kept = FileVersion.of(Path(self.baseline.source_of(entry)).stat()).portable
         except OSError:
             return self.is_linked(name)
-        if own == kept and str(own) != entry.state:
+        if str(own) == entry.state:
+            return True
+        if own == kept or identity_of(self._inside + name) == identity_of(f"{self.job.project}/{name}"):
             self._unkept.add(name)
-        return own == kept or str(own) == entry.state
+            return True
+        return False
 
     def _names(self) -> Iterator[str]:
         for folder, folders, files in os.walk(self.job.own):
