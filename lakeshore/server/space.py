@@ -12,6 +12,7 @@ from lakeshore import hooks
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.operations.space import N_LARGEST
 from lakeshore.planes import protocol
+from lakeshore.planes.contract import Plane
 from lakeshore.planes.space import Removal, Space
 from lakeshore.server.cache import QueryCache
 from lakeshore.server.context import PRODUCERS, WORKERS, Call, Routes, ServerContext, serves

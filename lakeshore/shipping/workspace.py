@@ -122,7 +122,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
         own = None
         in_own_folder: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
         if job.swept is not None:
-            tree = tree_for(job.swept, state, copies.paths())
+            tree = tree_for(job.swept, state, filter(copies.has_created, copies.paths()))
             own = tree.job
             in_own_folder = own_folder(job.swept, tree)
             unsent = UnsentFiles(copies, manifest, move, tree.move.tree.__add__)

@@ -27,7 +27,7 @@ def here(tmp_path):
 
 @pytest.fixture
 def kernel(shared_kernel, here):
-    shared_kernel.ok(f"%cd {here}", "import os, shutil, time\nfrom pathlib import Path\nn = 0")
+    shared_kernel.ok("%reset -f", f"%cd {here}", "import os, shutil, time\nfrom pathlib import Path\nn = 0")
     return shared_kernel
 
 
@@ -137,7 +137,7 @@ if not os.path.exists('header.csv'):
 write('header.csv', 'a', f'{n}\n')
 exists = Path('mode.csv').exists()
 write('mode.csv', 'a' if exists else 'w', ('' if exists else 'n\n') + f'{n}\n')
-!echo {n} >> shell.csv
+![ -f shell.csv ] || echo n > shell.csv; echo {n} >> shell.csv
 write('whole.csv', 'w', open('whole.csv').read() + f'{n}\n')
 if os.path.exists('own.csv'):
     os.remove('own.csv')
@@ -148,8 +148,7 @@ assert n != 3
 
 
 def test_the_rows_of_all_jobs_are_merged_even_if_one_fails(kernel, here):
-    for name in ("shell.csv", "whole.csv"):
-        (here / name).write_text("n\n")
+    (here / "whole.csv").write_text("n\n")
     sweep(kernel, ROWS, "[1,2,3]", wait=False)
     assert results(kernel) == [{"n\n1\n"}, {"n\n2\n"}, {"n\n3\n"}]
     kernel.ok("%lakeshore load {ids[1]}")

@@ -11,7 +11,7 @@ from typing import Final, Literal
 
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.own_folders import copying
-from lakeshore.shipping.own_folders.layout import JobFolder
+from lakeshore.shipping.own_folders.layout import JobFolder, discard
 
 MOST_BYTES: Final = 256 * 1024 * 1024
 """If a job appends more to one file, that file is its own, like one that it has replaced."""
@@ -41,6 +41,11 @@ class Appends:
             with self._log.open("a") as log:
                 log.write(f"{json.dumps([use, name])}\n")
 
+    def forget(self) -> None:
+        """Delete what only a further attempt would need."""
+        self._log.unlink(missing_ok=True)
+        discard(self._job.merged)
+
     def includes(self, name: str, original: Path | None) -> bool:
         """Return whether the job would have kept the rows that other jobs have added to a file."""
         uses = self._uses.get(name, set())
@@ -50,13 +55,12 @@ class Appends:
         n_added = own.stat().st_size - (0 if original is None else original.stat().st_size)
         if not 0 <= n_added <= MOST_BYTES:
             return False
-        if original is None:  # a job that finds no file often begins with a header
-            return "append" in uses and ("write" not in uses or "look" in uses)
-        if "write" in uses:
-            is_added = "read" in uses and name.endswith(TABLES)
-        else:
-            is_added = "append" in uses or name.endswith(TABLES)
-        return is_added and _starts_with(own, original)
+        # A job that finds no file often begins one with a header.
+        is_added = "append" in uses and ("write" not in uses or "look" in uses or "read" in uses)
+        if original is None:
+            return is_added
+        is_extended_table = name.endswith(TABLES) and ("write" not in uses or "read" in uses)
+        return (is_added or is_extended_table) and _starts_with(own, original)
 
     def merge(self, name: str, added: bytes, *, is_new: bool) -> None:
         """Make `added` the job's part of the project's file. A resumed job may have taken back some rows."""

@@ -162,11 +162,14 @@ def tree_for(swept: SweptJob, home: Path, sent: Iterable[str] = ()) -> Tree:
 
 def _lacking(taken: Baseline, project: Path, sent: Iterable[str]) -> dict[str, Entry]:
     """Return what only this job was sent, as when the swept value is the name of a file."""
-    entries = {}
+    entries: dict[str, Entry] = {}
     inside = f"{project}{os.sep}"
     for name in sorted(path.removeprefix(inside) for path in sent if path.startswith(inside)):
         known = taken.entries.get(name)
-        if known is not None and not (known.kind == "symlink" and is_vacant(known.state)):
+        state = state_of(inside + name)
+        if known is not None and (
+            known.kind in ("folder", "shared", "large") or state == known.state or is_vacant(state)
+        ):
             continue
         above = name.rpartition("/")[0]
         parent = entries.get(above) or taken.entries.get(above)
@@ -208,6 +211,8 @@ def _finish(swept: SweptJob, tree: Tree, failure: Path, *, has_succeeded: bool) 
     tree.finish(has_succeeded=has_succeeded)
     for why, names in names_by_reason(publish(tree)).items():
         swept.note(f"could not put {some(names)} into {tree.job.project} ({why}). It is in {tree.job.kept}")
+    if has_succeeded:
+        tree.appends.forget()
     for note in tree.job.record.notes:
         swept.note(note)
 

@@ -54,9 +54,9 @@ class Tree:
         job.own.mkdir(parents=True)
         for real, own in self._parents():
             with contextlib.suppress(PermissionError):
-                for entry in real.iterdir():
+                for path in real.iterdir():
                     with contextlib.suppress(FileExistsError):  # it leads to the project
-                        (own / entry.name).symlink_to(entry)
+                        (own / path.name).symlink_to(path)
         for name, entry in self.entries.items():
             if name not in job.record.changes:
                 self._create(self._inside + name, entry)
@@ -130,13 +130,19 @@ class Tree:
         if now.kind == "folder":
             return None if entry is not None and entry.kind == "folder" else Change("folder", before, ABSENT)
         after = self.move.to_submitter(now.state)
-        if after == before or now.kind == "shared":
+        if now.kind == "shared" or (after == before and not self._is_lookalike(path, entry)):
             return None
         if entry is not None and entry.kind == "link" and self._is_original(name, entry):
             return None
         original = Path(self.baseline.source_of(entry)) if entry is not None and entry.is_file else None
         is_appended = now.is_file and self.appends.includes(name, original)
         return Change("appended" if is_appended else "written", before, after)
+
+    def _is_lookalike(self, path: str, entry: Entry | None) -> bool:
+        """Return whether another small file of the same size and time was renamed to a path."""
+        if entry is None or entry.kind != "copy":
+            return False
+        return Path(path).read_bytes() != Path(self.baseline.source_of(entry)).read_bytes()
 
     def _is_original(self, name: str, entry: Entry) -> bool:
         """Return whether a file is the baseline's. Record it if somebody has changed that in place."""
@@ -176,8 +182,9 @@ class Tree:
         job.save()
         discard(job.tree)
         # A path that the job has written into a file or a native object now leads to the project.
-        job.own.parent.mkdir(parents=True)
-        job.own.symlink_to(job.project)
+        if not job.path.is_relative_to(job.project):  # which would make a cycle
+            job.own.parent.mkdir(parents=True)
+            job.own.symlink_to(job.project)
 
     def _keep(self, name: str, change: Change) -> None:
         job = self.job

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 from collections.abc import Iterable
 from pathlib import Path
@@ -21,6 +22,7 @@ from lakeshore.tracking.accesses import Access
 NAMED_BYTES: Final = 256 * 1024 * 1024
 """The total size of the files without a lease that are copied because the cell or a command names them."""
 _MOST_LINKS: Final = 40
+_SHELL_TEST: Final = re.compile(r"""(?:\[|\btest) (?:! )?-[efs] ["']?([^\s"';]+)""")
 
 
 class Writes:
@@ -39,6 +41,8 @@ class Writes:
         if event == "open" and not arguments[2] & (os.O_WRONLY | os.O_RDWR):
             return
         with accesses.unobserved():
+            if event == "open" and not arguments[2] & (os.O_TRUNC | os.O_APPEND):  # it would keep any rows
+                self._note("look", _absolute(os.fsdecode(arguments[0])))
             if event in accesses.COMMANDS:
                 self.expect(accesses.texts_of(arguments[accesses.COMMANDS[event]]))
             elif event in ("open", "os.truncate", "os.utime", "os.chmod"):
@@ -54,6 +58,8 @@ class Writes:
         """Record a use of a file. This is the listener for `accesses.watching`."""
         if access in ("append", "write", "remove") or (access == "read" and path.endswith(TABLES)):
             self._note(access, path)
+        elif access == "look" and accesses.is_in_background():  # a program has reported it
+            self._note("look", path)
         elif access == "look" and not os.path.lexists(path):
             purpose = intention()
             if purpose is not None:
@@ -68,6 +74,8 @@ class Writes:
     def expect(self, texts: Iterable[str]) -> None:
         """Prepare for a command, or for a cell with these strings."""
         texts = [self._tree.move.to_host(text) for text in texts]
+        for word in _SHELL_TEST.findall(" ".join(texts)):
+            self._note("look", _absolute(word))
         for word, is_appended in accesses.redirections_in(texts):
             self._note("append" if is_appended else "write", _absolute(word))
             self._detach(word)
