@@ -17,6 +17,8 @@ from lakeshore.cells.resume.process.user_code import is_users
 from lakeshore.cells.shell import register_sources
 from lakeshore.kernel.saving.features import DISPLAY_CLASSES
 from lakeshore.kernel.saving.secrets import Secrets
+from lakeshore.notebook.run.session import session_of
+from lakeshore.reuse.history import saved
 from lakeshore.wire.parcel_records import Kind, label_of
 
 RESULT: Final = Kind.CELL.name_for("result:")
@@ -53,6 +55,7 @@ class _Facts(NamedTuple):
     autoreload: _Autoreload | None
     visited_folders: list[Any]
     pushed_folders: list[str]
+    statements: saved.Saved | None = None
 
 
 class _Hooks(NamedTuple):
@@ -149,6 +152,7 @@ class ShellState(Aspect):
         history = shell.history_manager
         redacted = self._secrets.redacted
         texts = zip(history.input_hist_parsed, history.input_hist_raw, strict=False)
+        lineage = session_of(shell).lineage
         return _Facts(
             inputs=[(redacted(parsed), redacted(raw)) for parsed, raw in texts],
             sources={file: each._replace(text=redacted(each.text)) for file, each in self.sources.items()},
@@ -158,6 +162,7 @@ class ShellState(Aspect):
             autoreload=self._read_autoreload(),
             visited_folders=list(history.dir_hist),
             pushed_folders=list(shell.dir_stack),
+            statements=saved.to_saved(lineage.history, redacted, is_running=lineage.is_in_statement),
         )
 
     def _reloader(self) -> Any:
@@ -188,6 +193,7 @@ class ShellState(Aspect):
         history.input_hist_raw[:] = [raw for _, raw in inputs]
         history._iii, history._ii, history._i, history._i00 = ["", "", "", *history.input_hist_raw][-4:]
         shell.push({f"_i{count}": raw for count, (_, raw) in enumerate(inputs) if raw}, interactive=False)
+        saved.restore(session_of(shell).lineage.history, facts.statements or [])
         self.sources |= facts.sources
         register_sources(shell, facts.sources)
         shell.compile.flags |= facts.flags

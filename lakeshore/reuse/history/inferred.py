@@ -45,6 +45,8 @@ class Completed:
         self._later: dict[str, set[str]] = {}  # the globals that the code within each variable may read
         self._holds: dict[str, set[str]] = {}  # the variables whose objects each one may contain
         executions = [each for each in history.executions if each is not history.current]
+        if history.current.statements:  # they precede the call of the magic
+            executions.append(replace(history.current, id=None, text=""))
         known = {each.count for each in history.executions}
         for count, text in enumerate(shell.history_manager.input_hist_raw[: history.current.count]):
             if text and count not in known:

@@ -67,6 +67,7 @@ class History:
         self.current = Execution(0, None, "")
         self._shell = shell
         self._displayed: set[str] = set()  # what the latest statement without results has read
+        self._last: tuple[ast.stmt, Executed] | None = None
         self._result: weakref.ref[Any] | None = None
 
     def enter(self, result: Any, code: CodeType, statement: Statement) -> Executed:
@@ -75,15 +76,22 @@ class History:
         line = first_line_of(trees[0]) if trees else 1
         if result is not None and (self._result is None or self._result() is not result):
             self._result = weakref.ref(result)
+            self._last = None
             id = getattr(result.info, "cell_id", None)
             count = result.execution_count or self.current.count
             self.current = Execution(count, id if isinstance(id, str) else None, result.info.raw_cell)
             self.current.first_line = line
-            if not result.info.silent:
+            if self.executions and self.executions[-1].count == count and not self.executions[-1].is_observed:
+                self.current = self.executions[-1]  # a recovered kernel continues this cell
+            elif not result.info.silent:
                 self._append(self.current)
         if not trees:
             return Executed(self.current.count, line, "...", obstacle="has no source")
-        return Executed(self.current.count, line, source_of(trees[0], linecache.getlines(code.co_filename)))
+        # The durable kernel runs a statement in several pieces, with save points among them.
+        if self._last is None or self._last[0] is not trees[0]:
+            source = source_of(trees[0], linecache.getlines(code.co_filename))
+            self._last = trees[0], Executed(self.current.count, line, source)
+        return self._last[1]
 
     def _append(self, execution: Execution) -> None:
         self.executions.append(execution)
@@ -105,8 +113,10 @@ class History:
         for name in record.writes & values.keys():
             if literal := literal_of(values[name]):
                 record.after[name] = literal
-        if record.writes or record.may_change or record.effect or record.is_block:
-            (load or self.current).statements.append(record)
+        statements = (load or self.current).statements
+        may_matter = record.writes or record.may_change or record.effect or record.is_block
+        if may_matter and record not in statements[-1:]:
+            statements.append(record)
             if load is not None:
                 self._append(load)
 

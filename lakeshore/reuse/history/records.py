@@ -28,7 +28,7 @@ LOADS: Final = "brings the results of a job that ran in the background"
 _TITLE_CHARACTERS: Final = 80
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(eq=False)
 class Executed:
     """One execution of a top-level statement. The sets have the names of resources.
 
@@ -96,7 +96,7 @@ class Executed:
         return parse_source(self.source) or ast.Module([], [])
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(eq=False)
 class Execution:
     """One execution of a cell, or the loading of a job's variables.
 
