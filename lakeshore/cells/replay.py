@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import pickle
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, cast
@@ -42,7 +44,7 @@ def run_earlier(shell: JobShell, cell: Cell, sink: output.Sink) -> BaseException
     replay = cell["replay"]
     namespace = shell.user_ns
     given = {name: namespace[name] for name in replay["temporary"] if name in namespace}
-    with _apart_from_the_cell(shell, sink):
+    with _apart_from_the_cell(shell, sink), _discarding(1), _discarding(2):
         for statement in replay["statements"]:
             _set_states(statement["states"])
             error = _run(shell, cell, statement)
@@ -69,6 +71,27 @@ def _apart_from_the_cell(shell: JobShell, sink: output.Sink) -> Iterator[None]:
         shell.values = []
         vars(muted)["is_muted"] = False
         output.current.reset(token)
+
+
+@contextlib.contextmanager
+def _discarding(descriptor: int) -> Iterator[None]:
+    """Discard a stream in the block. If `sys.stdout` were replaced, a new log handler would keep that."""
+    _flush()
+    original = os.dup(descriptor)
+    try:
+        with Path(os.devnull).open("wb") as nothing:
+            os.dup2(nothing.fileno(), descriptor)
+        yield
+    finally:
+        _flush()
+        os.dup2(original, descriptor)
+        os.close(original)
+
+
+def _flush() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        with contextlib.suppress(Exception):  # a statement may have closed or replaced it
+            stream.flush()
 
 
 def _set_states(states: dict[str, bytes]) -> None:

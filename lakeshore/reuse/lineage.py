@@ -23,14 +23,13 @@ from lakeshore.cells.own_modules import module_origins
 from lakeshore.patching import Patches
 from lakeshore.reuse.derivations import Derivations, Entry, Trace, may_share
 from lakeshore.reuse.history.recorder import (
-    FAILED,
     History,
     Observation,
     generator_resource,
     labelled,
     note_states,
 )
-from lakeshore.reuse.history.records import LOADS, Executed, Execution
+from lakeshore.reuse.history.records import FAILED, LOADS, Executed, Execution
 from lakeshore.reuse.statement import Statement
 from lakeshore.reuse.step import ModuleStates, Step
 from lakeshore.reuse.survey import home_of

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
-from lakeshore.reuse.history.records import ANY_FILE, FILE, STATE, Executed, Execution
+from lakeshore.reuse.history.records import ANY_FILE, FAILED, FILE, STATE, Executed, Execution
 from lakeshore.wire.origin import Origin
 
 
@@ -37,8 +37,13 @@ def notebook_above(
         cells[start:] = [*above, execution, *below]
     _sort_as_saved(cells, saved)
     above = cells[: cells.index(cell)]
-    statements = [record for each in above for record in each.statements]
+    statements = [record for each in above for record in each.statements if not _is_mistake(record)]
     return Notebook(statements, [each for each in executions if each not in above])
+
+
+def _is_mistake(record: Executed) -> bool:
+    """Return whether a statement has failed without changing a variable. It may have drawn numbers."""
+    return record.obstacle == FAILED and not any(map(str.isidentifier, record.writes))
 
 
 def _is_replaced(old: Execution, new: Execution, cell: Execution, swept: Collection[str]) -> bool:
@@ -47,6 +52,8 @@ def _is_replaced(old: Execution, new: Execution, cell: Execution, swept: Collect
         return False
     if old.id is not None and new.id is not None:
         return old.id == new.id
+    if any(record.obstacle == FAILED for record in old.statements):
+        return _is_similar(old, new)
     # Without ids, equal cells may well be different ones, such as two that set a seed.
     if new is cell:
         return _code_of(old) == _code_of(new) or ("--grid" in old.text and _is_similar(old, new))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
@@ -131,8 +132,9 @@ class Plan:
         value = source.version.value or (self._states.get(name) if is_present else None)
         return value if isinstance(value, bytes) else None
 
+    @functools.cached_property
     def preparations(self) -> list[Preparation]:
-        """Return what to set before each statement, and finally before the cell."""
+        """What to set before each statement, and finally before the cell."""
         flow = self._flow
         current = {name: version for name, version in flow.present.items() if not name.startswith(STATE)}
         found = []

@@ -25,6 +25,7 @@ from lakeshore.reuse.history.outlines import Outlines
 from lakeshore.reuse.history.records import (
     ANY_FILE,
     ENVIRONMENT,
+    FAILED,
     FILE,
     OF_PROGRAMS,
     OWN_MODULES,
@@ -44,8 +45,9 @@ from lakeshore.tracking.outside import SENDS, Outside
 MOST_STATEMENTS: Final = 5000
 """How many statements and cells are kept. Older ones are inferred from IPython's history."""
 _MOST_FILES: Final = 100
+_REQUESTS: Final = frozenset({"create", "request", "put", "patch", "delete", "send"})
+"""Methods that raise no event if their client still has a connection."""
 _OUTPUT: Final = re.compile(r"_{1,3}|_\d+|Out")
-FAILED: Final = "did not run to its end"
 
 
 def generator_resource(module: str) -> str:
@@ -114,7 +116,13 @@ class History:
             if literal := literal_of(values[name]):
                 record.after[name] = literal
         statements = (load or self.current).statements
-        may_matter = record.writes or record.may_change or record.effect or record.is_block
+        may_matter = (
+            record.writes
+            or record.may_change
+            or record.effect
+            or record.obstacle == FAILED
+            or record.is_block
+        )
         if may_matter and record not in statements[-1:]:
             statements.append(record)
             if load is not None:
@@ -186,7 +194,7 @@ class Observation:
         self._record.effect = self._record.effect or effect
 
     def _note_access(self, access: accesses.Access, subject: str) -> None:
-        if access == "setting" and subject in self._step.reach.literals:
+        if access == "setting" and not self._step.reach.words.isdisjoint(("environ", "putenv")):
             self._record.assigns.add(ENVIRONMENT + subject)
 
     def finish(self, activity: Activity, generators: Collection[str], *, has_failed: bool) -> None:
@@ -206,7 +214,7 @@ class Observation:
         if 0 < len(activity.written) <= _MOST_FILES and not self._intent.calls_in_branch:
             record.may_change.discard(ANY_FILE)  # its files are known
         kinds = (kind for found in self._step.reach.surveys for kind in found.kinds.values())
-        if "create" in self._intent.calls and any(kind.__module__ in ("socket", "ssl") for kind in kinds):
+        if self._intent.calls & _REQUESTS and any(kind.__module__ in ("socket", "ssl") for kind in kinds):
             self._note_effect(SENDS)
         if self._intent.calls & {"input", "getpass"}:
             record.obstacle = "asks for input"

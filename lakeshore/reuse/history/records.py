@@ -24,6 +24,7 @@ ANY_FILE: Final = f"{MODULE}files with unknown names"
 OF_PROGRAMS: Final = f"{MODULE}files of programs"
 FOLDERS: Final = f"{MODULE}directories"
 OWN_MODULES: Final = f"{MODULE}the user's modules"
+FAILED: Final = "did not run to its end"
 LOADS: Final = "brings the results of a job that ran in the background"
 _TITLE_CHARACTERS: Final = 80
 

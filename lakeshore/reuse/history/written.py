@@ -3,18 +3,29 @@
 from __future__ import annotations
 
 import ast
+import os
 import re
 from collections.abc import Collection, Mapping
+from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.cell_names import magic_of
 from lakeshore.analysis.mutations import Intent
+from lakeshore.analysis.object_graph import is_text
 from lakeshore.analysis.syntax import called_name, last_name
 from lakeshore.analysis.top_values import path_of
 from lakeshore.integrations.base import Trait
 from lakeshore.integrations.registry import has_trait, package_of
-from lakeshore.reuse.history.records import ANY_FILE, FOLDERS, MODULE, OF_PROGRAMS, OWN_MODULES, Executed
+from lakeshore.reuse.history.records import (
+    ANY_FILE,
+    ENVIRONMENT,
+    FOLDERS,
+    MODULE,
+    OF_PROGRAMS,
+    OWN_MODULES,
+    Executed,
+)
 from lakeshore.reuse.statement import TRAITS
 from lakeshore.reuse.survey import CODE, home_of, is_users
 from lakeshore.tracking.outside import RUNS_PROGRAM, SENDS, is_harmless
@@ -58,6 +69,13 @@ def add_written(record: Executed, intent: Intent, values: Mapping[str, Any], sta
                 record.looks_for_files |= any(
                     READS_FILES.fullmatch(each) or _WRITES_FILES.fullmatch(each) for each in calls
                 )
+            case ast.Subscript(value=owner_node) if last_name(owner_node) == "environ":
+                used = record.assigns if isinstance(node.ctx, ast.Store) else record.reads
+                used.add(ENVIRONMENT + last_name(node))
+            case ast.Call(args=[ast.Constant(value=str(name)), *_]) if {"environ", "getenv"}.intersection(
+                path_of(node.func) or ()
+            ):
+                record.reads.add(ENVIRONMENT + name)
             case ast.Attribute(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store()):
                 owner = _owner_of(node, values)
                 # A helper that sets a seed also sets flags, which do not depend on that seed.
@@ -68,7 +86,7 @@ def add_written(record: Executed, intent: Intent, values: Mapping[str, Any], sta
                 is_setter = module == OWN_MODULES or TRAITS["configures"].search(last_name(function))
                 if module and is_setter and not intent.seeds:
                     record.changes.add(module)
-            case ast.Attribute():  # such as `os.environ` or `config.LR`
+            case ast.Attribute():  # such as `config.LR`
                 record.reads.update(filter(None, [module_of(_owner_of(node, values))]))
 
 
@@ -80,22 +98,45 @@ def _owner_of(node: ast.expr, values: Mapping[str, Any]) -> object:
 
 def written_effect(intent: Intent, values: Mapping[str, Any], *, is_observed: bool) -> str | None:
     """Return an outside effect that code spells out. If it `is_observed`, only those without an event."""
+    for name in (node.id for node in intent.nodes if isinstance(node, ast.Name)):
+        if has_trait(_home(values.get(name)), Trait.TRACKS_RUNS):
+            return f"reports to {package_of(_home(values[name]))}"
     for call in (node for node in intent.nodes if isinstance(node, ast.Call)):
         magic = magic_of(call)
         if magic is not None and magic.name in _PROGRAM_MAGICS and not is_harmless(magic.arguments):
             return RUNS_PROGRAM
         owner = _owner_of(call.func, values)
-        home = home_of(owner if issubclass(type(owner), CODE) else type(owner))
-        if has_trait(home, Trait.TRACKS_RUNS):
-            return f"reports to {package_of(home)}"
         if called_name(call).startswith("execute"):
             texts = (node.value for node in ast.walk(call) if isinstance(node, ast.Constant))
             if any(_CHANGING_SQL.match(str(text)) for text in texts):
                 return "changes a database"
         # A client may still have a connection, and then raises no event.
-        is_clients = home != "__main__" and not issubclass(type(owner), ModuleType)
+        is_clients = _home(owner) != "__main__" and not issubclass(type(owner), ModuleType)
         if _SENDS.fullmatch(called_name(call)) and (is_clients or not is_observed):
             return SENDS
-        if not is_observed and _RUNS.fullmatch(".".join(map(str, path_of(call.func) or ()))):
-            return RUNS_PROGRAM
+        if not is_observed and (effect := _audited_effect(call, values)):
+            return effect
+    return None
+
+
+def _home(value: object) -> str:
+    return home_of(value if issubclass(type(value), CODE) else type(value))
+
+
+def _audited_effect(call: ast.Call, values: Mapping[str, Any]) -> str | None:
+    """Return the effect that an observation of a call would probably have shown."""
+    name = called_name(call)
+    if _RUNS.fullmatch(".".join(map(str, path_of(call.func) or ()))):
+        return RUNS_PROGRAM
+    if name == "urlopen" and (len(call.args) > 1 or any(each.arg == "data" for each in call.keywords)):
+        return SENDS
+    found = [values.get(node.id) for node in ast.walk(call) if isinstance(node, ast.Name)]
+    found += [node.value for node in ast.walk(call) if isinstance(node, ast.Constant)]
+    texts = [str(each) for each in found if is_text(each)]
+    if _WRITES_FILES.fullmatch(name) or (name == "open" and {"w", "wb", "a", "ab"}.intersection(texts)):
+        for path in map(Path, texts):
+            # The end of a formatted path, such as "/best.pt", is absolute too.
+            is_whole = path.is_absolute() and len(path.parts) > 2 and os.access(path.parent, os.F_OK)
+            if is_whole and not path.is_relative_to(Path.cwd()):
+                return f"changes {path}"
     return None

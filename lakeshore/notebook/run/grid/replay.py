@@ -18,7 +18,7 @@ from lakeshore.reuse.statement import digest_of_repr
 def replay_of(upstream: Upstream, sources: Mapping[Path, str]) -> Replay:
     """Return what a job runs before its cell, given the source of each swept value."""
     plan = upstream.plan
-    preparations = plan.preparations()
+    preparations = plan.preparations
     statements = []
     assigned = {name for each in preparations for name in each.literals}
     for node, preparation in zip(plan.nodes, preparations, strict=False):
