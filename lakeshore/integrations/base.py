@@ -53,6 +53,7 @@ class Trait(enum.Enum):
     HAS_DEFAULT_DATABASE = "Its functions run SQL on a default connection, whose state is in compiled code."
     LOGS_EACH_RUN = "Its logger has a handler for each active run, which works in no other process."
     TRACKS_RUNS = "Its calls report experiments to a service, so a sweep does not repeat them unasked."
+    FORWARDS_CALLS = "The calls that it gives to a pool or an event loop are those of its caller."
     INDEXES_CHEAPLY = "Taking an item of its arrays, or a column as an item or an attribute, has no effect."
 
 

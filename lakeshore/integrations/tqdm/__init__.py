@@ -1,5 +1,7 @@
 """The integration of tqdm."""
 
-from lakeshore.integrations.base import Integration, Role
+from lakeshore.integrations.base import Integration, Role, Trait
 
-INTEGRATION = Integration(classes={Role.PROGRESS_BAR: "tqdm.std:tqdm"}, resumable_calls=r".*")
+INTEGRATION = Integration(
+    traits={Trait.FORWARDS_CALLS}, classes={Role.PROGRESS_BAR: "tqdm.std:tqdm"}, resumable_calls=r".*"
+)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import functools
+import sys
 import threading
 import time
 import weakref
@@ -11,8 +13,13 @@ from collections.abc import Iterator
 from typing import Final
 
 from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.journal import elsewhere
 from lakeshore.cells.resume.journal.entries import Ledger, SeriesId
+from lakeshore.cells.resume.journal.pools import Pools
 from lakeshore.cells.resume.journal.series import Series, is_inside
+from lakeshore.cells.resume.journal.tasks import Tasks
+from lakeshore.cells.resume.process.activity import is_users_call
+from lakeshore.integrations.base import Trait
 from lakeshore.integrations.features import Feature
 from lakeshore.integrations.imports import Patch, patched
 from lakeshore.patching import tolerating
@@ -34,6 +41,21 @@ def current_session() -> Session | None:
     if session.sink.process != process_token() or session.sink.has_own_checkpoints:
         return None
     return session
+
+
+def saved_counts() -> Counter[str]:
+    """Return the counters of the running cell, which snapshots save. Each name of a series has one."""
+    return _watching[-1].counts
+
+
+def is_cells_call() -> bool:
+    """Return whether the user's code has called the patched function that asks, outside of any series.
+
+    What a library gives to a pool for its own purposes often has effects that nothing observes.
+    """
+    if is_inside.get() or current_session() is None:
+        return False
+    return is_users_call(sys._getframe(2), through=Trait.FORWARDS_CALLS)
 
 
 def open_series(name: str, shared: object, *, is_concurrent: bool = False) -> Series | None:
@@ -60,15 +82,18 @@ class Journal(Aspect):
         super().__init__(session)
         self.thread = threading.get_ident()
         self._ledger = Ledger(session)
-        self._counts: Counter[str] = Counter()
+        self.counts: Counter[str] = Counter()
         self._series: weakref.WeakValueDictionary[SeriesId, Series] = weakref.WeakValueDictionary()
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
         """Patch the functions that make many calls."""
+        open_concurrent = functools.partial(open_series, is_concurrent=True)
+        pools = Pools(open_concurrent, is_cells_call)
+        tasks = Tasks(open_concurrent, is_cells_call)
         _watching.append(self)
         try:
-            with patched(SITES):
+            with patched(SITES, pools.sites(), tasks.sites()):
                 yield
         finally:
             _watching.remove(self)
@@ -76,8 +101,8 @@ class Journal(Aspect):
 
     def open(self, name: str, shared: object, *, is_concurrent: bool) -> Series:
         """Begin the next series of this name."""
-        id = SeriesId(name, self._counts[name])
-        self._counts[name] += 1
+        id = SeriesId(name, self.counts[name])
+        self.counts[name] += 1
         series = self._series[id] = Series(self._ledger, id, shared, is_concurrent=is_concurrent)
         return series
 
@@ -87,6 +112,7 @@ class Journal(Aspect):
     def _close_series(self) -> None:
         for series in self._live_series():
             series.is_open = False
+        elsewhere.abandon_running()
         self._ledger.close_series()
 
     def tick(self) -> None:
@@ -107,14 +133,14 @@ class Journal(Aspect):
     def facts(self) -> dict[str, int]:
         """Return the numbers of the series so far."""
         self._ledger.load()
-        return dict(self._counts)
+        return dict(self.counts)
 
     def stored(self) -> None:
         """Drop the calls whose results the snapshot has."""
         self._close_series()
         with self._ledger.working():
-            self._ledger.follow_snapshot(self._counts)
+            self._ledger.follow_snapshot(self.counts)
 
     def prepare(self, facts: dict[str, int]) -> None:
         """Continue to count the series."""
-        self._counts = Counter(facts)
+        self.counts = Counter(facts)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import itertools
 import time
 import weakref
 from collections.abc import Callable, Coroutine
@@ -13,7 +12,7 @@ from typing import Any, Final, Self
 
 from lakeshore.cells.resume.journal import effects
 from lakeshore.cells.resume.journal.entries import Ledger, SeriesId
-from lakeshore.cells.resume.journal.inputs import Arguments, parts_of
+from lakeshore.cells.resume.journal.inputs import TOO_SLOW, Arguments, parts_of
 from lakeshore.cells.resume.journal.recorder import Recorder, Recording
 from lakeshore.worker.os_process import process_token
 
@@ -39,7 +38,6 @@ class Series:
         self.recorder = Recorder(ledger, id, list(parts_of(shared)), is_concurrent=is_concurrent)
         self._ledger = ledger
         self._is_concurrent = is_concurrent
-        self._numbers = itertools.count()
         self._unfinished: weakref.WeakSet[Call] = weakref.WeakSet()  # a cancelled one never runs
         # Most sequential series are short, so their first call only shows whether this one is.
         self._n_short = 0 if is_concurrent else _MOST_SHORT
@@ -91,7 +89,7 @@ class Series:
 
     def call(self, item: object) -> Call:
         """Announce the next call. `item` has the inputs that are not shared."""
-        call = Call(self, (next(self._numbers), item) if self._is_concurrent else item)
+        call = Call(self, item)
         self._unfinished.add(call)
         return call
 
@@ -113,10 +111,11 @@ def _retarget(wrapper: Any, function: Callable[..., Any]) -> None:
 
 
 class Call:
-    """One call. Use `run` or `run_async`, or for another process `begin` and then `finish` or `abandon`."""
+    """One call. Use `run` or `run_async`, or `elsewhere.prepared` for another process."""
 
     def __init__(self, series: Series, item: object) -> None:
         self.result: Any = None
+        self.is_answered = False
         self._series = series
         self._item = item
         self._recording: Recording | None = None
@@ -132,13 +131,23 @@ class Call:
             return False
         self.result, output = self._recording.answer
         self._recording = None
+        self.is_answered = True
         effects.repeat(output)
         self._series.end(self, None)
         return True
 
-    def finish(self, result: object) -> None:
+    def is_recorded(self) -> bool:
+        """Return whether the journal has taken the time for this call, which has begun."""
+        return self._recording is not None and self._recording.effects.problem != TOO_SLOW
+
+    def finish_elsewhere(self, result: object, done: effects.Effects, seconds: float) -> None:
+        """End a call with what another process has observed."""
+        if self._recording is not None and self._recording.effects.problem is None:
+            self._recording.effects = done
+        self._finish(result, seconds)
+
+    def _finish(self, result: object, seconds: float) -> None:
         """Keep the result, if the call has changed nothing else."""
-        seconds = time.monotonic() - self._began
         recording, self._recording = self._recording, None
         if recording is not None and self._series.is_open:
             self._series.recorder.finish(recording, result, seconds)
@@ -158,7 +167,7 @@ class Call:
             return self.result
         with self:
             result = function(*args, **kwargs)
-        self.finish(result)
+        self._finish(result, time.monotonic() - self._began)
         return result
 
     async def run_async(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
@@ -169,7 +178,7 @@ class Call:
             return self.result
         with self:
             result = await coroutine
-        self.finish(result)
+        self._finish(result, time.monotonic() - self._began)
         return result
 
     def __enter__(self) -> None:

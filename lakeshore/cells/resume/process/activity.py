@@ -18,11 +18,18 @@ from lakeshore.analysis.modules import is_standard_or_ours, is_users_module
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.user_code import ignoring_errors, is_users
-from lakeshore.integrations import libraries
+from lakeshore.integrations import libraries, registry
+from lakeshore.integrations.base import Trait
 from lakeshore.patching import Patches
 
 _OURS: Final = "lakeshore."
-_FORWARDING: Final = ("lakeshore.functions.body", "lakeshore.worker.patches.", __name__)
+_FORWARDING: Final = (
+    "lakeshore.cells.resume.features",
+    "lakeshore.cells.resume.journal.pools",
+    "lakeshore.functions.body",
+    "lakeshore.worker.patches.",
+    __name__,
+)
 """Our modules that wrap the functions which start threads and processes."""
 _OF_A_KERNEL: Final = ("ipykernel.", "lakeshore.kernel.", "lakeshore.notebook.")
 _FIX: Final = "which cannot be saved. Wait for it within one iteration, or use `run.checkpoint`"
@@ -57,7 +64,7 @@ class Activity(Aspect):
         def record(obj: object, /, *args: Any, **kwargs: Any) -> None:
             method(obj, *args, **kwargs)
             # Python keeps each of them alive while it runs, even without a variable.
-            if _is_users_call(sys._getframe()):
+            if is_users_call(sys._getframe()):
                 with contextlib.suppress(TypeError):  # a subclass may be unhashable
                     self._started.add(obj)
 
@@ -89,13 +96,16 @@ class Activity(Aspect):
             signal.signal(number, handler)
 
 
-def _is_users_call(frame: FrameType | None) -> bool:
-    """Return whether the user's code has made a call, either itself or through the standard library."""
+def is_users_call(frame: FrameType | None, through: Trait | None = None) -> bool:
+    """Return whether the user's code has made a call, either itself or through the standard library.
+
+    The libraries that have the trait `through` count as a part of that.
+    """
     while frame is not None:
         module = str(frame.f_globals.get("__name__"))
         if module.startswith(_OURS) and not module.startswith(_FORWARDING):
             return False
-        if not is_standard_or_ours(module):
+        if not is_standard_or_ours(module) and not (through and registry.has_trait(module, through)):
             return is_users_module(module)
         frame = frame.f_back
     return False

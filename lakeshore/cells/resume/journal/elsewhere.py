@@ -1,0 +1,98 @@
+"""Keep the calls that the processes of a pool make.
+
+A process observes the call, and returns an object whose pickle hands the outcome to the journal and loads
+as the bare result. This works alike for all pools, in whichever way and order they deliver results.
+
+What a call changes in the memory of its process is not compared. With several processes, nothing can rely on
+that, since it is left to chance which of them gets the next call.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import time
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, Protocol
+
+from lakeshore.cells.resume.journal import effects
+from lakeshore.cells.resume.journal.effects import Effects, Observer
+
+
+class _Call(Protocol):
+    """A `series.Call`. A pool's processes would take long to import that module."""
+
+    result: Any
+
+    def begin(self) -> bool: ...
+    def is_recorded(self) -> bool: ...
+    def finish_elsewhere(self, result: object, done: Effects, seconds: float) -> None: ...
+    def abandon(self) -> None: ...
+
+
+_TIMED_EVERY: Final = 50
+"""While calls are too short to be recorded, one in this many shows whether they still are."""
+
+_numbers: Final = itertools.count()
+_running: Final[dict[int, _Call]] = {}
+_answers: Final[dict[int, Any]] = {}
+
+
+class _Loaded(NamedTuple):
+    """It is loaded as the result of a function, in the process of the cell."""
+
+    function: Callable[..., Any]
+    arguments: tuple[Any, ...]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self.function, self.arguments
+
+
+def prepared(call: _Call, function: Callable[..., Any]) -> Callable[..., Any]:
+    """Begin a call, and return what another process must call in place of its function."""
+    number = next(_numbers)
+    if call.begin():
+        _answers[number] = call.result
+        return functools.partial(_skip, number)
+    if not call.is_recorded() and number % _TIMED_EVERY:
+        call.abandon()
+        return function
+    _running[number] = call
+    return functools.partial(_observe, number, function)
+
+
+def abandon_running() -> None:
+    """Give up the calls that have not returned, such as those that have raised an exception."""
+    for number in list(_running):
+        if (call := _running.pop(number, None)) is not None:
+            call.abandon()
+
+
+def _skip(number: int, /, *args: Any, **kwargs: Any) -> _Loaded:
+    return _Loaded(_answer, (number,))
+
+
+def _answer(number: int) -> Any:
+    return _answers.pop(number)
+
+
+def _observe(number: int, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> _Loaded:
+    done = Effects()
+    observer = Observer()
+    observer.add(number)
+    token = effects.running.set(done)
+    began = time.monotonic()
+    try:
+        result = function(*args, **kwargs)
+        seconds = time.monotonic() - began
+    finally:
+        effects.running.reset(token)
+        observer.discard(number)
+    done.output = [each for each in done.output if each[0] in ("stdout", "stderr")]  # others may not pickle
+    return _Loaded(_finish, (number, result, done, seconds))
+
+
+def _finish(number: int, result: Any, done: Effects, seconds: float) -> Any:
+    if (call := _running.pop(number, None)) is not None:
+        call.finish_elsewhere(result, done, seconds)
+    return result
