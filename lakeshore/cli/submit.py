@@ -106,7 +106,7 @@ def submit(
         Option(
             metavar="NAME=LIST",
             help="Submit one job per value in LIST, as in lr=0.1,0.2. Repeat this option to submit one job "
-            "per combination of values.",
+            "per combination of values, up to 2,000,000.",
         ),
     ] = None,
     queue: Annotated[

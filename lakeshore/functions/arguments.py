@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import contextlib
 import itertools
+import math
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -17,6 +18,8 @@ from lakeshore.functions.source import label_of, signature_of
 from lakeshore.functions.typed_values import BareText, Reader
 from lakeshore.text import nearest, one_line, parse_literal
 
+MOST_CALLS: Final = 2_000_000
+"""The maximum number of combinations of the grids. All their jobs are in memory until they are stored."""
 _RANGE: Final = re.compile(r"range(\(.+\))")
 _DATES: Final = re.compile(r"[\[( ]*(?:\d{4}-(?:0?[1-9]|1[0-2])-\d\d?[, ]*)+[\]) ]*")
 """Matches dates, which Python would evaluate as subtractions."""
@@ -45,17 +48,18 @@ def read_calls(
     namespace : dict, optional
         The variables of a notebook. If given, a value can be any Python expression.
     most_values : int, optional
-        The number of values after which a grid is cut off, since its iterable may be endless.
+        The number of values after which a grid is cut off, for a caller with a lower limit than `MOST_CALLS`.
 
     Raises
     ------
     ValueError
-        If a name is unknown or repeated, or if a value is ambiguous or has the wrong type.
+        If a name is unknown or repeated, if a value is ambiguous or has the wrong type, or if the grids have
+        more than `MOST_CALLS` combinations.
     """
     __tracebackhide__ = True
     parameters = _parameters(fn, [name for name, _ in (*arguments, *grids)])
 
-    def read(name: str, text: str, *, is_grid: bool) -> Any:
+    def read(name: str, text: str, *, is_grid: bool, most: int = 0) -> Any:
         __tracebackhide__ = True
         given = f"{'--grid' if is_grid else '-a'} {name}={one_line(text, 80)}"
         reader = Reader(expected_by(fn, parameters[name]), lambda sentence: note(f"{given}: {sentence}"))
@@ -65,7 +69,7 @@ def read_calls(
             if not is_grid:
                 return value
             is_list = isinstance(value, Iterable) and not isinstance(value, str)
-            values = list(itertools.islice(value, most_values)) if is_list else []
+            values = list(itertools.islice(value, most)) if is_list else []
             if not values:
                 raise ValueError(_LIST.format(name))
         except ValueError as error:
@@ -73,8 +77,47 @@ def read_calls(
         return values
 
     fixed = {name: read(name, text, is_grid=False) for name, text in arguments}
-    axes = {name: read(name, text, is_grid=True) for name, text in grids}
+    # A range is counted without being built. Any other grid counts as one value until it has been read.
+    sizes = {name: 1 if most_values else _least_size(text) for name, text in grids}
+    _check_size(sizes.values())
+    axes = {}
+    for name, text in grids:
+        del sizes[name]
+        room = MOST_CALLS // math.prod(sizes.values())
+        axes[name] = read(name, text, is_grid=True, most=most_values or room + 1)  # it may be endless
+        sizes[name] = len(axes[name])
+        _check_size(sizes.values())
     return [fixed | dict(zip(axes, point, strict=True)) for point in itertools.product(*axes.values())]
+
+
+def _check_size(sizes: Iterable[int]) -> None:
+    n_calls = math.prod(sizes)
+    if n_calls > MOST_CALLS:
+        raise ValueError(
+            f"--grid has at least {n_calls:,} combinations, but one submission can have at most "
+            f"{MOST_CALLS:,} jobs. Use fewer values, let each job loop over some of them, or submit the grid "
+            "in parts"
+        )
+
+
+def _least_size(text: str) -> int:
+    """Return the length of a literal range, and 1 for any other grid."""
+    values = _range_in(text)
+    if not values:
+        return 1
+    return values.index(values[-1]) + 1  # `len` fails beyond 64 bits
+
+
+def _range_in(text: str) -> range | None:
+    """Return the value of a text such as ``range(0, 10, 2)``, or None if it is not a literal range."""
+    match = _RANGE.fullmatch(text.strip())
+    if match is None:
+        return None
+    try:
+        bounds = parse_literal(match[1])
+        return range(*bounds) if isinstance(bounds, tuple) else range(bounds)
+    except (TypeError, ValueError):
+        return None
 
 
 def _parameters(fn: Callable[..., Any], names: Sequence[str]) -> Mapping[str, Parameter | None]:
@@ -101,12 +144,11 @@ def _parameters(fn: Callable[..., Any], names: Sequence[str]) -> Mapping[str, Pa
 
 def _axis(reader: Reader, name: str, text: str) -> list[Any]:
     """Return the values of one grid."""
-    if match := _RANGE.fullmatch(text.strip()):
-        try:
-            bounds = parse_literal(match[1])
-            text = repr(list(range(*bounds) if isinstance(bounds, tuple) else range(bounds)))
-        except (TypeError, ValueError):
-            raise ValueError("expected a range of integers, such as range(0, 10, 2)") from None
+    if _RANGE.fullmatch(text.strip()):
+        numbers = _range_in(text)
+        if numbers is None:
+            raise ValueError("expected a range of integers, such as range(0, 10, 2)")
+        text = repr(list(numbers))
     with contextlib.suppress(ValueError):
         if isinstance(parse_literal(text), dict):
             text = f"[{text}]"

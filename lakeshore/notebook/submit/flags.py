@@ -83,7 +83,7 @@ def add_submit(p: Parser) -> None:
         action="append",
         default=[],
         help="submit one job per value in a list, such as lr=[0.1, 0.2]. Repeat this option to submit all "
-        "combinations.",
+        "combinations, up to 2,000,000.",
     )
     add("--fn", metavar="NAME", help="run the cell in the kernel, then submit the function called NAME")
     add("--cell", action="store_true", help="submit the whole cell as one job")

@@ -129,3 +129,17 @@ def test_why_mentions_the_worker_of_an_idle_queue_with_a_rate_limit(q, cli, nb):
         q.why(second).text,
     ):
         assert "worker" in text
+
+
+@pytest.mark.parametrize("sizes", [(1000, 1000, 1000), (10**30,), (2, 1_000_001)])
+def test_a_huge_grid_is_refused_before_it_is_built(nb, usage_error, sizes):
+    grids = " ".join(f"--grid {name}=range({n})" for name, n in zip(("base", "exp", "mod"), sizes))
+    assert "2,000,000" in usage_error(f"submit builtins:pow --queue gpu {grids}")
+    assert "2,000,000" in nb.refused(f"%%lakeshore submit gpu {grids}\ndef power(base, exp=1, mod=1): pass")
+
+
+def test_an_endless_grid_is_read_only_up_to_the_limit(nb):
+    nb("import itertools\nseeds = itertools.count()")
+    cell = "%%lakeshore submit gpu --grid a=seeds --grid b=range(1000)\ndef train(a, b): pass"
+    assert "2,000,000" in nb.refused(cell)
+    assert nb("next(seeds)") == 2001
