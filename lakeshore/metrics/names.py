@@ -8,7 +8,7 @@ itself; see `lakeshore.metrics.logged`.
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Iterator
 from enum import IntEnum
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -25,10 +25,12 @@ class Goal(IntEnum):
 
 
 TRAINING, VALIDATION, TEST = range(3)
+_PRECEDENCE: Final = (VALIDATION, TEST, TRAINING)
+"""The order in which the parts of the data rank jobs. The training data would favour an overfitted job."""
 SPLITS: Final = {
     **dict.fromkeys(("train", "training"), TRAINING),
     **dict.fromkeys(("val", "valid", "validation", "eval", "dev"), VALIDATION),
-    **dict.fromkeys(("test", "testing"), TEST),
+    **dict.fromkeys(("test", "testing", "holdout", "heldout"), TEST),
 }
 """The words for a part of the data."""
 _SPLIT_FORMS: Final = {
@@ -39,6 +41,15 @@ _SPLIT_FORMS: Final = {
     "evaluate": "eval",
 }
 """Other forms of these words, as in the description of a progress bar."""
+_SPLITS_IN_KEYS: Final = {
+    **SPLITS,
+    **dict.fromkeys(("tr", "trn"), TRAINING),
+    **dict.fromkeys((*_SPLIT_FORMS, "va", "vl", "vld", "vali", "devel", "cv", "oof", "oob"), VALIDATION),
+    **dict.fromkeys(("te", "tst", "oos", "unseen"), TEST),
+}
+"""Also has the abbreviations that are clear within the name of a metric, but not in other text."""
+_PROCEDURES: Final = ("eval", "cv")
+"""Start the words that yield to another part of the data, as in ``eval_train_loss``."""
 
 COUNTERS: Final = {
     "epoch": "epoch",
@@ -137,9 +148,9 @@ _KINDS_OF_ERROR: Final = frozenset(
     {"log", "root", "squared", "absolute", "percentage", "median", "max", "gamma"}
 )
 """The words between "neg" and the error in the names of scikit-learn's scorers, apart from "mean"."""
-_QUALIFIERS: Final = frozenset({*SPLITS, "step", "epoch", "mean", "avg", "best"})
+_QUALIFIERS: Final = frozenset({*_SPLITS_IN_KEYS, "step", "epoch", "mean", "avg", "best"})
 """Words that do not change what is measured."""
-_BESIDE_SCORE: Final = re.compile(r"(?:split|fold)?\d*|s|cv|agg|oob|final|average")
+_BESIDE_SCORE: Final = re.compile(r"(?:split|fold)?\d*|s|set|agg|final|average")
 """Further qualifiers, as in ``split0_test_score`` and ``cv_agg's valid score``."""
 _MEASURE: Final = re.compile(r"lr|rate|time|norm|mfu|kl|entropy|return")
 _NEVER: Final = re.compile(
@@ -149,6 +160,11 @@ _NEVER: Final = re.compile(
 
 _LOWER_CASE_WORDS: Final = re.compile(r"[a-z][a-z0-9]*")
 _CAMEL_CASE_WORDS: Final = re.compile(r"mAP\d*|m?IoU|[A-Z]?[a-z0-9]+|[A-Z]+(?![a-z])[0-9]*|[^\W_]+")
+_ANY_SPLIT: Final = "|".join(sorted([*SPLITS, "tst", "trn"], key=len, reverse=True))
+_JOINED: Final = re.compile(rf"({_ANY_SPLIT})(\w+)|(\w+?)({_ANY_SPLIT})")
+_HELD_OUT: Final = re.compile(r"\b(?:h[eo]ld out|out of sample)\b")
+_NUMBERED_SET: Final = re.compile(r"validation_(\d)-")
+"""XGBoost numbers the sets that it evaluates. The first is often the training data, and the last decides."""
 _RUN: Final = re.compile(r" \(\w+=[^()]*\)$")
 """Matches the settings in a key such as ``loss (lr=0.1)``, which do not change what is measured."""
 _NOT_IN_KEY: Final = re.compile(r"(?:'s|\.+)?[\s()]+")
@@ -172,10 +188,21 @@ def key_among(name: str, keys: Container[str]) -> str:
 
 def is_score(key: str) -> bool:
     """Return whether a key names a measure of a model's quality, such as ``val_loss`` or ``acc/train``."""
-    words = [word for word in _LOWER_CASE_WORDS.findall(key) if word not in _QUALIFIERS]
+    words = [word for word in _separated(_LOWER_CASE_WORDS.findall(key)) if word not in _QUALIFIERS]
     if len(words) == 2 and words[0] == "loss" and len(words[1]) <= 3:  # such as loss_g or loss_cls
         return True
     return bool(words and _SCORE.fullmatch(words[-1]))
+
+
+def _separated(words: Iterable[str]) -> Iterator[str]:
+    """Yield the words, with two in place of one such as ``testacc``, ``lossval`` or ``val2``."""
+    for word in words:
+        joined = _JOINED.fullmatch(word)
+        rest = (joined[2] or joined[3]) if joined else ""
+        if joined and (rest.isdigit() or rest == "set" or _SCORE.fullmatch(rest)) and "value" not in word:
+            yield from filter(None, joined.groups())
+        else:
+            yield word
 
 
 def split_in(text: str) -> str:
@@ -189,7 +216,7 @@ def split_in(text: str) -> str:
 
 def with_split(split: str, key: str) -> str:
     """Put the part of the data before the key of a score, unless the key already names one."""
-    if is_score(key) and SPLITS.keys().isdisjoint(_LOWER_CASE_WORDS.findall(key)):
+    if is_score(key) and SPLITS.keys().isdisjoint(_words(key)):
         return f"{split}_{key}"
     return key
 
@@ -218,7 +245,8 @@ def is_never_metric(key: str) -> bool:
 @lru_cache(maxsize=1024)
 def _words(key: str) -> tuple[str, ...]:
     name = _RUN.sub("", key[: 2 * LONGEST_KEY])
-    return tuple(word.lower() for word in _CAMEL_CASE_WORDS.findall(name))
+    text = " ".join(_CAMEL_CASE_WORDS.findall(name)).lower()
+    return tuple(_separated(_HELD_OUT.sub("holdout", text).split()))
 
 
 @lru_cache(maxsize=1024)
@@ -264,13 +292,16 @@ def _goal_of_plain_score(words: tuple[str, ...]) -> Goal:
 
 def split_of(key: str) -> int:
     """Return the data that a metric was measured on: `VALIDATION`, `TEST`, or by default `TRAINING`."""
-    return next((SPLITS[word] for word in _words(key) if word in SPLITS), TRAINING)
+    words = [word for word in _words(key) if word in _SPLITS_IN_KEYS]
+    words = [word for word in words if not word.startswith(_PROCEDURES)] or words
+    # Loggers put "train/" before all the metrics of a training, including those on other data.
+    return min((_SPLITS_IN_KEYS[word] for word in words), key=_PRECEDENCE.index, default=TRAINING)
 
 
 def quantity(key: str) -> str:
     """Return what a metric measures: ``loss`` for ``val_loss``, ``train/loss`` and ``valid_0-loss``."""
     words = list(_words(key))
-    at = next((n for n, word in enumerate(words) if word in SPLITS), None)
+    at = next((n for n, word in enumerate(words) if word in _SPLITS_IN_KEYS), None)
     if at is not None:
         del words[at]
         while at < len(words) - 1 and (words[at].isdigit() or words[at] == "s"):  # valid_0's l2
@@ -289,11 +320,12 @@ def is_counter(key: str) -> bool:
 
 
 def ranked(keys: Iterable[str]) -> list[str]:
-    """Return the metrics except counters. Those with a `goal` come first, led by validation metrics."""
+    """Return the metrics except counters. Those with a `goal` come first, in the order of `_PRECEDENCE`."""
     return sorted((key for key in keys if not is_counter(key)), key=_importance)
 
 
-def _importance(key: str) -> int:
+def _importance(key: str) -> tuple[int, int]:
     if not goal(key):
-        return 2
-    return 0 if split_of(key) == VALIDATION else 1
+        return len(_PRECEDENCE), 0
+    numbered = _NUMBERED_SET.match(key)
+    return _PRECEDENCE.index(split_of(key)), -int(numbered[1]) if numbered else 0

@@ -77,3 +77,22 @@ def test_the_name_of_a_setting_is_a_metric_only_after_a_part_of_the_data():
 
 def test_validation_scores_come_first_and_counters_are_left_out():
     assert ranked(["epoch", "size", "acc", "global_step", "val_loss"]) == ["val_loss", "acc", "size"]
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        ["val_loss", "test_loss", "train_loss"],
+        ["dev_f1", "test_accuracy", "loss"],
+        ["Loss/Validation", "Accuracy/Test", "Loss/Train"],
+        ["valacc", "testloss", "trainloss"],
+        ["va_loss", "te_acc", "tr_loss"],
+        ["evaluation_loss", "held-out error", "value_loss"],
+        ["cv_score", "holdout_score", "cv_train_score"],
+        ["train/val_loss", "eval_test_loss", "eval_train_loss"],
+        ["oof_rmse", "test2_rmse", "latest_rmse"],
+        ["validation_1-logloss", "validation_0-logloss"],
+    ],
+)
+def test_unseen_data_ranks_before_the_training_data(keys):
+    assert ranked(reversed(keys)) == keys
