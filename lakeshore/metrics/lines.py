@@ -14,6 +14,7 @@ from itertools import pairwise, starmap
 from operator import itemgetter
 from typing import Any, Final
 
+from lakeshore.metrics.counts import with_plain_counts
 from lakeshore.metrics.forms import form_of
 from lakeshore.metrics.layout import FIRST_NUMBER, NOTHING, Layout, Pair, position
 from lakeshore.metrics.names import (
@@ -27,6 +28,7 @@ from lakeshore.metrics.names import (
     key_of,
     split_in,
 )
+from lakeshore.metrics.orders.rewrite import in_usual_order
 from lakeshore.metrics.pairs import LEVEL, MOST_WORDS, pairs_in
 from lakeshore.metrics.phrases import EVENT, FILLER, without_phrases
 from lakeshore.metrics.tables import headers_in
@@ -105,6 +107,10 @@ _BARE_AXES: Final = {
 """The axis of each bare counter without a total, as XGBoost, CatBoost and PyTorch's tutorial print them."""
 _BEFORE_LABEL: Final = re.compile(r".*(?:\b(?:INFO|DEBUG)\b(?::[\w.]+:)?|\0:\0)")
 """Matches the time, the level and the logger at the start of a log record."""
+_WITH_UNIT: Final = re.compile(
+    r"(?<=\0) (?:ms|us|s|sec|min|h|[KMG]i?B)\b|\b(?:\w+ ?[:=]|[tT]ime) *\0(?:[kKMBGT]|[hm][\dms]*)\b"
+)
+"""Matches a unit, or the name of a number that its unit makes unreadable. Units change within a loop."""
 _NAMED_LABEL: Final = re.compile(
     r"\b(?:model|method|optimizer|arch|classifier|algorithm|kernel)['\"]? ?[:=] ?['\"]?([^\W\d]\w*)",
     re.IGNORECASE,
@@ -133,9 +139,10 @@ def read_line(line: str) -> tuple[Layout, Sequence[str]]:
     if known is None:
         if not _has_cue(shape):
             return NOTHING, ()
-        shorter = _ID.sub("~", line)  # every id would give its line a new shape
-        if shorter != line:
-            return read_line(shorter)
+        simpler = _ID.sub("~", line)  # every id would give its line a new shape
+        simpler = with_plain_counts(simpler)
+        if simpler != line:
+            return read_line(simpler)
         if len(_shapes) >= _MOST_SHAPES:
             _shapes.clear()
         known = _shapes[shape] = _analysis(line, shape)
@@ -144,7 +151,7 @@ def read_line(line: str) -> tuple[Layout, Sequence[str]]:
     if layout is not None:
         return layout, parts[1::2]
     numbers = [_without_commas(number) if "," in number else number for number in parts[1::2]]
-    return _layout_of("\0".join(parts[::2])), numbers
+    return _layout_of_parts(parts), numbers
 
 
 def _has_cue(shape: bytes) -> bool:
@@ -174,7 +181,7 @@ def _analysis(line: str, shape: bytes) -> tuple[_Cut, Layout | None]:
         slices = starmap(slice, pairwise([0, *edges, len(shape)]))
         cut = itemgetter(*slices)
     parts = cut(line)
-    layout = _layout_of("\0".join(parts[::2]))
+    layout = _layout_of_parts(parts)
     # A shape hides which digits a name has (top1, top5), and all characters that are not ASCII.
     names = layout.label + "".join(pair.key for pair in layout.pairs) + repr(layout.headers)
     may_differ = any(map(str.isdigit, names)) or b"?" in shape
@@ -188,8 +195,12 @@ def _uncut(line: str) -> Sequence[str]:
     return (line,)
 
 
+def _layout_of_parts(parts: Sequence[str]) -> Layout:
+    return _layout_of("\0".join(parts[::2]), tuple(map(str.isdigit, parts[1::2])))
+
+
 @lru_cache(maxsize=512)
-def _layout_of(template: str) -> Layout:
+def _layout_of(template: str, wholes: tuple[bool, ...]) -> Layout:
     trial = _TRIAL.search(template)
     if trial:
         return _trial_layout(template, trial)
@@ -204,7 +215,7 @@ def _layout_of(template: str) -> Layout:
     if "\0" not in template:
         headers = headers_in(template)
         return Layout(headers=headers) if headers else NOTHING
-    masked = _masked(template)
+    template, masked = in_usual_order(template, _masked(template), wholes)
     counters, text = _counters(template, masked)
     unnamed = _UNNAMED.fullmatch(text)
     if unnamed:
@@ -284,6 +295,7 @@ def _label(template: str, text: str, first: Pair) -> str:
     prefix = _BEFORE_LABEL.match(head)
     if prefix:
         head = head[prefix.end() :]
+    head = _WITH_UNIT.sub("", head)
     name = {*re.split(r"[\W_]+", first.key), first.key}
     words = re.findall(r"(?<![\w~\0])[^\W\d]\w*", head.lower().replace("²", "2"))
     words = [word for word in words if word not in name and not first.key.endswith(f"_{word}")]

@@ -24,6 +24,8 @@ _WORD: Final = r"[^\W\d][\w/@^.\-]*(?:'s|\([A-Za-z]+\))?"
 _NAME: Final = re.compile(rf"(?<![\w/@.\-])({_WORD}(?: {_WORD})*)(['\"]?)[ \t]*([:=│|]|(?<=\s))\s*['\"]?$")
 _NAME_CHARACTERS: Final = 120
 _UNIT: Final = re.compile(r"%| ?(ms|us|s|sec|min|h|[KMG]i?B)\b")
+_SUFFIX: Final = re.compile(r"(?:[kKMBGTm]|[hm]\d[\dms]*|(?:_\d{3})+)\b(?! ?[:=] ?\0)| ?[x*\u00d7] ?\0\^")
+"""Matches the rest of a number such as ``1.5k`` or ``2m30s``, which is not a part of the next name."""
 _CONTINUES: Final = re.compile(r"[\w\0/+]|[.:,-][\0\d]|[.-]\w|[-/] ?\0| ?(?:-+>|→) ?\0")
 """Matches what follows a former value, or a part of a date, a time, a version, a fraction or a name."""
 _MORE_VALUES: Final = re.compile(r"(?:%? ?/ ?\0){1,4}|%? ?\(\0%?\)")
@@ -99,6 +101,9 @@ def _named_numbers(text: str, *, is_counted: bool) -> Iterator[tuple[int, Pair]]
             end = percentage.end()
         elif unit:
             end = unit.end()
+        elif suffix := _SUFFIX.match(text, end):
+            end = suffix.end()
+            continue
         elif _CONTINUES.match(text, end):
             continue
         pair = None if name is None else _named(name, is_counted=is_counted)

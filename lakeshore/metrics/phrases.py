@@ -85,7 +85,7 @@ def split_marks(text: str, start: int) -> list[tuple[int, str]]:
 def shared_names(text: str, n_values: int) -> list[str]:
     """Return a name for each value after a text such as ``train/val loss: ``, or none if they are unclear."""
     clause = re.split(r"[,;|\0]", text)[-1]
-    names = [key_of(name) for name in clause.strip(" :=").split("/")]
+    names = [key_of(name) for name in clause.strip(" :=([").split("/")]
     if len(names) == n_values and all(is_score(name) and name.count("_") == 1 for name in names):
         return names  # as in "train loss/val loss"
     for found in _ALTERNATIVES.finditer(clause):
