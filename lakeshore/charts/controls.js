@@ -2,9 +2,9 @@
 // A plot's HTML is replaced on every update, so nothing here keeps an element: the user's choices are stored by
 // cell and plot, and each new element applies them. Only whole lines may be comments, since controls.py strips them.
 (() => {
-  const TAG = "lakeshore-plot-v1";
+  const TAG = "lakeshore-plot-v2";
   if (customElements.get(TAG)) return;
-  const UNITS_X = 900, UNITS_Y = 400, STRIPS = 40, ROWS = 5, LEAST_DRAG = 12, FEW_POINTS = 16;
+  const UNITS_X = 900, UNITS_Y = 400, STRIPS = 40, ROWS = 5, LEAST_DRAG = 12;
   const sheet = new CSSStyleSheet();
   sheet.replaceSync(`
     :host{display:flex;flex-wrap:wrap;justify-content:end;align-items:center;gap:4px;padding-bottom:3px;font-size:11px;line-height:16px;white-space:nowrap}
@@ -72,32 +72,34 @@
 
   // -- lines
 
-  function parseLine([label, strides, values]) {
+  // A point is x, y and its group: the values that it stands for. See thinning.py.
+  function parseLine([label, strides, values, merged = ""]) {
     let place = 0;
-    const ys = values.split(" ");
-    return { label, points: strides.split(" ").map((stride, n) => [exact(place += Number(stride)), Number(ys[n])]) };
+    const ys = values.split(" ").map(Number), groups = merged.split(" ");
+    const points = strides.split(" ").map((stride, n) => {
+      const x = exact(place += Number(stride));
+      const [size, shift, mean] = groups[n] ? groups[n].split(",").map(Number) : [1, 0, ys[n]];
+      return [x, ys[n], { size, centre: x + shift, mean }];
+    });
+    return { label, points };
   }
 
-  // A centred Gaussian average, which does not lag behind the curve and does not depend on the density of points.
+  // A centred Gaussian average of all values, which does not lag behind the curve. It cannot be finer than the groups.
   function smoothed(points, amount, span) {
-    const finite = points.filter(([, y]) => !isNaN(y));
+    const groups = points.map(([, , group]) => group).filter(({ mean }) => !isNaN(mean));
     const gap = (points.at(-1)[0] - points[0][0]) / points.length;
-    const width = amount * gap + amount ** 2 * span / 20 || 1;
-    return points.map(([x, y]) => {
+    const finest = groups.some(({ size }) => size > 1) ? 0.7 * gap : 0;
+    const width = Math.max(finest, amount * gap) + amount ** 2 * span / 20 || 1;
+    return points.map(([x, y, own]) => {
+      if (isNaN(y)) return [x, y];
       let sum = 0, weights = 0;
-      for (const [place, value] of finite) {
-        const distance = Math.abs(place - x) / width, weight = distance < 3 ? Math.exp(-(distance ** 2) / 2) : 0;
-        sum += weight * value;
+      for (const { size, centre, mean } of groups) {
+        const distance = Math.abs(centre - x) / width, weight = distance < 3 ? size * Math.exp(-(distance ** 2) / 2) : 0;
+        sum += weight * mean;
         weights += weight;
       }
-      return [x, isNaN(y) ? y : sum / weights];
+      return [x, weights ? sum / weights : own.mean];
     });
-  }
-
-  // A long curve has only its highs and lows, at uneven distances. Their average may differ from that of all values.
-  function isUneven({ points }) {
-    const [least, most] = range(points.slice(1).map(([x], n) => x - points[n][0]));
-    return points.length > FEW_POINTS && most > 1.5 * least;
   }
 
   // Returns the values of a line within a range of x, including those at which it enters and leaves the range.
@@ -149,7 +151,7 @@
     const xName = xLabels.lastChild;
     xLabels.innerHTML = x.ticks.map((tick, n) => `<text x="${percent(x.fraction(tick))}" y="100%">${x.labels[n]}</text>`).join("");
     xLabels.append(xName);
-    if (smooth && data.lines.some(isUneven)) xName.append(" \u00b7 smoothing is approximate");
+    if (smooth && data.isSample) xName.append(" \u00b7 smoothing is approximate");
     set(yName.firstChild, { y: -11 - 7 * longest(y) }).textContent = remark;
     for (const dot of frame.querySelectorAll("circle")) dot.remove();
 

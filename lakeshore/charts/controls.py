@@ -16,10 +16,10 @@ from importlib.resources import files
 from itertools import pairwise
 from typing import Final
 
-from lakeshore.charts.lines import Point, finite
+from lakeshore.charts.lines import Line, Point, finite
 from lakeshore.charts.picture import LEFTS, Plot
 
-TAG: Final = "lakeshore-plot-v1"
+TAG: Final = "lakeshore-plot-v2"
 """The name of the element. A page keeps the first definition that it meets, which may come from a notebook
 of another release. Change the number whenever the data or the structure of the image changes."""
 _DIGITS, _MOST_DIGITS = 4, 12
@@ -49,10 +49,25 @@ def controls_html(plot: Plot, *, key: str, goal: int) -> str:
         "top": plot.y.high if plot.is_cut else None,
         "goal": goal,
         "lefts": LEFTS,
-        "lines": [[line.label, _strides(line.points), _values(line.points)] for line in plot.stacked()],
+        "lines": list(map(_line, plot.stacked())),
+        "isSample": any(line.curve.metric.is_sample for line in plot.stacked()),
     }
     text = escape(json.dumps(data, separators=(",", ":")), quote=False).replace("'", "&#39;")
     return f"<{TAG} data-plot='{text}'></{TAG}>"
+
+
+def _line(line: Line) -> list[str]:
+    """Return the label, the positions and the values of a line, and the group of each point if it has any."""
+    digits = _digits(line.points)
+    values = " ".join(f"{value:.{digits}g}" for _, value in line.points)
+    fields = [line.label, _strides(line.points), values.replace(" 0.", " .")]
+    if line.groups:
+        groups = [""] * len(line.points)
+        for index, (size, shift, mean) in line.groups.items():
+            distance = f"{shift:.0f}" if abs(shift) >= 10 else f"{shift:.2g}"
+            groups[index] = f"{size:.0f},{distance},{mean:.{digits}g}"
+        fields.append(" ".join(groups).replace(",0.", ",."))
+    return fields
 
 
 def _strides(points: Sequence[Point]) -> str:
@@ -62,11 +77,10 @@ def _strides(points: Sequence[Point]) -> str:
     return " ".join([f"{points[0][0]:.15g}", *texts])
 
 
-def _values(points: Sequence[Point]) -> str:
-    """Return the values with enough digits to zoom in on the later half, where a curve is often flat."""
+def _digits(points: Sequence[Point]) -> int:
+    """Return enough digits to zoom in on the later half, where a curve is often flat."""
     values = [value for _, value in finite(points)]
     later = values[(len(values) - 1) // 2 :]
     spread = max(later) - min(later)
     flatness = math.log10(max(map(abs, later)) / spread) if spread else 0
-    digits = min(_DIGITS + max(0, math.floor(flatness)), _MOST_DIGITS)
-    return " ".join(f"{value:.{digits}g}" for _, value in points).replace(" 0.", " .")
+    return min(_DIGITS + max(0, math.floor(flatness)), _MOST_DIGITS)

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from operator import gt
 from typing import Final
 
 from lakeshore.charts.axes import LARGEST
 from lakeshore.metrics.numbers import Metric
-from lakeshore.metrics.thinning import thinned
+from lakeshore.metrics.thinning import Group, Points, thinned
 
 COLOURS: Final = ("#2a6fdb", "#c98500", "#009e81", "#9a4f96", "#6b6b2a")
 """Distinct with any colour blindness, and 3:1 in contrast on white and black. Red is kept for failure."""
@@ -43,11 +44,12 @@ class Curve:
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """The points of one run of a curve. `is_earlier` says that another run follows it."""
+    """The points of one run of a curve, and their groups by index. `is_earlier` says that a run follows."""
 
     curve: Curve
     label: str
     points: Sequence[Point]
+    groups: Mapping[int, Group]
     is_earlier: bool = False
 
 
@@ -57,23 +59,30 @@ def stroke(style: int) -> str:
     return f"stroke='{COLOURS[style % len(COLOURS)]}'" + (f" stroke-dasharray='{dashes}'" if dashes else "")
 
 
-def points_of(metric: Metric, most: int) -> list[Point]:
-    """Return up to `most` points of a metric, with its spikes. A value that cannot be drawn becomes nan."""
-    points = zip(*thinned(metric.places, metric.points, most), strict=True)
-    return [(x, y if abs(y) < LARGEST else math.nan) for x, y in points if abs(x) < LARGEST]
-
-
-def runs_of(points: Sequence[Point]) -> list[list[Point]]:
-    """Split a curve wherever x decreases, as when a loop over settings restarts the epochs.
+def runs_of(metric: Metric, most: int) -> list[Points]:
+    """Return up to `most` points of a metric, split wherever x decreases, as when the epochs start again.
 
     Runs without a finite point are left out.
     """
-    runs: list[list[Point]] = []
-    for point in points:
-        if not runs or point[0] < runs[-1][-1][0]:
-            runs.append([])
-        runs[-1].append(point)
-    return [run for run in runs if finite(run)]
+    curve = _drawable(thinned(metric.curve, most))
+    restarts = [n for n, (before, after) in enumerate(pairwise(curve.places), 1) if after < before]
+    runs = [curve.part(start, stop) for start, stop in pairwise([0, *restarts, len(curve.places)])]
+    return [run for run in runs if not all(map(math.isnan, run.values))]
+
+
+def _drawable(curve: Points) -> Points:
+    """Leave out the places and the groups that cannot be drawn, and replace such values with nan."""
+    places: list[float] = []
+    values = []
+    groups = {}
+    for index, (place, value) in enumerate(zip(curve.places, curve.values, strict=True)):
+        if abs(place) < LARGEST:
+            group = curve.groups.get(index)
+            if group is not None and abs(group.shift) + abs(group.mean) < LARGEST:
+                groups[len(places)] = group
+            places.append(place)
+            values.append(value if abs(value) < LARGEST else math.nan)
+    return Points(places, values, groups)
 
 
 def count_runs(metric: Metric) -> int:

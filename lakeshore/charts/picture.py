@@ -15,7 +15,7 @@ from typing import Final
 from urllib.parse import quote
 
 from lakeshore.charts.axes import Axis
-from lakeshore.charts.lines import COLOURS, Line, Point, finite, points_of, runs_of, stroke
+from lakeshore.charts.lines import COLOURS, Line, Point, finite, runs_of, stroke
 from lakeshore.metrics.numbers import Metric
 
 WIDTH, HEIGHT = 340, 200
@@ -110,8 +110,8 @@ def key_html(style: int) -> str:
 
 def sparkline(metric: Metric) -> str:
     """Return a metric's last run as an image as high as a line of text, or "" if it is not yet a line."""
-    runs = runs_of(points_of(metric, 32))
-    points = finite(runs[-1]) if runs else []
+    runs = runs_of(metric, 32)
+    points = finite(list(zip(runs[-1].places, runs[-1].values, strict=True))) if runs else []
     if len(points) < 2:
         return ""
     xs, ys = zip(*points, strict=True)

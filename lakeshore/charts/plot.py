@@ -15,7 +15,7 @@ from typing import Final
 from lakeshore.charts.axes import x_axis, y_axis
 from lakeshore.charts.controls import controls_html
 from lakeshore.charts.hover import strips_html
-from lakeshore.charts.lines import COLOURS, Curve, Line, Point, count_runs, finite, points_of, runs_of
+from lakeshore.charts.lines import COLOURS, Curve, Line, Point, count_runs, finite, runs_of
 from lakeshore.charts.numbers import number
 from lakeshore.charts.picture import Plot, key_html, plot_image
 from lakeshore.metrics.names import Goal, goal, quantity, ranked, split_of
@@ -124,15 +124,15 @@ def plot_html(
 def _lines(curve: Curve, most: int) -> list[Line]:
     """Return a line for each run of a curve, with up to `most` points in all."""
     label = one_line(curve.label, _LABEL)
-    runs = runs_of(points_of(curve.metric, most))
-    if len(runs) == 1:
-        return [Line(curve, label, runs[0])]
+    runs = runs_of(curve.metric, most)
     # If some runs are not drawn, the numbers of the others are unknown.
-    is_whole = len(runs) == count_runs(curve.metric)
-    return [
-        Line(curve, f"{label}, run {n}" if is_whole else label, run, is_earlier=n < len(runs))
-        for n, run in enumerate(runs, 1)
-    ]
+    is_numbered = len(runs) > 1 and len(runs) == count_runs(curve.metric)
+    lines = []
+    for n, run in enumerate(runs, 1):
+        points = list(zip(run.places, run.values, strict=True))
+        name = f"{label}, run {n}" if is_numbered else label
+        lines.append(Line(curve, name, points, run.groups, is_earlier=n < len(runs)))
+    return lines
 
 
 def _entry(curve: Curve) -> str:

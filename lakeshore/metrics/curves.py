@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore.metrics.forms import CHECKED_COUNTS, Forms, alternates
 from lakeshore.metrics.numbers import EXACT_POINTS, MAX_KEYS, MAX_POINTS, Metric, as_float, is_number
-from lakeshore.metrics.reports import OUTLINE_POINTS, piece
-from lakeshore.metrics.thinning import thinned
+from lakeshore.metrics.pieces import Piece, piece
+from lakeshore.metrics.reports import OUTLINE_POINTS
+from lakeshore.metrics.thinning import Group, Points, thinned
 
 if TYPE_CHECKING:
     from lakeshore.metrics.layout import Pair
@@ -40,6 +41,8 @@ class _Curve:
         The points that are no longer in `waiting`, as a reader has them.
     waiting : list of float
         x and y of each new point. It is one list, so that a cancellation cannot leave half of a point.
+    groups : mapping of int to Group
+        The groups of the waiting points, if those have been downsampled.
     place, value, count
         The latest point, and the number of points so far, including those that downsampling has dropped.
     step, gap, offset : float
@@ -53,6 +56,7 @@ class _Curve:
 
     written: Metric
     waiting: list[float] = field(default_factory=list)
+    groups: Mapping[int, Group] = field(default_factory=dict)
     place: float = 0.0
     value: float = 0.0
     count: int = 0
@@ -71,17 +75,21 @@ class _Curve:
         self.value = value
         self.count += 1
         if len(self.waiting) > 2 * _MOST_WAITING:
-            self.waiting = [each for point in zip(*self.new_points(), strict=True) for each in point]
+            places, values, groups = self.new_points()
+            waiting = [each for point in zip(places, values, strict=True) for each in point]
+            self.waiting, self.groups = waiting, groups
 
-    def new_points(self) -> tuple[list[float], list[float]]:
-        """Return x and y of the waiting points. Those after `EXACT_POINTS` are downsampled."""
+    def new_points(self) -> Points:
+        """Return the waiting points. Those after `EXACT_POINTS` are downsampled."""
         n_written = self.written.index + 1
         n_exact = max(0, EXACT_POINTS - n_written)
         places, points = self.waiting[::2], self.waiting[1::2]
         share = (self.count - n_written - n_exact) / self.count
         most = max(5, round(_SAMPLE_POINTS * share))
-        places[n_exact:], points[n_exact:] = thinned(places[n_exact:], points[n_exact:], most)
-        return places, points
+        later = thinned(Points(places, points, self.groups).part(n_exact, len(points)), most)
+        places[n_exact:] = later.places
+        points[n_exact:] = later.values
+        return Points(places, points, later.groups_after(n_exact))
 
     def is_at(self, axis: str, step: float) -> bool:
         return self.step == step and self.written.axis == axis
@@ -93,6 +101,7 @@ class _Curve:
             del self.waiting[-2:]
         else:
             del self.written.places[-1:], self.written.points[-1:]
+            self.written.groups.pop(len(self.written.points), None)
             self.written.index -= 1
             self.is_whole = True
 
@@ -396,36 +405,34 @@ class Curves:
             for value in values:
                 curve.put(float(curve.count), value)
 
-    def take_pieces(self) -> list[list[Any]]:
+    def take_pieces(self) -> list[Piece]:
         """Return the new points of each curve, and consider them written."""
         pieces = []
         for key, curve in self._curves.items():
             metric = curve.written
-            places: list[float] = []
-            points: list[float] = []
+            points = Points((), (), {})
             if curve.waiting:
-                places, points = curve.new_points()
-                metric.extend(places, points)
+                points = curve.new_points()
+                metric.extend(points)
             metric.index = curve.count - 1
-            curve.waiting = []
+            curve.waiting, curve.groups = [], {}
             if curve.is_whole:
-                places = metric.places
-                points = metric.points
-            for start in range(0, len(points), _PIECE_POINTS):
-                part = slice(start, start + _PIECE_POINTS)
-                pieces.append(piece(key, metric.axis, places[part], points[part], curve.is_whole))
+                points = metric.curve
+            for start in range(0, len(points.values), _PIECE_POINTS):
+                part = points.part(start, start + _PIECE_POINTS)
+                pieces.append(piece(key, metric.axis, part, is_whole=curve.is_whole))
                 curve.is_whole = False
         self.has_news = False
         return pieces
 
-    def outline(self) -> list[list[Any]]:
+    def outline(self) -> list[Piece]:
         """Return a coarse piece for each whole curve, as of the last `take_pieces`."""
         pieces = []
         for curve in self._curves.values():
             if curve.count:
                 metric = curve.written
-                places, points = thinned(metric.places, metric.points, OUTLINE_POINTS)
-                pieces.append(piece(metric.key, metric.axis, places, points, is_whole=True))
+                points = thinned(metric.curve, OUTLINE_POINTS)
+                pieces.append(piece(metric.key, metric.axis, points, is_whole=True))
         return pieces
 
     def latest(self) -> list[list[Any]]:
@@ -477,6 +484,7 @@ def _curve_at(key: str, metric: Metric, position: _Position) -> _Curve:
     while n and metric.places[n - 1] > position.place:
         n -= 1
     kept = Metric(key, points=metric.points[:n], places=metric.places[:n], axis=metric.axis)
+    kept.groups.update(metric.curve.part(0, n).groups)
     if not n or kept.places[-1] < position.place:  # downsampling has dropped it
         kept.add(position.value, position.place)
     kept.index = int(position.n_points) - 1

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from numbers import Integral, Real
 from typing import Any, TypeGuard
 
-from lakeshore.metrics.thinning import thinned
+from lakeshore.metrics.thinning import Group, Points, thinned
 
 MAX_POINTS = 1024
 EXACT_POINTS = 100_000
@@ -78,6 +77,10 @@ class Metric:
         The maximum number of points.
     index : int
         The index of the yielded value that the latest point came from, if it was yielded.
+    groups : dict of int to Group
+        The values that downsampling has merged into a point, by the index of that point.
+    is_sample : bool
+        Whether the curve may have values that are neither among the points nor in their groups.
     """
 
     key: str
@@ -88,6 +91,13 @@ class Metric:
     axis: str = ""
     limit: int = MAX_POINTS
     index: int = -1
+    groups: dict[int, Group] = field(default_factory=dict)
+    is_sample: bool = False
+
+    @property
+    def curve(self) -> Points:
+        """The points with their groups. This is not a copy."""
+        return Points(self.places, self.points, self.groups)
 
     def add(self, value: Any, place: float | None = None) -> None:
         """Add a newer value. `place` defaults to the previous place plus one."""
@@ -98,26 +108,30 @@ class Metric:
         if len(self.points) > self.limit:
             self._thin()
 
-    def extend(self, places: Sequence[float], points: Sequence[float]) -> None:
+    def extend(self, new: Points) -> None:
         """Add one or more newer points."""
-        self.value = points[-1]
-        self.place = places[-1]
-        self.points += points
-        self.places += places
+        self.value = new.values[-1]
+        self.place = new.places[-1]
+        groups = new.groups_after(len(self.points))
+        self.points += new.values
+        self.places += new.places
+        self.groups |= groups
         if len(self.points) > self.limit:
             self._thin()
 
     def copy(self) -> Metric:
         """Return a copy that later values do not change."""
-        return replace(self, points=list(self.points), places=list(self.places))
+        return replace(self, points=list(self.points), places=list(self.places), groups=dict(self.groups))
 
     def _thin(self) -> None:
-        self.places, self.points = thinned(self.places, self.points, self.limit // 2)
+        places, values, groups = thinned(self.curve, self.limit // 2)
+        self.places, self.points, self.groups = list(places), list(values), dict(groups)
 
     def renumber(self, last: float) -> None:
         """Give up the axis, and spread the points evenly over the indexes from 0 to `last`."""
         gaps = max(1, len(self.places) - 1)
         self.places = [last * n / gaps for n in range(len(self.places))]
+        self.groups = {index: group._replace(shift=0.0) for index, group in self.groups.items()}
         self.axis = ""
         self.place = last
 

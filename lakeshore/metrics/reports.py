@@ -15,28 +15,28 @@ only the last frames. A status may also have these keys:
 
 Four other values may precede a status. The key that marks them comes first:
 
-- ``{"points": pieces}``: the new points. A piece is ``[key, axis, data, is_whole]``. The data is all x values
-  and then all y values, as little-endian doubles. A whole piece replaces the curve.
-- ``{"outline": pieces}``: a coarse version of each whole curve, for readers of many jobs.
+- ``{"points": pieces, "groups": groups}``: the new points. A piece is ``[key, axis, data, is_whole]``. The
+  groups of each piece are in a separate list, which earlier releases neither write nor read. See
+  `lakeshore.metrics.pieces`.
+- ``{"outline": pieces, "groups": groups}``: a coarse version of each whole curve, for readers of many jobs.
 - ``{"saved": tag, "curves": positions}``: where the curves stood when the checkpoint with this tag was saved.
 - ``{"drop": keys}``: the former keys of curves that were renamed.
 """
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
-from typing import Any, Final
+from itertools import chain, islice, repeat
+from typing import Any, Final, TypeVar
 
 from lakeshore.metrics.hints import HINTS
 from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import MAX_GOALS, MAX_KEYS, MAX_POINTS, Metric, Progress, as_float, is_number
+from lakeshore.metrics.pieces import Piece, points_in
 from lakeshore.metrics.usage import Usage
 
 OUTLINE_POINTS: Final = 64
-_POINT_BYTES: Final = 16
 _ENTRY_BYTES: Final = 36
 """The packed size of a piece or of a latest value, without its key and its points."""
 _GOAL_BYTES: Final = 4
@@ -47,20 +47,16 @@ _SMALL_BYTES: Final = 3800
 _LARGE_BYTES: Final = 512 * 1024
 """The room in any other value. It must fit into one frame, since earlier releases read frames singly."""
 _USAGE_TYPES: Final = frozenset({int, float, bool, type(None)})
-
-
-def piece(key: str, axis: str, places: Sequence[float], points: Sequence[float], is_whole: bool) -> list[Any]:
-    """Encode a part of a curve."""
-    return [key, axis, struct.pack(f"<{2 * len(points)}d", *places, *points), is_whole]
+_Entry = TypeVar("_Entry", bound=Sequence[Any])
 
 
 def reports_of(
     progress: Progress | None,
     usage: Usage | None,
     *,
-    points: list[list[Any]],
+    points: list[Piece],
     mark: dict[str, Any] | None,
-    outline: list[list[Any]],
+    outline: list[Piece],
     latest: list[list[Any]],
     is_logged: bool,
     goals: Mapping[str, float],
@@ -88,12 +84,12 @@ def reports_of(
         of_status["waiting"] = waiting.encode("utf-8", "replace")[:_WAITING_BYTES].decode(errors="ignore")
         status_room -= _WAITING_BYTES
 
-    parts: list[dict[str, Any]] = [{"points": some} for some in _batches(points, _LARGE_BYTES)]
+    parts = [_with_pieces("points", some) for some in _batches(points, _LARGE_BYTES)]
     if mark:
         parts.append(mark)
     if renamed:
         parts.append({"drop": list(renamed)})
-    parts += [{"outline": some} for some in _batches(outline, room)]
+    parts += [_with_pieces("outline", some) for some in _batches(outline, room)]
     if latest:
         parts += [{"latest": some, **of_status} for some in _batches(latest, status_room)]
     else:
@@ -113,14 +109,18 @@ def _progress_fields(progress: Progress | None) -> dict[str, Any]:
     return fields
 
 
-def _batches(entries: list[list[Any]], room: int) -> Iterator[list[list[Any]]]:
-    batch: list[list[Any]] = []
+def _with_pieces(kind: str, pieces: list[Piece]) -> dict[str, Any]:
+    entries = [[each.key, each.axis, each.data, each.is_whole] for each in pieces]
+    return {kind: entries, "groups": [each.groups for each in pieces]}
+
+
+def _batches(entries: list[_Entry], room: int) -> Iterator[list[_Entry]]:
+    batch: list[_Entry] = []
     used = 0
     for entry in entries:
-        key, _, data, _ = entry
-        size = len(key.encode()) + _ENTRY_BYTES
-        if type(data) is bytes:
-            size += len(data)
+        size = len(entry[0].encode()) + _ENTRY_BYTES
+        if isinstance(entry, Piece):
+            size += len(entry.data) + len(entry.groups)
         if batch and used + size > room:
             yield batch
             batch = []
@@ -189,7 +189,7 @@ class Reported:
         dropped = report.get("drop")
         if type(dropped) is list:
             self.curves = {key: metric for key, metric in self.curves.items() if key not in dropped}
-        self._take_pieces(report.get("outline" if self.is_coarse else "points"))
+        self._take_pieces(report.get("outline" if self.is_coarse else "points"), report.get("groups"))
         self._take_latest(report.get("latest"))
         if "goals" in report:
             self.goals = _goals_in(report["goals"])
@@ -203,15 +203,16 @@ class Reported:
             self.waiting = waiting if type(waiting) is str else None
             self.hint = HINTS.get(str(report.get("unplotted")))
 
-    def _take_pieces(self, pieces: Any) -> None:
-        for key, axis, data, is_whole in _entries(pieces):
-            if type(data) is not bytes or not data or len(data) % _POINT_BYTES:
+    def _take_pieces(self, pieces: Any, groups: Any) -> None:
+        of_pieces = chain(groups if type(groups) is list else (), repeat(None))
+        for (key, axis, data, is_whole), packed_groups in zip(_entries(pieces), of_pieces, strict=False):
+            points = points_in(data, packed_groups)
+            if points is None:
                 continue
             metric = self._curve(key, axis, is_new=is_whole is True)
             if metric is not None:
-                n = len(data) // _POINT_BYTES
-                values = struct.unpack(f"<{2 * n}d", data)
-                metric.extend(values[:n], values[n:])
+                metric.extend(points)
+                metric.is_sample |= packed_groups is None  # an earlier release may have downsampled it
 
     def _take_latest(self, latest: Any) -> None:
         for key, axis, place, value in _entries(latest):
@@ -223,6 +224,7 @@ class Reported:
             # A coarse reader skips the points, so it builds its curve from the statuses that it sees.
             if not metric.points or (self.is_coarse and place != metric.place):
                 metric.add(value, place)
+                metric.is_sample = True
             metric.value = value  # the points are floats, but this may be an int
 
     def _curve(self, key: str, axis: str, *, is_new: bool = False) -> Metric | None:

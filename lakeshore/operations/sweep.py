@@ -108,6 +108,7 @@ class SweepJob:
     last_changes: dict[str, LastChange] = field(default_factory=dict)
     _settings: dict[str, Any] | None = None
     _yielded: dict[str, Metric] = field(default_factory=dict)
+    _has_skipped: bool = False
     _yielded_progress: Progress | None = None
     _reported: Reported = field(default_factory=lambda: Reported(is_coarse=True))
 
@@ -180,11 +181,14 @@ class SweepJob:
     def take_frames(self, values: Frames, reports: Frames) -> None:
         """Apply frames from the journal of yielded values, and from the progress journal."""
         for seq, data in values:
+            self._has_skipped |= seq > self.cursor + 1 and bool(self._yielded)
             self.cursor = seq
             if data.startswith(VALUE):
                 self._take_value(frame_in(data).body, seq - self.first)
             elif starts_attempt(data):
                 self._yielded, self._yielded_progress, self.first = {}, None, seq + 1
+        for metric in self._yielded.values():
+            metric.is_sample = self._has_skipped
         for seq, data in reports:
             self.progress_cursor = seq
             if starts_attempt(data):
@@ -198,6 +202,7 @@ class SweepJob:
     def complete(self, values: Frames, reports: Frames) -> None:
         """Apply a sample of all frames of the finished job, which includes the last ones, and its result."""
         before, first, self._yielded = self._yielded, self.first, {}
+        self._has_skipped = False
         self._reported = Reported(is_coarse=True)
         self.take_frames(values, _from_last_outline(reports))
         # If `first` has changed, the earlier metrics belong to another attempt.

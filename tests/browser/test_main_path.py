@@ -12,7 +12,7 @@ README = Path(__file__).parents[2] / "README.md"
 BUSY = "import os\nprint('busy')\nwhile not os.path.exists({path!r}):\n    time.sleep(0.05)"
 IS_UNCOVERED = """() => {
     const view = document.querySelector('.lakeshore-view');
-    const labels = [...view.querySelectorAll('lakeshore-plot-v1')]
+    const labels = [...view.querySelectorAll('lakeshore-plot-v2')]
         .map(plot => plot.shadowRoot?.querySelector('label'));
     const shown = [view.querySelector('th'), view.querySelector('tr:last-child td'), ...labels];
     return labels.length && shown.every(element => {

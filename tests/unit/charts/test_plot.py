@@ -23,6 +23,7 @@ from lakeshore.charts.picture import sparkline
 from lakeshore.charts.plot import grouped, metrics_html, plot_html
 from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import Metric
+from lakeshore.metrics.thinning import Points
 from lakeshore.notebook.panels.plot_script import PlotScript
 
 HOSTILE = "</text></svg>\"'><script>alert(1)</script>&\u202e\x00\ud800\uffff"
@@ -141,7 +142,7 @@ def test_a_spike_among_a_million_points_is_drawn_and_can_be_read() -> None:
     loss = Metric("loss", axis="step")
     for start in range(0, 1_000_000, 50_000):
         steps = range(start, start + 50_000)
-        loss.extend(steps, [7.5 if step == 654_321 else 1 + step % 7 / 10 for step in steps])
+        loss.extend(Points(steps, [7.5 if step == 654_321 else 1 + step % 7 / 10 for step in steps], {}))
     html = metrics_html({"loss": loss})
     assert "from 1 to 7.5" in html and "step 654,321\nloss: 7.5" in hovers(html)
     assert len(html) < 7000

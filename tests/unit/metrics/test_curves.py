@@ -13,7 +13,7 @@ from lakeshore import wire
 from lakeshore.metrics.numbers import EXACT_POINTS, MAX_KEYS, MAX_POINTS, Progress, add_numbers
 from lakeshore.metrics.recorder import Recorder
 from lakeshore.metrics.reports import Reported
-from lakeshore.metrics.thinning import thinned
+from lakeshore.metrics.thinning import Points, thinned
 from lakeshore.metrics.usage import Usage
 from lakeshore.planes.base import FRAME_BYTES
 
@@ -31,7 +31,7 @@ def reader_of(reports, **options):
 )
 def test_thinning_keeps_the_ends_and_the_extremes(curve, most):
     places, points = zip(*curve)
-    kept = list(zip(*thinned(places, points, most)))
+    kept = list(zip(*thinned(Points(places, points, {}), most)[:2]))
     rest = iter(map(repr, curve))
     assert len(kept) <= most and all(repr(point) in rest for point in kept)
     assert repr((kept[0], kept[-1])) == repr((curve[0], curve[-1]))
@@ -115,7 +115,9 @@ FIELDS = (
     | st.lists(SCALARS, max_size=10)
     | st.lists(st.tuples(st.just("a"), st.just(""), SCALARS, SCALARS).map(list))
 )
-KEYS = st.sampled_from(["done", "total", "note", "left", "usage", "latest", "points", "outline", "logged"])
+KEYS = st.sampled_from(
+    ["done", "total", "note", "left", "usage", "latest", "points", "outline", "logged", "groups"]
+)
 
 
 @pytest.mark.slow

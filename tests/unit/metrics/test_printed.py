@@ -11,7 +11,7 @@ from lakeshore.metrics.names import Goal, goal, quantity
 from lakeshore.metrics.numbers import add_numbers
 from lakeshore.metrics.recorder import Recorder
 from lakeshore.metrics.reports import Reported
-from lakeshore.metrics.thinning import thinned
+from lakeshore.metrics.thinning import Points, thinned
 
 
 def read(lines):
@@ -309,7 +309,7 @@ def test_a_yielded_epoch_that_goes_back_begins_a_new_line():
 
 
 def test_downsampling_keeps_both_ends_of_each_line():
-    kept, _ = thinned(list(range(1000)) * 3, [n % 7 for n in range(3000)], 32)
+    kept = thinned(Points(list(range(1000)) * 3, [n % 7 for n in range(3000)], {}), 32).places
     assert len(kept) <= 32
     assert (kept.count(0), kept.count(999)) == (3, 3)
 
