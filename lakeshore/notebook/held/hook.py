@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.auto.requests import Requests
+from lakeshore.notebook.last_job import LastJob
 from lakeshore.patching import Patches, tolerating
 from lakeshore.shipping.returned import has_pending
 
@@ -31,10 +32,13 @@ class StatementHook:
     ----------
     ledger : Ledger or None
         None until the first cell has run as a job.
+    last_job : LastJob
+        Restores ``_lakeshore`` for the first statement that uses it.
     """
 
     def __init__(self, shell: Any, unloaded: Unloaded) -> None:
         self.ledger: Ledger | None = None
+        self.last_job = LastJob(shell)
         self._shell = shell
         self._unloaded = unloaded
         self._told_cell: object = None
@@ -72,7 +76,21 @@ class StatementHook:
         return result is not None and self._requests is not None and self._requests.is_users_cell(result.info)
 
     def _wrapped(self, run_code: _RunCode) -> _RunCode:
-        return self._with_notes(self._prepared(self._with_files(run_code)))
+        return self._with_last_job(self._with_notes(self._prepared(self._with_files(run_code))))
+
+    def _with_last_job(self, run_code: _RunCode) -> _RunCode:
+        @functools.wraps(run_code)
+        async def with_last_job(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
+            if self._requests is not None:
+                try:
+                    with tolerating("restore _lakeshore"):
+                        self.last_job.restore_for(code)
+                except KeyboardInterrupt as error:
+                    self._fail(result, error)
+                    return True
+            return await run_code(code, result, **kwargs)
+
+        return with_last_job
 
     def _with_notes(self, run_code: _RunCode) -> _RunCode:
         @functools.wraps(run_code)

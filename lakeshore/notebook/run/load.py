@@ -50,9 +50,12 @@ def _jobs(shell: Any, options: argparse.Namespace, names: dict[str, Any]) -> tup
             options.ref = shlex.quote(name_of(plane, ids[-1]) or ids[-1])
             return plane, ids
         options.ref = "_lakeshore"
+        session.hook.last_job.restore()
+        names = shell.user_ns
     if options.ref == "_lakeshore" and options.ref not in names:
         raise UsageError(
-            "this kernel has not started a job. Pass a job's id or name, as in %lakeshore load JOB. To list "
-            "jobs, run %lakeshore ls."
+            "this notebook has not started a job in this store. If its jobs ran on a host, connect to that "
+            "first. Otherwise pass a job's id or name, as in %lakeshore load JOB. To list jobs, run "
+            "%lakeshore ls."
         )
     return find_sweep(shell, options.ref, names)
