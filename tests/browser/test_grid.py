@@ -39,6 +39,12 @@ for epoch in range(cfg.epochs):
     optimizer.step()
     print(f"epoch {{epoch}}: loss {{loss.item():.4f}}")
 """
+ALIGNED = """() => {
+    const tops = (selector) =>
+        [...document.querySelectorAll(selector)].map((each) => each.getBoundingClientRect().top);
+    const rows = tops(".lakeshore-rows tbody tr");
+    return tops(".lakeshore-loads button").filter((top, n) => Math.abs(top - rows[n]) < 3).length === 3;
+}"""
 
 
 def test_a_sweep_shows_its_live_table_is_extended_and_gives_its_best_model(project: Project) -> None:
@@ -63,3 +69,32 @@ def test_a_sweep_shows_its_live_table_is_extended_and_gives_its_best_model(proje
     assert project.states() == ["succeeded"] * 3
     expect(front.cell("%lakeshore load")).to_contain_text("cfg.lr = 0.5")
     assert front.execute("print(optimizer.param_groups[0]['params'][0] is model.weight)").strip() == "True"
+
+
+def test_the_button_beside_a_row_loads_that_job_also_after_sorting(project: Project) -> None:
+    front = project.front
+    project.open(
+        "lr = 0",
+        "%%lakeshore run gpu --grid lr=[1,2,3]\n"
+        "weight = 10 * lr\n"
+        "assert lr != 2, 'a message that needs several lines in the table, ' * 3\n"
+        "for step in range(1000):\n"
+        "    print(f'step {step} loss {4 - lr + (step % 50 == 25)}')",
+    )
+    front.run(0, 1, 2)
+    view = front.output(2).locator(".lakeshore-view")
+    expect(view).to_contain_text("3 of 3 finished", timeout=under_load(120_000))
+    buttons = view.get_by_role("button", name="Load", exact=True)
+    rows = view.locator("tbody tr")
+    buttons.first.click()
+    expect(view).to_contain_text("lr = 1")
+    assert front.execute("print(weight)").strip() == "10"
+    front.page.wait_for_function(ALIGNED)
+
+    best = rows.last.locator(".lk-id").inner_text()
+    view.get_by_role("button", name="loss", exact=True).click()
+    expect(rows.first).to_contain_text(best)
+    expect(buttons.first).to_have_attribute("title", f"Load job {best}")
+    buttons.first.click()
+    expect(view).to_contain_text("lr = 3")
+    assert front.execute("print(weight)").strip() == "30"

@@ -102,22 +102,12 @@ class StreamView(PlotView):
         body.add_class("lakeshore-content")
         labels = {gesture: _LABELS[gesture] for gesture in _LABELS if gesture in gestures}
         super().__init__([body], css=_CSS + css, labels=labels)
-        self._report: ipywidgets.HTML | None = None
 
     def offer_load(self) -> None:
         """Show the "Load variables" button, even after `retire`."""
         self.add_class("lakeshore-kept")
 
-    def report(self, html: str) -> None:
-        """Show the outcome of a click below the buttons. `html` must be safe, since it is not escaped."""
-        if self._report is None:
-            self._report = ipywidgets.HTML(layout=ipywidgets.Layout(margin="4px 0 0"))
-            self.children = (*self.children, self._report)
-        self._report.value = html
-
     def resume(self) -> None:
         """Undo `retire`, `offer_again`, `offer_load` and `report`."""
         self.remove_class("lakeshore-kept")
-        if self._report is not None:
-            self._report.value = ""
         super().resume()

@@ -1,6 +1,7 @@
 """The widget for many jobs: a table whose headings are buttons, using plain ipywidgets 7 or 8.
 
 The headings and the rows share one grid. The rows are a single HTML element that inherits the grid's columns.
+If the rows have buttons, those are in a column of their own, and both inherit the grid's rows.
 """
 
 from __future__ import annotations
@@ -34,6 +35,16 @@ _CSS = (
     ".lakeshore-grid>button:focus-visible{outline-offset:-2px}"
     ".lakeshore-pages{align-items:center;gap:6px;overflow:visible}"
     ".lakeshore-pages .widget-label{font-size:12px}"
+    f".lakeshore-loads,.lakeshore-loadable :is({_GRIDS}):not(tr){{grid-template-rows:subgrid;grid-row:1/-1}}"
+    f".lakeshore-loadable{_ROWS}{{grid-area:2/2/-1/-1!important;align-self:stretch}}"
+    ".lakeshore-loadable>button:first-child{grid-column:2}"
+    ".lakeshore-grid>.lakeshore-loads{display:grid;grid-area:2/1/-1;align-self:stretch;margin:0;"
+    "padding:0 10px 0 0;overflow:visible}"
+    ".lakeshore-loads>button{height:17px;line-height:15px;font-size:11px;padding:0 7px;color:inherit;"
+    "background:transparent;box-shadow:none;border:1px solid rgba(128,128,128,.4);border-radius:4px}"
+    ".lakeshore-loads>button:hover:enabled{border-color:currentColor}"
+    ".lakeshore-view .lakeshore-loads>button:focus-visible{outline-offset:-2px}"
+    ".lakeshore-loads.jupyter-widgets-disconnected{display:none!important}"
     # The arrow is placed in the padding, so that column widths do not change.
     ".lakeshore-grid>button:is(.lakeshore-up,.lakeshore-down)::after{position:absolute;margin-left:2px}"
     ".lakeshore-up::after{content:'\\2191'}.lakeshore-down::after{content:'\\2193'}"
@@ -54,6 +65,9 @@ class SweepView(PlotView):
     ----------
     head, rows : str
         The header and the table rows. Each change sends one message.
+    loads : list of (str, bool)
+        For each row, the id of its job and whether its "Load" button is enabled. A click is the gesture
+        ``"load ID"``. The buttons change with the next `rows`, so that none is ever beside another job.
     columns : list of (str, str, bool)
         Each column's key, heading, and whether it holds text. A click on it is the gesture ``"sort KEY"``.
         The column with the key ``"notes"`` takes the remaining width.
@@ -71,7 +85,6 @@ class SweepView(PlotView):
     """
 
     head = html_part("_head", "The header above the table.")
-    rows = html_part("_rows", "The HTML table. Its own headings are visible only to screen readers.")
     code = html_part("_code", "The changes in the code.")
 
     def __init__(self, *, css: str = "", gestures: Sequence[str] = tuple(_LABELS)) -> None:
@@ -80,6 +93,9 @@ class SweepView(PlotView):
         self._rows.add_class("lakeshore-rows")
         self._grid = ipywidgets.GridBox([self._rows])
         self._grid.add_class("lakeshore-grid")
+        self.loads: list[tuple[str, bool]] = []
+        self._load_buttons: dict[str, Any] = {}
+        self._load_column: Any = None
         self._headings: dict[str, Any] = {}
         self._shared = {"layout": layout(width="auto", margin="0"), "style": ipywidgets.ButtonStyle()}
         self._previous, self._next = (
@@ -113,6 +129,38 @@ class SweepView(PlotView):
         super().on_gesture(callback)
 
     @property
+    def rows(self) -> str:
+        """The HTML table. Its own headings are visible only to screen readers."""
+        return str(self._rows.value)
+
+    @rows.setter
+    def rows(self, html: str) -> None:
+        self._rows.value = html
+        if self.loads and self._load_column is None:
+            self._load_column = ipywidgets.Box()
+            self._load_column.add_class("lakeshore-loads")
+            self._grid.add_class("lakeshore-loadable")
+            self._arrange()
+        if self._load_column is not None:
+            self._show_loads()
+
+    def _show_loads(self) -> None:
+        # A job keeps its button, so a click that waits for a cell still loads the job that it was meant for.
+        old, self._load_buttons = self._load_buttons, {}
+        for id, is_enabled in self.loads:
+            button = self._load_buttons[id] = old.pop(id) if id in old else self._load_button(id)
+            button.disabled = not is_enabled
+        self._load_column.children = list(self._load_buttons.values())
+        self._grid.layout.grid_template_rows = f"repeat({len(self.loads) + 1}, auto)"
+        for button in old.values():
+            button.close()
+
+    def _load_button(self, id: str) -> Any:
+        button = ipywidgets.Button(description="Load", tooltip=f"Load job {id}", **self._shared)
+        button.on_click(lambda _: self._callback(f"load {id}"))
+        return button
+
+    @property
     def columns(self) -> list[tuple[str, str, bool]]:
         """Each column's key, heading, and whether it holds text."""
         return self._columns
@@ -128,9 +176,16 @@ class SweepView(PlotView):
                 heading.on_click(lambda _, key=key: self._callback(f"sort {key}"))
                 if is_text:
                     heading.add_class("lakeshore-text")
-        widths = ("1fr" if key == "notes" else "max-content" for key, _, _ in columns)
+        self._arrange()
+
+    def _arrange(self) -> None:
+        widths = ["1fr" if key == "notes" else "max-content" for key, _, _ in self._columns]
+        children = [*(self._headings[key] for key, _, _ in self._columns), self._rows]
+        if self._load_column is not None:  # on the left, where a wide table does not scroll it out of view
+            widths.insert(0, "max-content")
+            children.append(self._load_column)
         self._grid.layout.grid_template_columns = " ".join(widths)
-        self._grid.children = [*(self._headings[key] for key, _, _ in columns), self._rows]
+        self._grid.children = children
 
     @property
     def sort(self) -> tuple[str, bool]:

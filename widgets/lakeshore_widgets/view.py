@@ -77,6 +77,7 @@ class View(ipywidgets.VBox):  # type: ignore[misc]  # ipywidgets has no types
         super().__init__([style_sheet, *content, row], layout=layout(margin="2px 0"))
         self.add_class("lakeshore-view")
         self._notice: Any = None
+        self._report: ipywidgets.HTML | None = None
 
     def on_gesture(self, callback: Callable[[str], Any]) -> None:
         """Call ``callback(gesture)`` on each click, in the thread that receives the widget message."""
@@ -111,6 +112,13 @@ class View(ipywidgets.VBox):  # type: ignore[misc]  # ipywidgets has no types
         data = {"application/javascript": notice.script(text, id=self.model_id, refused=refused)}
         self._notice.outputs = ({"output_type": "display_data", "data": data, "metadata": {}},)
 
+    def report(self, html: str) -> None:
+        """Show the outcome of a click below the buttons. `html` must be safe, since it is not escaped."""
+        if self._report is None:
+            self._report = ipywidgets.HTML(layout=ipywidgets.Layout(margin="4px 0 0"))
+            self.children = (*self.children, self._report)
+        self._report.value = html
+
     def retire(self) -> None:
         """Remove the buttons, and show the whole content."""
         if self._notice is not None:
@@ -123,7 +131,9 @@ class View(ipywidgets.VBox):  # type: ignore[misc]  # ipywidgets has no types
         self.retire()
 
     def resume(self) -> None:
-        """Undo `retire` and `offer_again`."""
+        """Undo `retire`, `offer_again` and `report`."""
+        if self._report is not None:
+            self._report.value = ""
         self.remove_class("lakeshore-again")
         self.remove_class("lakeshore-ended")
 

@@ -235,8 +235,9 @@ class Panel:
 
     def _on_gesture(self, gesture: str) -> None:
         """Pass a button click or method call to the UI thread. Safe to call from any thread."""
-        if gesture == "load":
-            self._load()
+        action, _, id = gesture.partition(" ")
+        if action == "load":
+            self._load(id or self.id)
             return
         if self._settled.is_set():
             if gesture in ("cancel", "detach", "freeze"):
@@ -253,12 +254,12 @@ class Panel:
         elif gesture in ("freeze", "detach"):
             self._settled.set()
 
-    def _load(self) -> None:
-        """Load the job's variables in the clicking thread. The UI thread could do so while a cell runs."""
+    def _load(self, id: str) -> None:
+        """Load a job's variables in the clicking thread. The UI thread could do so while a cell runs."""
         from lakeshore.notebook.variables import load_on_click  # imported lazily, since few panels need it
 
         self._report("loading\u2026")
-        self._report(*load_on_click(get_ipython(), self._feed.plane, self.id))
+        self._report(*load_on_click(get_ipython(), self._feed.plane, id))
 
     def _report(self, *lines: str) -> None:
         self._reports.append(list(lines))

@@ -26,6 +26,7 @@ from lakeshore.operations.best_values import Extremes
 from lakeshore.operations.code_changes import CodeChange, code_changes
 from lakeshore.operations.continuations import continuation_notes
 from lakeshore.operations.ranking import Column, Ranking, sorted_rows
+from lakeshore.operations.saving import is_cell, may_have_snapshots
 from lakeshore.operations.sweep import SweepJob
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import one_line, precise_duration, size, timestamp
@@ -135,6 +136,7 @@ class Parts(NamedTuple):
     choices: tuple[list[tuple[str, str]], str]
     columns: list[tuple[str, str, bool]]
     sort: tuple[str, bool]
+    loads: list[tuple[str, bool]]
     rows: str
     page: tuple[int, int, int]
     has_failed: bool
@@ -160,12 +162,20 @@ def live_parts(state: SweepState, now: float) -> Parts:
         choices=choices,
         columns=[(column.key, column.title, column.is_text) for column in view.columns],
         sort=(state.sort, state.is_descending),
+        loads=_loads(state, jobs),
         rows=f"{start}>{_table(view, jobs, roles=True)}</div>",
         page=(first + 1, first + len(jobs), len(view.jobs)),
         has_failed=view.counts[State.FAILED] > 0,
         rank=view.rank,
         code=f"{start}>{code}</div>" if code else "",
     )
+
+
+def _loads(state: SweepState, shown: Sequence[SweepJob]) -> list[tuple[str, bool]]:
+    """Return each shown job with whether it may have variables, or nothing if no job runs a cell."""
+    if not any(is_cell(job.row or {}) for job in state.jobs):
+        return []
+    return [(job.id, may_have_snapshots(job.row or {})) for job in shown]
 
 
 def sweep_record(state: SweepState, now: float) -> str:
