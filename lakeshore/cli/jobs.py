@@ -33,7 +33,7 @@ from lakeshore.cli.options import (
 from lakeshore.cli.output import FAILED, answer, progress_bar
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation, WaitTimeout
 from lakeshore.operations import actions, wait
-from lakeshore.operations.find import MAX_NAMES, find_ids, queue_not_found, rows_of
+from lakeshore.operations.find import MAX_NAMES, find_ids, full_id, queue_not_found, rows_of
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import inventories_of
 from lakeshore.operations.senders import check_one_notebook
@@ -117,6 +117,8 @@ def list_jobs(
         raise typer.BadParameter(
             f"{queue!r} is a state, not a queue. Use --state {','.join([*(states or ()), queue])}."
         )
+    if before:
+        before = full_id(plane, before)
     rows = list(rows_of(plane, queue, state=states, limit=limit, before=before, **search))
     if json:
         if capabilities(plane).path is not None:
@@ -542,7 +544,9 @@ def find_all(plane: Plane, ref: str) -> list[str]:
 
 
 def _not_found(ref: str) -> UnknownInvocation:
-    return UnknownInvocation(f"job {ref!r} not found by id, id prefix, key or name. See: lakeshore ls")
+    return UnknownInvocation(
+        f"job {ref!r} not found by id, start or end of an id, key or name. See: lakeshore ls"
+    )
 
 
 def find_id(plane: Plane, ref: str) -> str:
@@ -551,7 +555,7 @@ def find_id(plane: Plane, ref: str) -> str:
     Raises
     ------
     UnknownInvocation
-        If no job matches, or `ref` is a prefix of more than one id.
+        If no job matches, or `ref` is the start or the end of more than one id.
     """
     ids = _find(plane, ref)
     if len(ids) > 1:

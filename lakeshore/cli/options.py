@@ -414,11 +414,11 @@ def complete_states(incomplete: str) -> list[str]:
 
 Id = Annotated[
     str,
-    Argument(metavar="REF", help="A job id, a unique id prefix, or a job name.", autocompletion=complete_ids),
+    Argument(metavar="REF", help="A job id, its start or end, or a job name.", autocompletion=complete_ids),
 ]
 Ids = Annotated[
     list[str] | None,
-    Argument(metavar="REF", help="Job ids, unique id prefixes, or job names.", autocompletion=complete_ids),
+    Argument(metavar="REF", help="Job ids, their starts or ends, or job names.", autocompletion=complete_ids),
 ]
 States = Annotated[
     list[str] | None,

@@ -152,5 +152,5 @@ def add_ref(p: Parser) -> None:
     p.add_argument(
         "ref",
         metavar="REF",
-        help="job id, unique id prefix, idempotency key, or variable that holds a job id",
+        help="job id, its start or end, idempotency key, or variable that holds a job id",
     )

@@ -136,7 +136,7 @@ def _logs(p: Parser) -> None:
 
 
 def _refs(p: Parser, nargs: str) -> None:
-    what = "job ids, unique id prefixes, idempotency keys, or variables that hold job ids"
+    what = "job ids, their starts or ends, idempotency keys, or variables that hold job ids"
     p.add_argument("refs", nargs=nargs, metavar="REF", help=what)
 
 
@@ -332,7 +332,7 @@ def _delete(p: Parser) -> None:
         "refs",
         nargs="+",
         metavar="REF",
-        help="job ids, unique id prefixes, keys, names of sweeps, or variables that hold job ids",
+        help="job ids, their starts or ends, keys, names of sweeps, or variables that hold job ids",
     )
     _deleting(p)
 

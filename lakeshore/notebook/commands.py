@@ -219,7 +219,7 @@ def summary() -> str:
         "",
         *(f"    {name:<10} {what}" for name, (_, what) in COMMANDS.items()),
         "",
-        "REF is a job id, a unique id prefix, a key, or a variable that holds one or more ids.",
+        "REF is a job id, its start or end, a key, or a variable that holds one or more ids.",
         "Every command accepts -h. %lakeshore? lists all flags.",
         "",
     ]

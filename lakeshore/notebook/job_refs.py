@@ -54,7 +54,7 @@ def evaluate(name: str, text: str, namespace: dict[str, Any]) -> Any:
 def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: bool = False) -> list[str]:
     """Return the ids that a REF refers to. Raise `UnknownInvocation` if it is unknown or ambiguous.
 
-    A REF is an id, a unique id prefix, a key, a name, or a variable in `namespace` that contains ids. If
+    A REF is an id, its start or end, a key, a name, or a variable in `namespace` that contains ids. If
     `newest` is true, a name that several jobs share selects the newest job and prints a note.
     """
     held = held_by(plane, ref, namespace)
@@ -119,9 +119,9 @@ def chosen(
     elif ref in namespace:
         variable = f" (the variable {ref} does not hold a job id)"
     raise UnknownInvocation(
-        f"job {ref!r} not found{variable}.{nearest_name(plane, ref)} Pass a job's id, id prefix, key or "
-        "name, or a variable that holds its id. To list jobs, run %lakeshore ls. To show or change which "
-        "store or control plane is in use, run %lakeshore plane."
+        f"job {ref!r} not found{variable}.{nearest_name(plane, ref)} Pass a job's id, its start or end, a "
+        "key, a name, or a variable that holds an id. To list jobs, run %lakeshore ls. To show or change "
+        "which store or control plane is in use, run %lakeshore plane."
     )
 
 

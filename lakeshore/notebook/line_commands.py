@@ -34,7 +34,7 @@ from lakeshore.notebook.selection import (
 from lakeshore.notebook.tables import Count, Record, Table, Text, say
 from lakeshore.notebook.waiting import after_waiting, last_save
 from lakeshore.operations import actions, connect, summary
-from lakeshore.operations.find import queue_not_found, rows_of, unknown_name, unknown_queue
+from lakeshore.operations.find import full_id, queue_not_found, rows_of, unknown_name, unknown_queue
 from lakeshore.operations.holders import holders
 from lakeshore.operations.status import limits_text
 from lakeshore.planes.base import capabilities
@@ -150,6 +150,8 @@ class LineCommands:
         search = {name: getattr(options, name) for name in ("before", "tags", "name", "since", "until")}
         search["args"] = {name: job_refs.evaluate(name, text, names) for name, text in options.arg}
         search = {name: value for name, value in search.items() if value}
+        if options.before:
+            search["before"] = full_id(plane, options.before)
         found = rows_of(plane, options.queue, state=options.state, limit=options.limit, **search)
         summaries = [summary.summarize(plane, row) for row in found]
         cells = summary.job_table(summaries)

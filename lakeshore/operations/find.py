@@ -1,9 +1,11 @@
-"""Find jobs by id, id prefix, key, name, state or sweep."""
+"""Find jobs by id, a part of an id, key, name, state or sweep."""
 
 from __future__ import annotations
 
 import contextlib
 import heapq
+import re
+import sys
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
@@ -29,6 +31,12 @@ MAX_NAMES: Final = 1000
 _MAX_REMOTE_NAMES: Final = 50
 """Number of recent jobs whose names are requested one by one from an older control plane."""
 _PAGE: Final = 500
+_CANDIDATES_SHOWN: Final = 5
+_ELLIPSIS: Final = "\u2026"
+_GENERATED_END: Final = re.compile(r"[0-9A-HJKMNP-TV-Z]{4,25}")
+"""Matches the end of a generated id. A shorter text would select a job by accident."""
+_SHOWN_END: Final = 6
+"""How many characters of an id a sweep's table shows."""
 
 
 def rows_of(
@@ -57,30 +65,58 @@ def rows_of(
 def find_ids(plane: Plane, ref: str) -> list[str]:
     """Return the ids of the jobs that match `ref`, newest first.
 
-    `ref` is tried as an id, an id prefix, a key and a name, in that order.
+    `ref` is tried as an id, an id prefix, a key, a name and the end of an id, in that order.
 
     Raises
     ------
     UnknownInvocation
-        If `ref` is a prefix of more than one id.
+        If `ref` is the start or the end of more than one id.
     """
     with contextlib.suppress(ValueError):  # a name may contain characters that are invalid in an id
         if plane.get(ref) is not None:
             return [ref]
     try:
-        rows = list(rows_of(plane))
+        rows = list(rows_of(plane, limit=MAX_ROWS))
     except NotSupported:
         raise UnknownInvocation(
-            f"job {ref!r} not found, and this control plane cannot search by id prefix. Use the full id."
+            f"job {ref!r} not found, and this control plane cannot search by part of an id. Use the full id."
         ) from None
     ids = [row["id"] for row in rows if ref and row["id"].startswith((ref, ref.upper()))]
+    ids = _unique(ref, ids) or [row["id"] for row in rows if row.get("key") == ref]
+    return ids or _named(plane, ref, rows) or _unique(ref, _abbreviated(plane, ref, rows))
+
+
+def full_id(plane: Plane, ref: str) -> str:
+    """Return the id of the newest job that matches `ref`, or else `ref`, whose job may have been deleted."""
+    return next(iter(find_ids(plane, ref)), ref)
+
+
+def abbreviates(text: str, id: str) -> bool:
+    """Return whether a text is the end of an id, or the id with an ellipsis in place of a part."""
+    start, ellipsis, end = text.replace("...", _ELLIPSIS).rpartition(_ELLIPSIS)
+    if not (id.endswith((end, end.upper())) and id.startswith((start, start.upper()))):
+        return False
+    if ellipsis:
+        return bool(start or end)
+    return len(end) >= _SHOWN_END or bool(_GENERATED_END.fullmatch(end))
+
+
+def _abbreviated(plane: Plane, ref: str, recent: list[JobRow]) -> list[str]:
+    """Return the recent ids that `ref` abbreviates, or else the older ones, as in a very large sweep."""
+    ids = [row["id"] for row in recent if abbreviates(ref, row["id"])]
+    # A mistyped name must not read the whole store.
+    if ids or len(recent) < MAX_ROWS or not _GENERATED_END.fullmatch(ref.lstrip(f".{_ELLIPSIS}")):
+        return ids
+    older = rows_of(plane, limit=sys.maxsize, before=recent[-1]["id"])
+    return [row["id"] for row in older if abbreviates(ref, row["id"])]
+
+
+def _unique(ref: str, ids: list[str]) -> list[str]:
+    """Return the ids that contain `ref`, unless there are several."""
     if len(ids) > 1:
-        examples = ", ".join(ids[:3]) + (", …" if len(ids) > 3 else "")
-        raise UnknownInvocation(
-            f"the prefix {ref!r} matches {len(ids)} ids ({examples}). Use a longer prefix."
-        )
-    ids = ids or [row["id"] for row in rows if row.get("key") == ref]
-    return ids or _named(plane, ref, rows)
+        shown = ", ".join(ids[:_CANDIDATES_SHOWN]) + (", …" if len(ids) > _CANDIDATES_SHOWN else "")
+        raise UnknownInvocation(f"{ref!r} matches {len(ids)} ids ({shown}). Use a longer part of the id.")
+    return ids
 
 
 def _named(plane: Plane, name: str, rows: list[JobRow]) -> list[str]:

@@ -11,7 +11,7 @@ def missing_arguments(names: Sequence[str], program: str) -> str:
     if len(names) > 1:
         text = f"the required arguments {' and '.join(names)} are missing."
     if "REF" in names:
-        text += f" REF is a job id, a unique id prefix or a job name. To list jobs, run: {program} ls."
+        text += f" REF is a job id, its start or end, or a job name. To list jobs, run: {program} ls."
     return text
 
 

@@ -167,7 +167,7 @@ def add_load(p: Parser) -> None:
         "ref",
         nargs="?",
         metavar="REF",
-        help="job id, unique id prefix, name, or variable that holds jobs (default: the last job or sweep). "
+        help="job id, its start or end, name, or variable that holds jobs (default: the last job or sweep). "
         "Of several jobs, the best is loaded.",
     )
     p.add_argument("names", nargs="*", type=variable_name, metavar="NAME", help="load only these variables")

@@ -15,7 +15,7 @@ from lakeshore.charts.picture import key_html
 from lakeshore.charts.plot import metrics_html, plot_html
 from lakeshore.metrics.numbers import MAX_KEYS
 from lakeshore.operations.comparison import Arrangement
-from lakeshore.operations.find import stored_members
+from lakeshore.operations.find import abbreviates, stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.scores import metrics_text, progress_text, scores_of
@@ -112,7 +112,7 @@ def _fits(plane: NamespaceStore, search: Search, row: Mapping[str, Any]) -> bool
 
 
 def _find(plane: NamespaceStore, text: str, queues: list[str]) -> list[JobRow]:
-    """Return the jobs that have `text` as their id, key or id prefix, newest first."""
+    """Return the jobs that have `text` as their key, their id, or its start or end, newest first."""
     with contextlib.suppress(ValueError):  # a key may contain characters that are invalid in an id
         row = plane.listed(check_id(text))
         if row is not None:
@@ -121,7 +121,7 @@ def _find(plane: NamespaceStore, text: str, queues: list[str]) -> list[JobRow]:
     for row in plane.invocations(limit=_SEARCHED):
         if len(rows) >= PAGE:
             break
-        if row["id"].startswith(text):
+        if row["id"].startswith(text) or abbreviates(text, row["id"]):
             rows.setdefault(row["id"], row)
     return list(rows.values())
 

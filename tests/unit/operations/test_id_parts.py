@@ -1,0 +1,49 @@
+"""An id is accepted in the form in which a table shows it."""
+
+from __future__ import annotations
+
+import pytest
+
+from lakeshore import thunk
+from lakeshore.errors import UnknownInvocation
+from lakeshore.operations import find
+from lakeshore.operations.find import find_ids
+
+
+@pytest.fixture
+def ids(q):
+    return q.submit_many([thunk(pow, 2, n) for n in range(3)])
+
+
+@pytest.mark.parametrize("start", ["", "\u2026", "..."])
+def test_all_front_ends_accept_the_end(q, ids, cli, nb, web, start):
+    ref = start + ids[1][-6:]
+    assert cli(f"show {ref} --json")["id"] == nb(f"%lakeshore show {ref.lower()}")["id"] == ids[1]
+    assert [row["id"] for row in cli(f"ls --before {ref} --json")] == ids[:1]
+    assert [row["id"] for row in nb(f"%lakeshore ls --before {ref}")] == ids[:1]
+    assert nb(f"%lakeshore compare {ref} {ids[2][-4:]}") == ids[1:]
+    assert ids[1] in web.view(f"find={ref}")
+    nb(f"%lakeshore cancel {ref}")
+    assert [q.plane.get(id)["state"] for id in ids] == ["queued", "cancelled", "queued"]
+
+
+def test_a_name_takes_precedence_unless_there_is_an_ellipsis(q, ids, nb):
+    end = ids[0][-6:]
+    nb(f"%lakeshore rename {ids[1]} {end}")
+    assert find_ids(q.plane, end) == [ids[1]]
+    assert find_ids(q.plane, f"\u2026{end}") == [ids[0]]
+
+
+def test_a_short_text_selects_nothing(q, ids):
+    assert find_ids(q.plane, ids[0][-1:].replace("0", "Z")) == find_ids(q.plane, "...") == []
+
+
+def test_an_ambiguous_part_lists_the_candidates(q, ids):
+    with pytest.raises(UnknownInvocation) as raised:
+        find_ids(q.plane, f"{ids[0][:2]}\u2026")
+    assert all(id in str(raised.value) for id in ids)
+
+
+def test_the_end_is_found_beyond_the_recent_jobs(q, ids, monkeypatch):
+    monkeypatch.setattr(find, "MAX_ROWS", 2)
+    assert find_ids(q.plane, ids[0][-6:]) == ids[:1]
