@@ -24,7 +24,8 @@ from lakeshore.text import one_line
 
 PLOTS_SHOWN: Final = 4
 POINTS: Final = 600
-"""The number of points that the lines of a plot share. Each line gets between 32 and 200."""
+"""The number of points that the lines of a plot share. Each line gets between `FEWEST_POINTS` and 200."""
+FEWEST_POINTS: Final = 32
 DIVERGED: Final = 1000.0
 """A line that rises to this multiple of the typical line's highest value leaves the plot."""
 _LABEL: Final = 48
@@ -96,7 +97,7 @@ def plot_html(
     better : Goal
         Decides which lines are listed on hover if there are many.
     """
-    most = max(32, min(200, POINTS // max(1, len(curves))))
+    most = max(FEWEST_POINTS, min(200, POINTS // max(1, len(curves))))
     lines = [line for curve in curves for line in _lines(curve, most)]
     if not any(_advances(line.points) for line in lines):
         return ""

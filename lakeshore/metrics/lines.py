@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from itertools import pairwise, starmap
 from operator import itemgetter
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from lakeshore.metrics.counts import with_plain_counts
 from lakeshore.metrics.forms import form_of
@@ -127,7 +127,27 @@ _BEST_FOLLOWS: Final = re.compile(r"[Bb]est iteration(?: is)?:\s*$")
 
 
 _Cut = Callable[[str], Sequence[str]]
-_shapes: dict[bytes, tuple[_Cut, Layout | None]] = {}
+
+
+class _Shape(NamedTuple):
+    """What all lines of one shape have in common.
+
+    Attributes
+    ----------
+    cut : callable
+        Cuts a line into text and numbers.
+    wholes : tuple of bool
+        Whether each number consists only of digits.
+    layout : Layout or None
+        None if it may differ between the lines.
+    """
+
+    cut: _Cut
+    wholes: tuple[bool, ...]
+    layout: Layout | None
+
+
+_shapes: dict[bytes, _Shape] = {}
 
 
 def read_line(line: str) -> tuple[Layout, Sequence[str]]:
@@ -146,12 +166,12 @@ def read_line(line: str) -> tuple[Layout, Sequence[str]]:
         if len(_shapes) >= _MOST_SHAPES:
             _shapes.clear()
         known = _shapes[shape] = _analysis(line, shape)
-    cut, layout = known
+    cut, wholes, layout = known
     parts = cut(line)  # text and numbers alternate
     if layout is not None:
         return layout, parts[1::2]
     numbers = [_without_commas(number) if "," in number else number for number in parts[1::2]]
-    return _layout_of_parts(parts), numbers
+    return _layout_of("\0".join(parts[::2]), wholes), numbers
 
 
 def _has_cue(shape: bytes) -> bool:
@@ -173,30 +193,24 @@ def _without_commas(number: str) -> str:
     return number.replace(",", "." if is_decimal else "")
 
 
-def _analysis(line: str, shape: bytes) -> tuple[_Cut, Layout | None]:
-    """Return the function that cuts such lines into text and numbers, and their layout if they share it."""
+def _analysis(line: str, shape: bytes) -> _Shape:
     edges = [edge for number in _NUMBER.finditer(shape) for edge in number.span()]
     cut: _Cut = _uncut
     if edges:
         slices = starmap(slice, pairwise([0, *edges, len(shape)]))
         cut = itemgetter(*slices)
     parts = cut(line)
-    layout = _layout_of_parts(parts)
+    wholes = tuple(number.replace(",", "").isdigit() for number in parts[1::2])
+    layout = _layout_of("\0".join(parts[::2]), wholes)
     # A shape hides which digits a name has (top1, top5), and all characters that are not ASCII.
     names = layout.label + "".join(pair.key for pair in layout.pairs) + repr(layout.headers)
     may_differ = any(map(str.isdigit, names)) or b"?" in shape
     has_commas = "," in "".join(parts[1::2])
-    if may_differ or has_commas:
-        return cut, None
-    return cut, layout
+    return _Shape(cut, wholes, None if may_differ or has_commas else layout)
 
 
 def _uncut(line: str) -> Sequence[str]:
     return (line,)
-
-
-def _layout_of_parts(parts: Sequence[str]) -> Layout:
-    return _layout_of("\0".join(parts[::2]), tuple(map(str.isdigit, parts[1::2])))
 
 
 @lru_cache(maxsize=512)

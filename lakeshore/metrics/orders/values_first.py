@@ -28,7 +28,8 @@ from lakeshore.metrics.phrases import EVENT, FILLER
 
 _MOST_ITEMS: Final = 32
 _ITEM: Final = re.compile(
-    rf"(?P<value>{VALUE})(?:[ \t]+|(?P<link> ?(?:[=:]|<-) ?))(?P<words>{WORD}(?: (?!and ){WORD}){{0,3}})[ \t|│]*"
+    rf"(?P<value>{VALUE})(?:[ \t]+|(?P<link> ?(?:[=:]|<-) ?))"
+    rf"(?P<words>{WORD}(?: (?!and ){WORD}){{0,3}})[ \t|│]*"
 )
 _GAP: Final = re.compile(r"(?:[,;/-]|and) *")
 _WORD_BEFORE: Final = re.compile(rf"(?<![\w/@^-])({WORD})['\"]?[\s:=#(\[|]*$")

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.charts.lines import STYLES, Curve
 from lakeshore.charts.numbers import CELL_TEXT, cell_text, column_texts, number
 from lakeshore.charts.picture import key_html
-from lakeshore.charts.plot import plot_html
+from lakeshore.charts.plot import FEWEST_POINTS, plot_html
 from lakeshore.metrics.names import Goal, quantity
 from lakeshore.metrics.numbers import is_number
 from lakeshore.notebook.render.code_changes import changes_html, changes_text
@@ -41,6 +41,8 @@ NOTE_TEXT = 160
 PLOTS = 2
 RECORD_BYTES = 32_000
 """Maximum size of the static record. A larger record shows fewer rows."""
+_GROUP_BYTES: Final = 9000
+"""Further room for the local means of downsampled curves, which must not displace rows."""
 _URGENCY: Final = (State.FAILED, State.RUNNING, State.SUCCEEDED, State.CANCELLED, State.QUEUED)
 
 
@@ -193,7 +195,9 @@ def sweep_record(state: SweepState, now: float) -> str:
             f"{_table(view, jobs, roles=False)}</div>{rest}</div>"
         )
 
-    return fitted(record, RECORD_BYTES)
+    plotted = (job.metrics[key] for job in view.jobs[:PAGE] for key in view.plotted[:1] if key in job.metrics)
+    has_groups = any(len(metric.points) > FEWEST_POINTS or metric.groups for metric in plotted)
+    return fitted(record, RECORD_BYTES + (_GROUP_BYTES if has_groups else 0))
 
 
 def sweep_text(state: SweepState, now: float) -> str:

@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 import pytest
+from postgres_server import shared_dsn
 
 from lakeshore import thunk
 from lakeshore.errors import UnknownInvocation
+from lakeshore.ids import new_id
 from lakeshore.operations import find
 from lakeshore.operations.find import find_ids
+from lakeshore.planes.default import open_postgres, set_default_plane
+from lakeshore.planes.http import HttpDispatch
+from lakeshore.server import Options, create_app
+from lakeshore.server.run import background
 
 
 @pytest.fixture
@@ -47,3 +55,18 @@ def test_an_ambiguous_part_lists_the_candidates(q, ids):
 def test_the_end_is_found_beyond_the_recent_jobs(q, ids, monkeypatch):
     monkeypatch.setattr(find, "MAX_ROWS", 2)
     assert find_ids(q.plane, ids[0][-6:]) == ids[:1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["http", "postgres"])
+def test_other_planes_find_the_end_of_an_id_and_the_latest_sweep(q, nb, kind):
+    with ExitStack() as stack:
+        if kind == "http":
+            plane = HttpDispatch(stack.enter_context(background(create_app(q.plane, Options(auth=False)))))
+        else:
+            plane = open_postgres(shared_dsn(), new_id().lower())
+        set_default_plane(stack.enter_context(plane))
+        nb("%%lakeshore submit gpu -q --grid x=[1,2]\ndef train(x): pass")
+        ids = nb.names.pop("_lakeshore")
+        assert nb("_lakeshore") == ids
+        assert nb(f"%lakeshore show \u2026{ids[0][-6:]}")["id"] == ids[0]
