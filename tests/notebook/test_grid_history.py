@@ -76,6 +76,7 @@ EQUAL = {
     "overridden settings": (f"c, more = {{'n': 1}}, {{'n': 2}}|c.update(more)|m = [c['n']]|{SWEEP} c.n=[3]\nresult = m[0]", 3),
     "one item of a large array": (f"n = 2|x = {BIG}|def add(a, k): a[12345] += k|add(x, n)|{SWEEP} n=[3]\nresult = float(x.sum())", 3),
     "a view of a large array": (f"n = 2|x = {BIG}|v = x[5:7]|v += n|{SWEEP} n=[3]\nresult = float(x.sum())", 6),
+    "rows deep in a long list": (f"n = 2|rows = [[1] for _ in range(9000)]|test = rows[-3:]|for row in test: row[0] *= n|{SWEEP} n=[3]\nresult = rows[-1]", [3]),
     "an input that has changed since": (f"n = 2|x = {BIG}|s = float(x.sum()) + n|x += 1|{SWEEP} n=[3]\nresult = s", 3),
     "an input that cannot be sent": (f"n = 2|g = (i for i in range(5))|m = [g, n]|{SWEEP} n=[3]\nresult = sum(m[0]) + m[1]", 13),
     "the same seed twice": (f"random.seed(2)|n = 2|def set_seed(s):\n    random.seed(s)\n    np.random.seed(s)|set_seed(n)|a = random.randrange(99)|{SWEEP} n=[3]\nresult = a", 30),

@@ -7,13 +7,16 @@ from lakeshore.analysis.parts import CONTENTS, SAMPLE_ITEMS, Contents
 from lakeshore.integrations.registry import package_of
 
 
+def _is_plain(tensor: Any) -> bool:
+    return package_of(type(tensor).__module__) == "torch"  # others would run their `__torch_function__`
+
+
 def _size_bytes(tensor: Any) -> float:
-    is_plain = package_of(type(tensor).__module__) == "torch"  # others would run their `__torch_function__`
-    return int(tensor.nbytes) if is_plain and tensor.is_cpu else math.inf
+    return int(tensor.nbytes) if _is_plain(tensor) and tensor.is_cpu else math.inf
 
 
 def _sample(tensor: Any) -> object:
-    if package_of(type(tensor).__module__) != "torch":
+    if not _is_plain(tensor):
         return None
     gradient = tensor.grad if tensor.is_leaf else None
     versions = [
@@ -27,8 +30,14 @@ def _sample(tensor: Any) -> object:
 
 
 def _address(tensor: Any) -> int:
-    return int(tensor.untyped_storage().data_ptr()) if package_of(type(tensor).__module__) == "torch" else 0
+    return int(tensor.untyped_storage().data_ptr()) if _is_plain(tensor) else 0
 
 
-CONTENTS.add("torch:Tensor", Contents(_size_bytes, sample=_sample, address=_address))
+def _has_graph(tensor: Any) -> bool:
+    return _is_plain(tensor) and not tensor.is_leaf
+
+
+CONTENTS.add(
+    "torch:Tensor", Contents(_size_bytes, sample=_sample, address=_address, has_hidden_parts=_has_graph)
+)
 CONTENTS.add("torch:Generator", Contents(sample=lambda generator: bytes(generator.get_state().tolist())))

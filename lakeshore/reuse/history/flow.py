@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from lakeshore.analysis.scopes import FUNCTIONS
 from lakeshore.analysis.top_values import Path
 from lakeshore.reuse.history.inferred import Completed
-from lakeshore.reuse.history.records import MODULE, STATE, Executed
+from lakeshore.reuse.history.records import LOADS, MODULE, STATE, Executed
 
 _SAME_EACH_TIME: Final = (ast.Import, ast.ImportFrom, *FUNCTIONS)
 _BRANCHES: Final = (ast.If, ast.Try, ast.Match)
@@ -142,7 +142,7 @@ class Flow:
         node.causes = self._sweep.sites.get(record, frozenset())
         for name in node.needs & seen.keys() & self.final.keys():
             self._compare(node, name, seen[name])
-        node.differs |= bool(node.causes)
+        node.differs = bool(node.causes) or (node.differs and record.obstacle != LOADS)
         written = record.writes
         if node.differs:
             written = self._widen(node)

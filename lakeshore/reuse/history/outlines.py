@@ -18,7 +18,7 @@ from lakeshore.analysis.search import Search
 from lakeshore.reuse.derivations import may_share
 from lakeshore.reuse.survey import home_of
 
-_MOST_OBJECTS: Final = 3000
+_MOST_OBJECTS: Final = 1500
 _MOST_ITEMS: Final = 64
 _CONSTANT: Final = (tuple, frozenset, ModuleType, FunctionType, BuiltinFunctionType, PurePath, type)
 _OF_IPYTHON: Final = frozenset({"In", "Out", "exit", "quit", "get_ipython"})
@@ -36,6 +36,10 @@ class Outline:
         The `id` of the class of each object.
     is_cut : bool
         Whether the value has too many objects to see all its levels.
+    is_partial : bool
+        Whether it has mutable objects that were not seen, for that reason or in a long container.
+    has_hidden_parts : bool
+        See `parts.Contents`.
     is_data : bool
         Whether the value itself is an array or a table, of which only a sample was seen.
     """
@@ -44,6 +48,8 @@ class Outline:
     marks: dict[int, int] = field(default_factory=dict)
     kinds: set[int] = field(default_factory=set, compare=False)
     is_cut: bool = False
+    is_partial: bool = False
+    has_hidden_parts: bool = False
     is_data: bool = False
 
 
@@ -66,17 +72,22 @@ def outline_of(value: object) -> Outline:
         if contents and contents.sample:
             outline.is_data |= objects[0] is value
             for obj in objects[:_MOST_ITEMS]:
-                with contextlib.suppress(
-                    Exception
-                ):  # it is sparse or lazy, and each library has its own error
-                    outline.marks[id(obj)] = hash(contents.sample(obj))
-                    if contents.address and contents.address(obj):
-                        outline.marks[contents.address(obj)] = 0
+                _add_data(outline, contents, obj)
             outline.marks.update(dict.fromkeys(map(id, objects[_MOST_ITEMS:]), 0))
         elif not issubclass(kind, _CONSTANT) and not _is_skipped(kind):
             _add_objects(outline, kind, objects)
     outline.is_cut = not search.is_complete and n_objects > _MOST_OBJECTS // 2
+    outline.is_partial = not search.is_complete and len(outline.marks) >= _MOST_ITEMS
     return outline
+
+
+def _add_data(outline: Outline, contents: parts.Contents, obj: object) -> None:
+    outline.marks[id(obj)] = 0
+    with contextlib.suppress(Exception):  # it is sparse or lazy, and each library has its own error
+        outline.marks[id(obj)] = hash(contents.sample and contents.sample(obj))
+        outline.has_hidden_parts |= bool(contents.has_hidden_parts and contents.has_hidden_parts(obj))
+        if contents.address and (address := contents.address(obj)):
+            outline.marks[address] = 0
 
 
 def _add_objects(outline: Outline, kind: type, objects: list[Any]) -> None:
@@ -114,6 +125,7 @@ class Outlines:
     def __init__(self, shell: Any) -> None:
         self._shell = shell
         self._outlines: dict[str, Outline] = {}
+        self._links: dict[str, set[str]] = {}  # the variables that may share objects which were not seen
 
     def mutable(self, names: Iterable[str]) -> set[str]:
         """Return those of some variables that can be changed in place."""
@@ -133,6 +145,31 @@ class Outlines:
         """Drop the outlines of variables that have other values now."""
         for name in names:
             self._outlines.pop(name, None)
+
+    def link(self, results: set[str], inputs: set[str], replaced: set[str]) -> None:
+        """Record which results of a statement may have got unseen objects from its inputs."""
+        found = {}
+        for name in results:
+            outline = self.of(name)
+            others = inputs - {name}
+            if not outline.has_hidden_parts:
+                parted = (other for other in others - replaced if self.of(other).is_partial)
+                others = {other for other in parted if self.of(other).root not in outline.marks}
+            relatives = inputs if outline.has_hidden_parts else inputs & (self.sharing([name]) | {name})
+            found[name] = others.union(*(self._links.get(other, ()) for other in relatives))
+        for name in replaced:
+            self._links.pop(name, None)
+        for others in self._links.values():
+            others -= replaced - inputs
+        for name, others in found.items():
+            self._links.setdefault(name, set()).update(others - {name})
+
+    def linked(self, names: Collection[str]) -> set[str]:
+        """Return the variables that may have unseen objects in common with any of these."""
+        sources = set[str]().union(*(self._links.get(name, ()) for name in names))
+        return self.mutable(
+            sources | {name for name, others in self._links.items() if not others.isdisjoint(names)}
+        )
 
     def has_changed(self, name: str) -> bool:
         """Take a new outline of a variable, and return whether it differs."""
@@ -155,8 +192,10 @@ class Outlines:
         for other in new:
             self.of(other)
         sharing = self.sharing([name]) - {name}
-        found = {other for other in sharing if self.has_changed(other)}
+        linked = self.linked([name])
+        found = {other for other in sharing | linked if self.has_changed(other)}
+        found |= {other for other in linked if self.of(other).is_partial}
         if changed.is_data or not is_seen:
-            return sharing
+            return sharing | found
         unseen = {other for other in sharing if changed.root in self.of(other).marks or self.of(other).is_cut}
         return found | unseen | (sharing & new)

@@ -132,8 +132,9 @@ class History:
         """Record the variables that a job has assigned and changed."""
         record.assigns.update(assigned)
         record.changes.update(changed)
-        aliases = self.outlines.sharing(changed) - record.writes
+        aliases = (self.outlines.sharing(changed) | self.outlines.linked(changed)) - record.writes
         record.changes.update(filter(self.outlines.has_changed, aliases))
+        record.changes.update(name for name in aliases if self.outlines.of(name).is_cut)
         self.outlines.forget({*assigned, *changed})
 
 
@@ -249,7 +250,9 @@ class Observation:
         # `x += 1` and `x = x.to(device)` may change the object that the name keeps.
         kept = {name for name in outlines.mutable(self._mutable) if id(values[name]) == self._roots[name]}
         targets = self._intent.targets & self._mutable
-        record.may_change |= stores | targets | outlines.sharing(targets | (kept & assigned))
+        record.may_change |= (
+            stores | targets | outlines.linked(targets) | outlines.sharing(targets | (kept & assigned))
+        )
         former = outlines.sharing(self._mutable - kept) - kept - assigned
         outlines.forget(assigned - kept)
         record.changes |= self._changed(kept, targets)
@@ -258,9 +261,14 @@ class Observation:
             record.changes |= outlines.mutable(stores - assigned)
         record.assigns |= assigned
         results = outlines.mutable(record.writes)
+        outlines.link(
+            results & (assigned | self._mutable),
+            outlines.mutable(self._step.reach.variables),
+            assigned - kept,
+        )
         kinds = set[int]().union(*(outlines.of(name).kinds for name in results))
         classes = {name for name in self._mutable if self._roots[name] in kinds}
-        record.shares = outlines.sharing(results) | classes
+        record.shares = outlines.sharing(results) | outlines.linked(results) | classes
 
     def _changed(self, names: set[str], targets: set[str]) -> set[str]:
         """Return those of some variables that have changed in place, together with their aliases."""
@@ -268,7 +276,7 @@ class Observation:
         is_seen = {}
         for name in names:
             is_equal = self._step.is_unchanged(name)
-            if is_equal:
+            if is_equal and not (name in targets and outlines.of(name).has_hidden_parts):
                 continue
             if outlines.has_changed(name):
                 is_seen[name] = True
