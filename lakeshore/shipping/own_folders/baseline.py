@@ -115,7 +115,7 @@ def take(area: Area, sweep: str, project: Path, members: Sequence[str], store: s
                     entries.pop(name, None)
         draft = Path(tempfile.mkdtemp(suffix=".new", dir=path.parent))
         try:
-            _keep_files(entries, draft)
+            write_data(draft / "symbolic", _keep_files(entries, draft))
             write_data(draft / "index", entries)
             write_data(draft / "members", dict.fromkeys(members))
             if not path.exists():  # on a disk without locks, another job may have been faster
@@ -125,9 +125,11 @@ def take(area: Area, sweep: str, project: Path, members: Sequence[str], store: s
     return Baseline.read(path)
 
 
-def _keep_files(entries: dict[str, Entry], folder: Path) -> None:
-    """Put the content of each file into a directory. Small files near the top are most often edited."""
+def _keep_files(entries: dict[str, Entry], folder: Path) -> dict[str, str]:
+    """Put each file into a directory. Return the sources of those that are only symbolic links there."""
+    symbolic = {}
     names = [name for name, entry in entries.items() if entry.is_file]
+    # Small files near the top are edited most often.
     names.sort(key=lambda name: (name.count("/"), entries[name].size_bytes))
     in_use = open_files()
     room_bytes = COPIED_BYTES
@@ -148,10 +150,12 @@ def _keep_files(entries: dict[str, Entry], folder: Path) -> None:
                 entries[name] = _as_copied(entry._replace(kind="copy"), target)
                 room_bytes -= entry.size_bytes + _BLOCK_BYTES
             else:
-                copying.link(source, target)
+                if not copying.link(source, target):
+                    symbolic[name] = entry.source
                 entries[name] = entry
         except FileNotFoundError:  # it has just been removed
             del entries[name]
+    return symbolic
 
 
 def _as_copied(entry: Entry, copy: str) -> Entry:

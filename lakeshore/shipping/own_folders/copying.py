@@ -37,14 +37,16 @@ def _libc() -> Any:
     return ctypes.CDLL(None)
 
 
-def link(source: str, target: str) -> None:
-    """Give a file a second name. It is a symbolic link if the file is another user's or on another disk."""
+def link(source: str, target: str) -> bool:
+    """Make a hard link. If that is impossible, as between disks, make a symbolic one and return False."""
     try:
         os.link(source, target, follow_symlinks=False)
     except FileNotFoundError:
         raise
     except OSError:
         Path(target).symlink_to(source)
+        return False
+    return True
 
 
 def put(source: Path, target: Path, *, may_link: bool = False) -> None:

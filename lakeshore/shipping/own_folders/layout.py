@@ -14,6 +14,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import shutil
@@ -28,6 +29,7 @@ from lakeshore import settings
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.cluster_sharing import STATE
+from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.returned import LINK_PREFIX
 from lakeshore.tracking.accesses import OWN_TREE
 
@@ -152,6 +154,18 @@ class JobFolder:
     def save(self) -> None:
         """Store the record."""
         write_data(self.path / "record", {name: getattr(self.record, name) for name in Record.__slots__})
+
+    @functools.cached_property
+    def symbolic(self) -> dict[Path, dict[str, str]]:
+        """For each baseline of the project, the sources of the files to which it has only symbolic links."""
+        return {each: read_data(each / "symbolic") for each in self.area.path.glob("baselines/*")}
+
+    def release(self, name: str) -> None:
+        """Let the baselines keep a file of the project that is about to be changed."""
+        for baseline, sources in self.symbolic.items():
+            link = baseline / sources.get(name, "")
+            if link.is_symlink() and link.exists():
+                copying.put(link.resolve(), link)
 
     def others(self) -> list[JobFolder]:
         """Return the other jobs of the sweep that have started."""

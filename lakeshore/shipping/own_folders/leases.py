@@ -25,6 +25,7 @@ from typing import Final, NamedTuple
 import psutil
 
 from lakeshore.shipping.own_folders.copying import detach, put
+from lakeshore.tracking.accesses import OWN_TREE
 
 if sys.platform == "linux":
     import fcntl
@@ -43,7 +44,7 @@ class Guarded(NamedTuple):
     Attributes
     ----------
     links : dict
-        For the path of each link, the path of the baseline's link to the user's file, or "".
+        For the path of each link, the path of its counterpart in the baseline, or "".
     failure : str
         For the tree of a job, the file that is created if a copy fails. For a baseline, "".
     """
@@ -163,8 +164,10 @@ def _detach_all(guarded: Guarded, paths: list[str], file: os.stat_result) -> Non
     if len(links) < len(paths):  # the job may have renamed one
         inside = (f"{folder}/{name}" for folder, _, names in os.walk(guarded.folder) for name in names)
         links = sorted(filter(is_link, inside), key=os.path.islink)
+    # The writer may be the user, if the project still has this very file.
+    links += [guarded.links[path] for path in paths if is_link(path.rpartition(OWN_TREE)[2])]
     try:
-        for path in filter(is_link, [*links, *(guarded.links[path] for path in paths)]):
+        for path in filter(is_link, links):
             detach(Path(path))
     except OSError:
         if guarded.failure:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import filecmp
 import os
+from collections.abc import Iterator
 from pathlib import Path
 
 from lakeshore.file_version import FileVersion
@@ -69,10 +70,8 @@ class _Files:
         changes = self._job.record.changes
         removed = [name for name, change in changes.items() if change.kind == "removed"]
         for name in dict.fromkeys([*reversed(removed), *changes]):  # files are removed before their directory
-            try:
+            with self._handling(name):
                 self._apply(name, changes[name])
-            except OSError as error:
-                self._found.problems[name] = error.strerror or str(error)
         self._undo_other_loads()
         if self._open:
             self._found.notes.append(
@@ -80,8 +79,16 @@ class _Files:
                 "it again"
             )
 
+    @contextlib.contextmanager
+    def _handling(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            self._found.problems[name] = error.strerror or str(error)
+
     def _put(self, source: Path, name: str) -> None:
         shared = self._job.project / name
+        self._job.release(name)
         identity = identity_of(str(shared))
         descriptor = None if identity is None else self._in_use.get(identity)
         if descriptor is not None:
@@ -108,7 +115,7 @@ class _Files:
     def _apply(self, name: str, change: Change) -> None:
         job = self._job
         shared = job.project / name
-        if change.kind == "appended":
+        if change.kind == "appended" or (change.kind == "removed" and shared.parent.is_file()):
             return
         if shared.is_dir() and not shared.is_symlink():
             if change.kind != "folder":
@@ -116,11 +123,14 @@ class _Files:
                     shared.rmdir()
             if change.kind != "written":
                 return
+            if shared.exists():
+                raise OSError("a directory of that name has other files")
         if self._is_edited(name, change):
             self._found.kept.append(name)
         elif change.kind == "written":
             self._write(name, change)
         else:
+            job.release(name)
             shared.unlink(missing_ok=True)
             if change.kind == "folder":
                 shared.mkdir(parents=True)
@@ -149,9 +159,10 @@ class _Files:
                 before = other.record.changes[name].before
                 was_loaded = self._placed.get(name) == Placed(other.id, state_of(shared), "loaded")
                 if was_loaded and before and state_of(other.originals / name) == before:
-                    self._put(other.originals / name, name)
-                    self._placed[name] = Placed(job.id, state_of(shared), "replaced")
-                    self._found.loaded.append(name)
+                    with self._handling(name):
+                        self._put(other.originals / name, name)
+                        self._placed[name] = Placed(job.id, state_of(shared), "replaced")
+                        self._found.loaded.append(name)
 
     def compared(self) -> OwnFiles:
         found = self._found

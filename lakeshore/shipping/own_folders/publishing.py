@@ -107,6 +107,7 @@ def _merge(tree: Tree, name: str, source: Path, placed: dict[str, Placed]) -> No
     if not shared.exists():
         shared.parent.mkdir(parents=True, exist_ok=True)
         shared.touch()
+    job.release(name)
     tree.appends.merge(name, added, is_new=start == 0)
     placed[name] = Placed(job.id, state_of(shared), "merged")
 
@@ -138,5 +139,6 @@ def _replace_distinct(jobs: list[JobFolder], sweep: str, placed: dict[str, Place
             shared = job.project / name
             if state_of(shared) == change.before or (name not in placed and is_vacant(state_of(shared))):
                 with contextlib.suppress(OSError):  # `load` tries again, and reports it
+                    job.release(name)
                     _put(job.kept / name, shared)
                     placed[name] = Placed(job.id, state_of(shared), "replaced")

@@ -57,8 +57,13 @@ class Tree:
                 for path in real.iterdir():
                     with contextlib.suppress(FileExistsError):  # it leads to the project
                         (own / path.name).symlink_to(path)
+        symbolic = job.symbolic.get(self.baseline.path, {})
         for name, entry in self.entries.items():
-            if name not in job.record.changes:
+            if name in job.record.changes:
+                continue
+            if name in symbolic:
+                (job.own / name).symlink_to(self.baseline.source_of(entry))
+            else:
                 self._create(self._inside + name, entry)
         for name, entry in self.entries.items():
             if entry.kind == "folder" and name not in job.record.changes:  # people look for the latest run
@@ -97,13 +102,11 @@ class Tree:
 
     def links(self) -> dict[str, str]:
         """Return `Guarded.links`."""
-        links = {}
-        for name, entry in self.entries.items():
-            if entry.kind == "link" and self.is_linked(name):
-                source = self.baseline.source_of(entry)
-                is_users = identity_of(source) == identity_of(f"{self.job.project}/{name}")
-                links[self._inside + name] = source if is_users and name not in self.job.record.sent else ""
-        return links
+        return {
+            self._inside + name: "" if name in self.job.record.sent else self.baseline.source_of(entry)
+            for name, entry in self.entries.items()
+            if entry.kind == "link" and self.is_linked(name)
+        }
 
     def is_linked(self, name: str) -> bool:
         """Return whether one of the project's files is still a link, and not the job's own copy."""
@@ -113,10 +116,9 @@ class Tree:
             return False
         if not stat.S_ISLNK(found.st_mode):
             return stat.S_ISREG(found.st_mode) and found.st_nlink > 1
-        entry = self.entries.get(name)
-        if entry is None or entry.kind != "link":
-            return False
-        return state_of(self._inside + name) in (f"{self.job.project}/{name}", self.baseline.source_of(entry))
+        target = state_of(self._inside + name)
+        is_sent = name in self.job.record.sent and target == f"{self.job.project}/{name}"
+        return is_sent or target.startswith(f"{self.baseline.path}{os.sep}")
 
     def change_of(self, name: str) -> Change | None:
         """Return what the job has done to a path so far, or None."""
@@ -129,12 +131,16 @@ class Tree:
             return None if entry is None else Change("removed", before, ABSENT)
         if now.kind == "folder":
             return None if entry is not None and entry.kind == "folder" else Change("folder", before, ABSENT)
+        source = "" if entry is None else self.baseline.source_of(entry)
+        if now.kind == "symlink" and self.is_linked(name) and now.source != source:  # it was renamed
+            copying.detach(Path(path))
+            now = Entry.of(path)
         after = self.move.to_submitter(now.state)
         if now.kind == "shared" or (after == before and not self._is_lookalike(path, entry)):
             return None
         if entry is not None and entry.kind == "link" and self._is_original(name, entry):
             return None
-        original = Path(self.baseline.source_of(entry)) if entry is not None and entry.is_file else None
+        original = Path(source) if entry is not None and entry.is_file else None
         is_appended = now.is_file and self.appends.includes(name, original)
         return Change("appended" if is_appended else "written", before, after)
 
@@ -200,7 +206,7 @@ class Tree:
             (job.kept / name).parent.mkdir(parents=True, exist_ok=True)
             (job.kept / name).symlink_to(change.after)
         else:
-            copying.put(job.own / name, job.kept / name, may_link=True)
+            copying.put(job.own / name, job.kept / name, may_link=not self.is_linked(name))
 
     def _move_out(self) -> None:
         """Move what the job has created beside the project, such as ``../models``, to its real place."""

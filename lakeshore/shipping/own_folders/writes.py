@@ -103,7 +103,9 @@ class Writes:
 
     def _is_shared(self, name: str, path: Path) -> bool:
         """Tell a link to the baseline, which the job may have renamed, from one that the job has made."""
-        return self._tree.is_linked(name) and (name in self._tree.entries or state_of(path) in self._linked)
+        if not self._tree.is_linked(name):
+            return False
+        return name in self._tree.entries or path.is_symlink() or state_of(path) in self._linked
 
     def _copy(self, path: Path) -> None:
         try:
