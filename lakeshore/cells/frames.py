@@ -23,7 +23,7 @@ from lakeshore.analysis.bytecode import named_parameters
 from lakeshore.analysis.modules import is_users_definition, is_users_module
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
-from lakeshore.cells.clients import kinds, search
+from lakeshore.cells.clients import credentials, kinds, search
 from lakeshore.cells.descriptions import describe
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling.picklers import TooLarge
@@ -149,6 +149,7 @@ class _Recorder:
             if len(value) >= _SHORTEST_CREDENTIAL and is_private(name, value)
         ]
         self._credentials += search.credentials_in(list(kinds.known.values()))
+        self._credentials += credentials.memory.received
         self._room = _TOTAL_BYTES
         self._recorded: dict[int, Value] = {}
 

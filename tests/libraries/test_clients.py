@@ -107,10 +107,10 @@ def test_a_writer_continues_in_its_default_directory(long):
 
 def test_the_notebooks_clients_are_updated_in_place(long):
     long(
-        f"{TABLE}\nimport httpx\nclient = httpx.Client()\ncursor = db.cursor()\nids = id(db), id(client)",
+        f"{TABLE}\nimport httpx\nclient = httpx.Client()\ncursor = db.cursor()\nids = id(db), id(cursor)",
         "client.headers['X-Team'] = 'job'; client.cookies['a'] = 'b'; db.text_factory = bytes\n"
         "cursor.execute('pragma foreign_keys = on'); cursor.execute('insert into t values (9)'); db.commit()",
-        check="ids == (id(db), id(client)), client.get(URL).json(), dict(client.cookies), db.text_factory, "
+        check="ids == (id(db), id(cursor)), client.get(URL).json(), dict(client.cookies), db.text_factory, "
         f"cursor.lastrowid, cursor.execute('pragma foreign_keys').fetchall(), {ROWS}",
         crash=False,
     )
@@ -129,10 +129,11 @@ def test_commits_after_the_snapshot_are_named(long, mode):
 
 
 def test_a_transaction_that_a_job_leaves_open_is_named_and_can_be_committed(long):
-    long.prepare(TABLE)
+    long.prepare(TABLE, "cursor = db.cursor()")
     seen = long.kernel.run(FRESH + "db.execute('insert into t values (9)');")
     assert "transaction" in seen.text
     assert long.kernel.ok(FRESH + "db.commit()", ROWS) == "[(7,), (8,), (9,)]"
+    assert long.kernel.ok("cursor.connection is db") == "True"
 
 
 @pytest.mark.parametrize("mode", ["delete", "wal"])
@@ -159,8 +160,11 @@ def test_credentials_reach_the_job_but_not_the_store(long):
         f"client = httpx.Client(headers={{'Authorization': 'Bearer {literal}'}})\n"
         f"model = openai.OpenAI(api_key={literal!r})\n"
         "def fail(client):\n    headers, key = client.headers, model.api_key\n    client.get('unknown://x')\n"
+        "class Bot:\n    def __init__(self):\n"
+        "        self.http, self.key = httpx.Client(), os.environ['OPENAI_API_KEY']\nbot = Bot()\n"
         "session = requests.Session(); session.headers['X-Api-Key'] = os.environ['OPENAI_API_KEY']",
-        "own = openai.OpenAI(api_key=pathlib.Path('k').read_text())\nclient.headers['X-Team'] = 'a'\n"
+        "own = openai.OpenAI(api_key=pathlib.Path('k').read_text())\n"
+        "client.headers['X-Team'] = bot.name = 'a'\n"
         f"{LOOP}responses = client.get(URL), session.get(URL)\n"
         "result = [key[::-1] for key in (model.api_key, own.api_key, client.headers['Authorization'])]",
         check="result, client.headers['Authorization'], responses[0].request.headers['Authorization']",

@@ -10,7 +10,7 @@ Only the resource is created again, from the calls that made it. No statement of
 `search`       Finds the credentials in a client.
 `credentials`  Replaces them with references in every pickle, and resolves those.
 `lending`      What happens to clients and their files before and after a job.
-`standard`     The standard library's clients, with `sqlite` and `tls`. Others are in `integrations`.
+`standard`     The standard library's clients, with `sqlite`, `cursors` and `tls`.
 =============  =========================================================================================
 
 State that a new resource would lack, such as a transaction, raises `Obstacle`, so the client stays behind.

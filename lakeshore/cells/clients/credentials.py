@@ -85,7 +85,7 @@ class Hidden:
         variables = {value: name for name, value in os.environ.items()} | search.private_environment()
         if table.shares_files and not table.is_for_save:
             for text, label in search.credentials_in(filter(kinds.has_own_pickle, clients)).items():
-                if code is None or text in variables or text in memory.received:
+                if code is None or text in variables:
                     found[text] = label
         unknown = found.keys() - variables.keys() - memory.received.keys() - memory.stored
         self._stored = memory.stored & found.keys()
@@ -94,13 +94,15 @@ class Hidden:
             self._stored.update(each for each in unknown if any(each in text for text in texts))
         if memory.code is not None:  # later jobs lack this code. A kernel's save is not in the store
             memory.stored |= self._stored
-        self.references = {text: each for text, each in memory.received.items() if text == _marker(each)}
+        # A job may have put what it has received anywhere. A kernel only returns the markers.
+        self.references = {
+            text: each for text, each in memory.received.items() if memory.code or text == _marker(each)
+        }
         self.used: dict[str, set[Reference]] = defaultdict(set)
         for text in found.keys() - self._stored - self.references.keys():
             digest = environment.slow_digest(HANDED_OVER, text).hex()
             memory.texts[digest] = text
-            own = Reference(digest, variables.get(text), found[text])
-            self.references[text] = own if code is None else memory.received.get(text, own)
+            self.references[text] = Reference(digest, variables.get(text), found[text])
         self._stored &= memory.stored
         distinct = sorted((each for each in self.references if len(each) >= DISTINCT_LENGTH), key=len)
         short = self.references.keys() - distinct

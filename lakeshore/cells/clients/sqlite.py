@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import gc
 import os
 import sqlite3
 import sys
@@ -20,6 +19,7 @@ from urllib.parse import parse_qs, quote, unquote, urlsplit
 from lakeshore.analysis.modules import is_users_module
 from lakeshore.cells.clients import calls
 from lakeshore.cells.clients.calls import Recorded
+from lakeshore.cells.clients.cursors import Cursor
 from lakeshore.cells.clients.kinds import Client, remember
 from lakeshore.cells.clients.places import Place, SentPath, job
 from lakeshore.cells.resume.obstacles import Obstacle
@@ -44,7 +44,6 @@ _PRAGMAS: Final = (
     "wal_autocheckpoint", "query_only",
 )  # fmt: skip
 """The settings that belong to a connection: https://www.sqlite.org/pragma.html"""
-_OF_LAST_QUERY: Final = ("description", "lastrowid", "rowcount")
 
 Pairs = tuple[tuple[str, Any], ...]
 
@@ -69,6 +68,10 @@ class Connection(sqlite3.Connection):
     __module__ = "sqlite3"  # libraries choose their SQL dialect by it
     _opening: _Opening
     _place: Place
+
+    def cursor(self, factory: Any = Cursor) -> Any:
+        """Return a cursor for the connection."""
+        return super().cursor(factory)
 
 
 for _name in _METHODS:
@@ -252,38 +255,4 @@ def _reopen(db: Connection) -> None:
     _configure(db, state)
 
 
-class Cursor(sqlite3.Cursor):
-    """A cursor that describes the last query of another process's cursor until it runs one itself."""
-
-    last: dict[str, Any]
-
-    def __getattribute__(self, name: str) -> Any:
-        if name.startswith("execute"):
-            self.last = {}
-        elif name in _OF_LAST_QUERY and self.last:
-            return self.last[name]
-        return super().__getattribute__(name)
-
-
-def _reduce_cursor(cursor: Any, _: Any) -> tuple[Any, ...] | None:
-    if type(cursor) not in (sqlite3.Cursor, Cursor) or type(cursor.connection) is not Connection:
-        return None
-    # A cursor releases its statement with the last row. Nothing else shows that without taking a row.
-    has_rows = any(type(each).__name__ == "Statement" for each in gc.get_referents(cursor))
-    if has_rows and cursor.description is not None and _is_open(cursor.connection):
-        raise Obstacle("its cursor has rows that were not read yet. Read them first, as with `fetchall()`")
-    last = tuple((name, getattr(cursor, name)) for name in _OF_LAST_QUERY)
-    return new_cursor, (cursor.connection, cursor.row_factory, cursor.arraysize, last)
-
-
-def new_cursor(db: Connection, row_factory: Any, arraysize: int, last: Pairs) -> Cursor:
-    """Return a cursor without unread rows."""
-    cursor = Cursor(db)
-    cursor.last = dict(last)
-    cursor.row_factory = row_factory
-    cursor.arraysize = arraysize
-    return cursor
-
-
 CONNECTION: Final = Client(_reduce, _database, checkpoint, _reopen)
-CURSOR: Final = Client(_reduce_cursor)

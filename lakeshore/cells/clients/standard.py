@@ -7,7 +7,7 @@ import threading
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_definition
-from lakeshore.cells.clients import sqlite, tls
+from lakeshore.cells.clients import cursors, sqlite, tls
 from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused, remember
 from lakeshore.cells.pickling.reducers import REDUCERS
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, Call
@@ -61,5 +61,5 @@ REDUCERS.add("http.cookiejar:CookieJar", _reduce_cookies)
 REDUCERS.add("http.cookiejar:DefaultCookiePolicy", _reduce_cookies)
 CLIENTS.add("http.client:HTTPConnection", Client(_reduce_http, has_own_pickle=True))
 CLIENTS.add("sqlite3:Connection", sqlite.CONNECTION)
-CLIENTS.add("sqlite3:Cursor", sqlite.CURSOR)
+CLIENTS.add("sqlite3:Cursor", Client(cursors.reduce))
 CLIENTS.add("ssl:SSLContext", tls.CONTEXT)

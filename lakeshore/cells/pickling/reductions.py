@@ -7,12 +7,16 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells import rebuild
-from lakeshore.cells.clients import sqlite
+from lakeshore.cells.clients import cursors, sqlite
 
 Reduction = tuple[Any, ...]
 """A result of ``__reduce__``."""
 NEW_OBJECT: Final = copyreg.__newobj__  # type: ignore[attr-defined]
-REPEATABLE_SETTERS: Final[list[Callable[[Any, Any], None]]] = [rebuild.set_dict, sqlite.update]
+REPEATABLE_SETTERS: Final[list[Callable[[Any, Any], None]]] = [
+    rebuild.set_dict,
+    cursors.update,
+    sqlite.update,
+]
 """The state setters that can also update a used object. Any other setter may expect a blank one."""
 
 

@@ -211,6 +211,8 @@ class Differ:
             return None
         if kind is CellType:
             return rebuild.set_cell, obj, reduced.state or []
+        if reduced.setter in REPEATABLE_SETTERS and kinds.CLIENTS.for_class(kind):
+            return reduced.setter, obj, reduced.state  # its form was unknown if it had a transaction
         if now.form != before.form or _needs_constructor(obj, reduced):
             if _is_python_object(kind):
                 return updates.take_over, obj, Copy(obj)

@@ -28,3 +28,4 @@ def new_client(of_session: Recorded, of_client: Recorded, handlers: tuple[Record
 
 
 CLIENTS.add("botocore:BaseClient", Client(_reduce))
+CLIENTS.add("botocore:Credentials", Client(lambda keys, _: keys.__reduce_ex__(5), has_own_pickle=True))
