@@ -1,13 +1,10 @@
 """Clients in jobs and snapshots. All of them talk to the mock on the loopback interface."""
 
-import ast
 import os
-from pathlib import Path
 
 import pytest
 from long_cells import FRESH, long_cells
 from running import RUN
-from waiting import wait_until
 
 pytest.importorskip("openai")
 pytestmark = pytest.mark.slow
@@ -175,13 +172,16 @@ def test_credentials_reach_the_job_but_not_the_store(long):
     assert [files_with(long.kernel, key) for key in (literal, in_file, KEY)] == [[], [], []]
 
 
-def test_the_jobs_of_a_sweep_get_the_clients(long):
-    long.prepare(TABLE, "import httpx\nclient = httpx.Client(base_url=URL)\nn = 0")
-    cell = f"open(f'out-{{n}}', 'w').write(str([client.get(f'/{{n}}').json()[0], {ROWS}]))"
-    long.kernel.ok(RUN.replace("\n", " --grid n=1,2\n") + cell)
-    folder = Path(ast.literal_eval(long.kernel.ok("os.getcwd()")))
-    wait_until(lambda: sum(bool(path.read_text()) for path in folder.glob("out-*")) == 2)
-    assert (folder / "out-2").read_text() == "['/2', [(7,), (8,)]]"
+@pytest.mark.parametrize("mode", ["delete", "wal"])
+def test_each_job_of_a_sweep_has_its_own_database(long, mode):
+    long.prepare(TABLE, f"db.execute('pragma journal_mode = {mode}').fetchall()", "added = 0")
+    cell = f"db.execute('insert into t values (?)', [added]); db.commit()\nrows = {ROWS}"
+    long.kernel.ok(RUN.replace("\n", " --grid added=1,2\n") + cell)
+    long.kernel.ok("jobs = list(_lakeshore)", "%lakeshore wait jobs")
+    assert long.kernel.ok(ROWS) == "[(7,), (8,)]"
+    for added in (2, 1):
+        long.kernel.ok(f"%lakeshore load {{jobs[{added - 1}]}}")
+        assert long.kernel.ok("rows") == long.kernel.ok(ROWS) == f"[(7,), (8,), ({added},)]"
 
 
 def test_an_own_module_keeps_its_clients(long):

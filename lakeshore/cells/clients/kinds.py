@@ -29,6 +29,8 @@ class Client(NamedTuple):
         Completes its files, because another process is about to use them.
     reopen : callable
         Opens its database again, because the file has been replaced.
+    refresh : callable
+        Drops what it has cached of its database, because the file may have been overwritten.
     is_connected : callable
         Returns whether it may reach a server without any event that shows this.
     has_own_pickle : bool
@@ -39,6 +41,7 @@ class Client(NamedTuple):
     database: Callable[[Any], Place | None] = lambda _: None
     settle: Callable[[Any], object] = lambda _: None
     reopen: Callable[[Any], object] = lambda _: None
+    refresh: Callable[[Any], object] = lambda _: None
     is_connected: Callable[[Any], bool] = lambda _: False
     has_own_pickle: bool = False
 

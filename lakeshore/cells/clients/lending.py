@@ -13,21 +13,25 @@ from lakeshore.tracking import network
 from lakeshore.tracking.reads import Reads
 
 
-def lend(ids: Container[int], *, shares_files: bool) -> None:
+def lend(ids: Container[int]) -> None:
     """In a kernel, complete the files of the clients with these `ids`, which a job is about to get."""
     for client, kind in kinds.with_kinds():
         if id(client) in ids:
             kind.settle(client)
             if place := kind.database(client):
-                place.is_lent |= not shares_files
+                place.is_lent = True
 
 
 def follow_returned_files() -> None:
-    """In a kernel, open the databases again whose files a host has replaced."""
+    """In a kernel, open the databases again whose files were replaced by those of a host or a sweep."""
     for client, kind in kinds.with_kinds() if kinds.known else ():
         place = kind.database(client)
-        if place is not None and place.is_lent and place.follow():
+        if place is None or not place.is_lent:
+            continue
+        if place.follow():
             kind.reopen(client)
+        elif place.has_changed():
+            kind.refresh(client)
 
 
 @contextlib.contextmanager

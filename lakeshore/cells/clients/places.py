@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from lakeshore.cells.resume.files.paths import version_of
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.tracking.stamps import identity_of
 
@@ -37,15 +38,22 @@ class Place:
     received : SentPath or None
         What the other process has called it.
     is_lent : bool
-        Whether another machine has got a copy, which replaces the file if a job changes it.
+        Whether a job has got it. If that job changes a copy, the copy replaces the file.
     """
 
     def __init__(self, name: str, received: SentPath | None = None) -> None:
-        self.path = os.path.abspath(name)  # noqa: PTH100 - without resolving links
+        # A string would be translated with the paths in a job's variables.
+        self._path = os.fsencode(os.path.abspath(name))  # noqa: PTH100 - without resolving links
         self.received = received
-        self.is_lent = False
+        self.is_lent = received is not None and job.folder is None
         self._is_absolute = Path(name).is_absolute()
         self._identity = identity_of(self.path)
+        self._version: object = None
+
+    @property
+    def path(self) -> str:
+        """Its absolute path in this process."""
+        return os.fsdecode(self._path)
 
     @classmethod
     def of(cls, sent: SentPath, *, may_be_new: bool = False) -> Place:
@@ -64,9 +72,15 @@ class Place:
         identity = identity_of(path)
         if identity in (None, self._identity):
             return False
-        self.path = path
+        self._path = os.fsencode(path)
         self._identity = identity
         return True
+
+    def has_changed(self) -> bool:
+        """Return whether the file has changed since the last call."""
+        before = self._version
+        self._version = version_of(self.path)
+        return self._version != before
 
     def send(self, pickler: Any) -> SentPath:
         """Return the path for a pickle, or raise `Obstacle` if the other process cannot open this file."""

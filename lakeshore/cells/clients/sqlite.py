@@ -155,7 +155,7 @@ def set_pragmas(db: sqlite3.Connection, pragmas: Pairs) -> None:
             _rows(db, f"pragma {name} = {value}")
 
 
-def check(db: sqlite3.Connection, pickler: Any) -> None:
+def _check_data(db: sqlite3.Connection) -> None:
     """Raise `Obstacle` if a connection has data that is not in its file."""
     if db.in_transaction:
         raise Obstacle("its connection has an open transaction. Call `commit()` after each change")
@@ -165,6 +165,11 @@ def check(db: sqlite3.Connection, pickler: Any) -> None:
                 raise Obstacle(f"its connection has the temporary table `{table}`. Use an ordinary table")
         elif name != "main":
             raise Obstacle(f"its connection has the attached database `{name}`. Detach it after each use")
+
+
+def check(db: sqlite3.Connection, pickler: Any) -> None:
+    """Raise `Obstacle` unless the other process can open an equivalent connection."""
+    _check_data(db)
     if _rows(db, "pragma locking_mode") == [["exclusive"]]:
         raise Obstacle("its connection locks the file exclusively. Use `PRAGMA locking_mode = NORMAL`")
     is_lent = job.folder is None and not pickler.table.shares_files
@@ -245,14 +250,26 @@ def checkpoint(db: sqlite3.Connection) -> None:
     """Move the commits of WAL mode into the file, by which changes are detected."""
     if _is_open(db) and not db.in_transaction:
         with contextlib.suppress(sqlite3.Error), _unobserved(db):  # it is read-only, or of another thread
-            _rows(db, "pragma wal_checkpoint")
+            ((_, n_logged, n_moved),) = _rows(db, "pragma wal_checkpoint")
+            if 0 < n_logged == n_moved:  # the log must not be applied to a file that replaces this one
+                _rows(db, "pragma wal_checkpoint(truncate)")
+
+
+def refresh(db: sqlite3.Connection) -> None:
+    """Drop the cached pages and schema. SQLite takes two files with equally many commits for the same."""
+    if not db.in_transaction:
+        with contextlib.suppress(sqlite3.Error), _unobserved(db):  # it belongs to another thread
+            _rows(db, "pragma shrink_memory")
+            _rows(db, "pragma writable_schema = reset")
 
 
 def _reopen(db: Connection) -> None:
+    with _unobserved(db):
+        _check_data(db)
     state = _state_of(db)
     db.close()
     _open(db, db._place, db._opening)
     _configure(db, state)
 
 
-CONNECTION: Final = Client(_reduce, _database, checkpoint, _reopen)
+CONNECTION: Final = Client(_reduce, _database, checkpoint, _reopen, refresh)

@@ -78,6 +78,11 @@ def _settle(engine: Any) -> None:
         sqlite.checkpoint(db)
 
 
+def _refresh(engine: Any) -> None:
+    for db in _idle_connections(engine):
+        sqlite.refresh(db)
+
+
 def _reduce_connection(connection: Any, pickler: Any) -> Reduction:
     if connection.closed:
         return closed_connection, (type(connection), connection.engine)
@@ -118,7 +123,7 @@ def _is_connected(engine: Any) -> bool:
 
 CLIENTS.add(
     "sqlalchemy:Engine",
-    Client(_reduce_engine, _place_of, _settle, lambda engine: engine.dispose(), _is_connected),
+    Client(_reduce_engine, _place_of, _settle, lambda engine: engine.dispose(), _refresh, _is_connected),
 )
 CLIENTS.add("sqlalchemy.engine:Connection", Client(_reduce_connection))
 CLIENTS.add("sqlalchemy.orm:Session", Client(_refuse_session))

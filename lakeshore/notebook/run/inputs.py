@@ -192,7 +192,7 @@ def collect(
     _check_sent(required, left, code)
     if not job_inputs.link.is_local:
         _check_far_clients(packer, collector.firm.intersection(names), options)
-    lending.lend(table.numbers, shares_files=table.shares_files)
+    lending.lend(table.numbers)
 
     values = [namespace[name] for name in names]
     texts += [str(value) for value in values if issubclass(type(value), (str, PurePath))]
