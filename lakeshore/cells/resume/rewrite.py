@@ -47,6 +47,7 @@ DUE: Final = tuple(f"__lakeshore_due_{depth}__" for depth in range(MOST_DEPTH + 
 CELL_MAGIC: Final = "run_cell_magic"
 
 _LOOPS: Final = (ast.For, ast.While)
+_WITHS: Final = (ast.With, ast.AsyncWith)
 _BUILTIN_NAMES: Final = frozenset(dir(builtins))
 _BUILTIN_METHODS: Final = frozenset({*dir(list), *dir(dict), *dir(set), *dir(str)})
 
@@ -135,7 +136,7 @@ def with_fast_flags(statement: ast.stmt) -> ast.stmt:
     IPython compiles each statement by itself, and ``%%time`` all together. Only a declaration within a
     function is allowed in both cases, and it applies to the module too.
     """
-    if not isinstance(statement, (ast.While, ast.With, ast.If, ast.Try)):
+    if not isinstance(statement, (ast.While, *_WITHS, ast.If, ast.Try)):
         return statement
     names = {node.id for node in ast.walk(statement) if isinstance(node, ast.Name)}
     flags = ", ".join([OPEN, *DUE, *sorted(name for name in names if name.startswith(GATE))])
@@ -174,9 +175,17 @@ def _blocks_of(statement: ast.stmt) -> list[list[ast.stmt]]:
     """Return the blocks of a statement in which code can resume. An exception's handler is not among them."""
     if isinstance(statement, ast.If):
         return [statement.body, statement.orelse]
-    if isinstance(statement, (*_LOOPS, ast.With, ast.Try)):
+    if isinstance(statement, (*_LOOPS, *_WITHS, ast.Try)):
         return [statement.body]
     return []
+
+
+def _in_order(statements: list[ast.stmt], skipping: type | None = None) -> Iterator[ast.stmt]:
+    """Yield statements and those in their blocks, apart from the blocks of one type of statement."""
+    for statement in statements:
+        yield statement
+        for block in () if type(statement) is skipping else _blocks_of(statement):
+            yield from _in_order(block, skipping)
 
 
 def _gets_point(loop: ast.For | ast.While, depth: int) -> bool:
@@ -226,20 +235,22 @@ class _Rewriter:
         self._keys = keys
         self._target = target
         self._numbers: dict[ast.stmt, int] = {}
-        self._ends: dict[ast.stmt, int] = {}  # the number that follows the statement and its blocks
         self._number(statements)
 
     def _number(self, statements: list[ast.stmt]) -> None:
-        for statement in statements:
-            self._numbers[statement] = len(self._numbers)
-            for block in _blocks_of(statement):
-                self._number(block)
-            self._ends[statement] = len(self._numbers)
+        # Snapshots of earlier releases do not count the statements within `async with`, so those come last.
+        waiting = [statements]
+        while waiting:
+            for statement in _in_order(waiting.pop(0), skipping=ast.AsyncWith):
+                self._numbers[statement] = len(self._numbers)
+                if isinstance(statement, ast.AsyncWith):
+                    waiting.append(statement.body)
 
     def _has_target(self, statements: list[ast.stmt]) -> bool:
-        if self._target is None or not statements:
-            return False
-        return self._numbers[statements[0]] <= self._target.number < self._ends[statements[-1]]
+        target = self._target
+        return target is not None and any(
+            self._numbers[each] == target.number for each in _in_order(statements)
+        )
 
     def _slot(self, statement: ast.stmt, kind: str, index: int = 0) -> Slot:
         return Slot(next(self._keys), f"{self._numbers[statement]}.{index}", kind, statement.lineno)
@@ -284,7 +295,7 @@ class _Rewriter:
             return [self._while(statement, scope)]
         if isinstance(statement, ast.If):
             return [self._if(statement, scope)]
-        if isinstance(statement, ast.With):
+        if isinstance(statement, _WITHS):
             return self._with(statement, scope)
         if isinstance(statement, ast.Try):
             return [changed(statement, body=self.block(statement.body, scope))]
@@ -324,7 +335,7 @@ class _Rewriter:
         body = self.block(choice.body, scope)
         return changed(choice, test=test, body=body, orelse=self.block(choice.orelse, scope))
 
-    def _with(self, statement: ast.With, scope: _Scope) -> list[ast.stmt]:
+    def _with(self, statement: ast.With | ast.AsyncWith, scope: _Scope) -> list[ast.stmt]:
         slots = [self._slot(statement, "manager", index) for index in range(len(statement.items))]
         body = self.block(statement.body, scope.inside(*slots))
         for item, slot in reversed(list(zip(statement.items, slots, strict=True))):
@@ -335,7 +346,7 @@ class _Rewriter:
                 if target is not None:
                     target, body = self._binding_later(target, body)
             entered = ast.withitem(at(item.context_expr, manager), target)
-            body = [at(statement, ast.With([entered], body))]
+            body = [at(statement, type(statement)([entered], body))]
         return self._gated(slots[0].key, [_releasing(slots, body, statement)], statement, scope.depth)
 
     def _simple(self, place: Place) -> list[ast.stmt]:
@@ -354,7 +365,7 @@ class _Rewriter:
             operands.append(self._slot(statement, "operand"))
 
         site = self._slot(statement, "loop", 1)
-        loops = ExpressionRewriter(self._keys, place.number, statement.lineno)
+        loops = ExpressionRewriter(self._keys, place.number, statement.lineno, runs_once=not place.depth)
         if call is None:
             value = loops.rewrite(statement.value)
         else:

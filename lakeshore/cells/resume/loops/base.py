@@ -39,6 +39,7 @@ class Pulse:
         self._started_at = time.monotonic()
         self._next_at = self._started_at + LEAST_SECONDS
         self._n_items = 0
+        self.sample = SAMPLE
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(None), ()  # a restored loop gets a new one
@@ -55,4 +56,4 @@ class Pulse:
     def finds_cheap(self) -> bool:
         """Count an item, and return whether the rest of the loop should run without save points."""
         self._n_items += 1
-        return not self._n_items % SAMPLE and self.elapsed() < self._n_items * _CHEAP_SECONDS
+        return not self._n_items % self.sample and self.elapsed() < self._n_items * _CHEAP_SECONDS

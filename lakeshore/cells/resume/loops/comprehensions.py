@@ -5,18 +5,24 @@ The user's iterators are only advanced by built-in ones, so that tracebacks get 
 
 from __future__ import annotations
 
+import gc
 import itertools
+import operator
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from types import CellType, FrameType, FunctionType
-from typing import Any, Final
+from types import CellType, FrameType, FunctionType, GeneratorType
+from typing import Any, Final, Self
 
 from lakeshore.analysis import bytecode, function_copies
 from lakeshore.cells.resume.loops.base import Loop, Pulse
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.started import Started, inside
+from lakeshore.integrations import libraries
 
+_MOST_WATCHED: Final = 20_000
+"""Up to this length, a comprehension outside loops keeps its save points, which takes about 10 ms."""
+_OF_CONTAINERS: Final = {type(iter(each)) for each in ([0], (0,), range(1), {0}, {0: 0}, {0: 0}.items())}
 _IS_INLINED: Final = sys.version_info >= (3, 12)
 """Whether a comprehension runs in the frame around it (PEP 709)."""
 
@@ -31,6 +37,14 @@ class _Level:
 
 def _second(_: None, item: Any) -> Any:
     return item
+
+
+def _length_of(iterator: Any) -> int:
+    """Return the length of a built-in container's iterator or of a progress bar, or else 0."""
+    if type(iterator) is GeneratorType:
+        bars = filter(libraries.is_active_bar, gc.get_referents(iterator))
+        return next((bar.total for bar in bars if type(bar.total) is int), 0)
+    return operator.length_hint(iterator) if type(iterator) in _OF_CONTAINERS else 0
 
 
 class Comprehension(Loop):
@@ -71,6 +85,15 @@ class Comprehension(Loop):
         if self.has_closures():
             raise Obstacle("a function refers to its variables. Write the statement as a `for` loop")
         return vars(self) | {"n_done": len(self._done), "_cells": (), "_n_references": 0}
+
+    def planned(self, runs_once: bool) -> Self:
+        """Decide how many cheap items end the first phase. They may be followed by slow ones."""
+        length = _length_of(self._levels[0].iterator)
+        if length > _MOST_WATCHED:
+            self.pulse.sample //= 4
+        elif runs_once and length >= self.pulse.sample:
+            self.pulse.sample = length + 1
+        return self
 
     @property
     def add(self) -> Callable[..., None]:
@@ -129,17 +152,25 @@ class Comprehension(Loop):
         """Return the items of the first clause in the last phase."""
         return Started(self._levels[0].iterator) if self._is_cheap else ()
 
-    def container(self) -> Any:
-        """Return the result so far, after the first phase."""
-        if self._kind == "set" and type(self._done) is dict:
-            self._done = set(iter(self._done))
-        return self._done
+    def extend(self, items: Any) -> None:
+        """Add the result of the second phase."""
+        if self._kind == "list":
+            items[:0] = self._done
+            self._done = items
+        else:
+            self._done |= items
+
+    def rounds(self, blank: object) -> list[tuple[Callable[[], Any] | None, Iterable[Any]]]:
+        """For the last phase of a set or a dict, return the source of the earlier items, and then the rest."""
+        if not self._is_cheap:
+            return []
+        parts = iter(self._done) if self._kind == "set" else itertools.chain.from_iterable(self._done.items())
+        return [(parts.__next__, itertools.repeat(blank, len(self._done))), (None, self.rest())]
 
     def result(self, *phases: Any) -> Any:
         """Return the whole result, given those of the phases."""
-        if self._kind != "list" or not self._is_cheap:
-            return self.container()
-        whole = phases[-1]
-        for earlier in (*phases[1:-1], self._done):
-            whole[:0] = earlier
-        return whole
+        if not self._is_cheap:
+            return set(iter(self._done)) if self._kind == "set" else self._done
+        if self._kind == "list":
+            phases[-1][:0] = self._done
+        return phases[-1]

@@ -45,7 +45,7 @@ _FUNCTIONS: Final[dict[Any, Use]] = {
     **dict.fromkeys([any, all], Use.APPLIES),
 }
 _BY_ID: Final = {id(function): use for function, use in _FUNCTIONS.items()}
-_METHODS: Final = {
+_METHODS: Final[dict[tuple[type, str], Use]] = {
     (str, "join"): Use.COLLECTS,
     (bytes, "join"): Use.COLLECTS,
     (list, "extend"): Use.APPLIES,

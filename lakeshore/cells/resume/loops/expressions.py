@@ -113,12 +113,13 @@ class ExpressionRewriter:
         The flag of the expression, and then those of the items of its comprehensions.
     """
 
-    def __init__(self, keys: Iterator[int], number: int, line: int) -> None:
+    def __init__(self, keys: Iterator[int], number: int, line: int, *, runs_once: bool) -> None:
         self.slots: list[Slot] = []
         self.flags: list[str] = []
         self._keys = keys
         self._number = number
         self._line = line
+        self._runs_once = runs_once
 
     def rewrite(self, node: ast.expr, finish: Callable[[Any], ast.expr] = lambda node: node) -> ast.expr:
         """Return an expression with the same value. `finish` is applied to each of its two forms."""
@@ -144,7 +145,7 @@ class ExpressionRewriter:
         if _may_consume(node):
             return self._consumer(node)
         if _is_unpacked(node):
-            items = self._fed(node.value, ast.Attribute(ast.Constant(()), "__class__", ast.Load()))
+            items = self._fed(node.value, ast.Attribute(ast.Tuple([], ast.Load()), "__class__", ast.Load()))
             return changed(node, value=items)
         if isinstance(node, ast.IfExp):
             test = self._held(at(node.test, ast.UnaryOp(ast.Not(), node.test)))
@@ -179,7 +180,10 @@ class ExpressionRewriter:
             "comprehension", key, next(self._keys), kind, " ".join(phases.variables_of(node)), iterator
         )
         loop = ast.IfExp(is_held(key), _loops("continued", key), new)
+        runs_once, self._runs_once = self._runs_once, False
         addition = self.rewrite(at(node, method_call(held(key), "add", *phases.elements_of(node))))
+        self._runs_once = runs_once
+        loop = method_call(loop, "planned", runs_once)
         result = method_call(loop, "result", *phases.phases_of(node, key, addition))
         return at(node, _loops("release", key, result))
 

@@ -15,8 +15,8 @@ from typing import Any, Final
 from lakeshore.cells.resume.nodes import ISLICE, at, changed, held, method_call, named
 
 KINDS: Final[dict[type, str]] = {ast.ListComp: "list", ast.SetComp: "set", ast.DictComp: "dict"}
-_CONTAINER: Final = "__lakeshore_container__"
-_KEY: Final = "__lakeshore_key__"
+_EARLIER: Final = "__lakeshore_earlier__"
+_ITEMS: Final = "__lakeshore_items__"
 
 
 def is_supported(node: Any) -> bool:
@@ -44,12 +44,15 @@ def iterator_of(iterable: ast.expr) -> ast.expr:
 
 def phases_of(node: Any, key: int, addition: ast.expr) -> list[ast.expr]:
     """Return the phases of the comprehension in slot `key`. `addition` adds an item in the first."""
-    outer, *inner = node.generators
     phases = [_without_items(node, _saving_clauses(node, key), addition)]
-    if inner:
-        phases.append(_fast(node, key, _interrupted_clauses(node, key)))
-    rest = changed(outer, iter=method_call(held(key), "rest"))
-    return [*phases, _fast(node, key, [rest, *inner])]
+    if node.generators[1:]:
+        clauses = _interrupted_clauses(node, key)
+        if isinstance(node, ast.SetComp):
+            middle = ast.DictComp(node.elt, ast.Constant(None), clauses)
+        else:
+            middle = type(node)(*elements_of(node), clauses)
+        phases.append(method_call(held(key), "extend", middle))
+    return [*phases, _last_phase(node, key)]
 
 
 def _is_repeating(key: int) -> ast.expr:
@@ -95,24 +98,29 @@ def _interrupted_clauses(node: Any, key: int) -> list[ast.comprehension]:
     return clauses
 
 
-def _fast(node: Any, key: int, clauses: list[ast.comprehension]) -> ast.expr:
-    """Return a later phase. Merging sets or dicts would take long, so these are filled in place."""
+def _last_phase(node: Any, key: int) -> ast.expr:
+    outer, *inner = node.generators
     if isinstance(node, ast.ListComp):
-        return at(node, ast.ListComp(node.elt, clauses))
-    clauses = [_assignment(ast.Name(_CONTAINER, ast.Store()), method_call(held(key), "container")), *clauses]
-    if isinstance(node, ast.SetComp):
-        return _without_items(node, clauses, method_call(named(_CONTAINER), "add", node.elt))
-    if any(isinstance(each, ast.NamedExpr) for each in ast.walk(node)):  # it is not allowed after `in`
-        addition = method_call(named(_CONTAINER), "__setitem__", node.key, node.value)
-        return _without_items(node, clauses, addition)
-    clauses.append(_assignment(ast.Name(_KEY, ast.Store()), node.key))
-    clauses.append(_assignment(ast.Subscript(named(_CONTAINER), named(_KEY), ast.Store()), node.value))
-    return _without_items(node, clauses, ast.Constant(False))
+        return ast.ListComp(node.elt, [changed(outer, iter=method_call(held(key), "rest")), *inner])
+    # Merging sets or dicts would take long. This one first takes the earlier items from a function instead,
+    # while its variables get blanks.
+    earlier = named(_EARLIER)
+    target = ast.Tuple([ast.Name(_EARLIER, ast.Store()), ast.Name(_ITEMS, ast.Store())], ast.Store())
+    clauses = [ast.comprehension(target, method_call(held(key), "rounds", _blank(outer.target)), [], 0)]
+    is_earlier = ast.Compare(earlier, [ast.IsNot()], [ast.Constant(None)])
+    for clause in node.generators:
+        once = ast.Tuple([_blank(clause.target)], ast.Load())
+        items = named(_ITEMS) if clause is outer else ast.IfExp(is_earlier, once, clause.iter)
+        conditions = [ast.BoolOp(ast.Or(), [is_earlier, each]) for each in clause.ifs]
+        clauses.append(changed(clause, iter=items, ifs=conditions))
+    elements = [ast.IfExp(is_earlier, ast.Call(earlier, [], []), each) for each in elements_of(node)]
+    phase: ast.expr = type(node)(*elements, clauses)
+    return phase
 
 
-def _assignment(target: ast.expr, value: ast.expr) -> ast.comprehension:
-    """Return ``for target in [value]``, which Python compiles to an assignment."""
-    return ast.comprehension(target, ast.List([value], ast.Load()), [], 0)
+def _blank(target: ast.expr) -> ast.expr:
+    """Return any value that can be assigned to a target."""
+    return ast.Tuple(list(map(_blank, getattr(target, "elts", ()))), ast.Load())
 
 
 def _without_items(node: Any, clauses: list[ast.comprehension], action: ast.expr) -> ast.expr:

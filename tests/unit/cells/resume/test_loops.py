@@ -8,6 +8,7 @@ import pytest
 from flow_attempts import Attempt, define, fresh
 
 from lakeshore.cells.resume.loops import base
+from lakeshore.cells.resume.loops.comprehensions import Comprehension
 
 START = """
 import collections, random
@@ -47,6 +48,7 @@ CELLS = [
     "r = dict(zip('abc', map(f, 'abc'))), [*filter(f, range(4))], '-'.join(str(f(x)) for x in 'abc')",
     "r = f'{f(0)!r:>4} {sum(numbers(4)):.1f}'",
     "r = [f(x) for x in 'abc'] if f(0) else None",
+    "r = list({f(a + c) * 8 for a, *b in ['ab', 'cde', 'f'] if f(b) for c, _ in ['gh', 'ij']})",
     "r = collect(4)",
     "r = []\nfor n in (3, 9):\n    try: r = [f(1 / (x - n)) for x in range(5)]\n    except Exception: f(n)",
 ]
@@ -55,6 +57,7 @@ CELLS = [
 @pytest.fixture(autouse=True)
 def _every_item(monkeypatch):
     monkeypatch.setattr(base, "LEAST_SECONDS", 0)
+    monkeypatch.setattr(Comprehension, "planned", lambda self, runs_once: self)
 
 
 def outcome(names):
@@ -128,6 +131,12 @@ def test_an_error_has_the_same_message_and_frames(cell):
         return str(raised.value), frames[frames.index(("<module>", 1)) :]
 
     assert shown(Attempt(fresh(START)).run) == shown(lambda cell: define(cell, fresh(START)))
+
+
+def test_slow_items_are_saved_after_thousands_of_cheap_ones(monkeypatch):
+    monkeypatch.undo()
+    cell = "r = [x < 3000 or time.sleep(0.02) for x in range(3003)]"
+    assert len(Attempt(fresh("import time")).run(cell).lines) >= 3
 
 
 def test_an_exception_frees_the_finished_items():
