@@ -2,8 +2,8 @@
 
 python benchmarks/comprehensions.py [--rounds N]
 
-Both forms run in turn in this process, and have the save points of `for` loops. Each ratio is the median of the
-rounds, in CPU time.
+Both forms run in turn in this process, and have the save points of `for` loops. Each ratio is the median of
+the rounds, in CPU time.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def seconds(cell: str, *, has_points: bool) -> float:
     flow = Flow(names, "<cell>", lambda point: None, sys.exit)
     with flow.installed(), ticking(flow.tick), contextlib.ExitStack() as stack:
         for module in () if has_points else (rewrite, expressions):
-            stack.enter_context(mock.patch.object(module, "has_loop", lambda node: False))
+            stack.enter_context(mock.patch.object(module, "has_loop", return_value=False))
         code = compile(flow.transform(ast.parse(cell)), "<cell>", "exec")
         began = time.process_time()
         exec(code, names)

@@ -175,13 +175,28 @@ def function_of(code: CodeType, names: dict[str, Any], cells: Mapping[str, CellT
     return FunctionType(code, names, closure=tuple(cells[name] for name in code.co_freevars))
 
 
-def locals_of(frame: FrameType) -> dict[str, Any]:
-    """Return the parameters and local variables of a running function that are set."""
+def captured_in(elements: list[ast.expr], clauses: list[ast.comprehension]) -> tuple[str, ...]:
+    """Return the variables of a comprehension with these parts that the functions within it refer to."""
+    first = ast.comprehension(clauses[0].target, ast.Constant(None), clauses[0].ifs, 0)
+    generator = ast.GeneratorExp(ast.Tuple(elements, ast.Load()), [first, *clauses[1:]])
+    tree = ast.fix_missing_locations(ast.Module([ast.Expr(generator)], []))
+    try:
+        with without_warnings():
+            return next(nested_codes(compile_tree(tree, 0))).co_cellvars
+    except SyntaxError:  # the user gets it from the original
+        return ()
+
+
+def locals_of(frame: FrameType, without: Collection[str] = ()) -> dict[str, Any]:
+    """Return the parameters and local variables of a running function that are set.
+
+    Python 3.13.0 can crash if the variable of a running comprehension is read, so pass these as `without`.
+    """
     code = frame.f_code
     live = frame.f_locals
     # A debugger, or `exec` before Python 3.13, may have added other names.
-    variables = {name: live[name] for name in code.co_varnames if name in live}
+    variables = {name: live[name] for name in code.co_varnames if name not in without and name in live}
     if type(live) is dict and sys.gettrace() is None:
-        for name in (*variables, *code.co_cellvars, *code.co_freevars):
+        for name in (*variables, *without, *code.co_cellvars, *code.co_freevars):
             live.pop(name, None)  # before Python 3.13, this copy would keep the values alive
     return variables

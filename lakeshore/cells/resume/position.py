@@ -124,10 +124,8 @@ def _add_locals(position: Position, frame: FrameType, with_cells: Any, loops: li
     stored = position.frames[-1]
     cells = function_copies.cells_of(with_cells)
     stored["cells"] += cells
-    variables = function_copies.locals_of(frame)
-    for loop in reversed(loops):
-        if isinstance(loop, Comprehension):
-            variables = loop.uncover(variables)
+    outermost = next((loop for loop in loops if isinstance(loop, Comprehension)), None)
+    variables = outermost.locals_around(frame) if outermost else function_copies.locals_of(frame)
     stored["variables"] += [name for name in variables if name not in cells]
     for name, value in (variables | cells).items():
         position.add(name, value, f"`{name}` in `{frame.f_code.co_name}`")

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import _thread
+import asyncio
 import contextlib
 import functools
 import inspect
 import io
+import queue
 import sys
 import threading
 import time
@@ -37,8 +39,10 @@ from lakeshore.integrations import libraries
 TOO_SLOW: Final = "recording them would have taken more than 5 % of the time"
 _BYTES_A_SECOND: Final = 1e9
 _MOST_ARGUMENTS: Final = 32
-_LOCKS: Final = (_thread.LockType, _thread.RLock, threading.Semaphore)
-_ASYNC_LOCKS: Final = ("Lock", "Semaphore")
+_SMALL_BYTES: Final = 2000
+_LOCKS: Final = (_thread.LockType, _thread.RLock, threading.Semaphore, asyncio.Lock, asyncio.Semaphore)
+_CHANNELS: Final = (queue.Queue, threading.Barrier, asyncio.Queue, asyncio.Barrier, asyncio.Condition)
+"""Other code waits for what calls do to these, and then undoes it."""
 
 
 class Arguments(tuple[Any, ...]):
@@ -57,10 +61,9 @@ class _StateProbe(InputProbe):
 
     def reducer_override(self, obj: Any) -> Any:
         kind = type(obj)
-        is_lock = issubclass(kind, _LOCKS) or any(
-            libraries.is_instance(obj, "asyncio", name) for name in _ASYNC_LOCKS
-        )
-        if is_lock or libraries.is_active_bar(obj) or obj is sys.stdout or obj is sys.stderr:
+        if issubclass(kind, _CHANNELS):
+            raise NotKept(f"they use a {type_name(obj)}")
+        if issubclass(kind, _LOCKS) or libraries.is_active_bar(obj) or obj is sys.stdout or obj is sys.stderr:
             return str, (kind.__name__,)
         if issubclass(kind, io.IOBase) and not issubclass(kind, (io.BytesIO, io.StringIO)) and not obj.closed:
             raise NotKept("they use an open file")
@@ -89,6 +92,8 @@ class Input:
         Its mutable parts by their `id`, each after an index that is the same in every attempt.
     reached : dict
         For the variables and modules that its code uses, their keys and the functions that return them.
+    is_small : bool
+        Whether it is data that can be compared after every call, before the cell could undo a change.
     n_users : int
         The number of running calls that have it.
     is_shared : bool
@@ -102,6 +107,7 @@ class Input:
     arrays: list[Any]
     reached: dict[str, Callable[[], Any]] = field(default_factory=dict)
     names_random: bool = False
+    is_small: bool = False
     n_users: int = 0
     is_shared: bool = False
     has_changed: bool = False
@@ -143,7 +149,9 @@ def parts_of(value: Any) -> Iterator[Any]:
 class Inputs:
     """The inputs of the running calls of one series."""
 
-    def __init__(self, namespace: dict[str, Any]) -> None:
+    def __init__(self, namespace: dict[str, Any], *, is_concurrent: bool) -> None:
+        self._is_concurrent = is_concurrent
+        self._previous: dict[int, Any] = {}  # the arguments of the previous concurrent call, by `id`
         self._namespace = namespace
         self.table = Table(namespace)
         self._known: dict[int | str, Input] = {}
@@ -158,7 +166,7 @@ class Inputs:
                 digest.update(f"{part!a},".encode())
                 continue
             each = found[id(part)] = self._input(id(part), functools.partial(_same, part), deadline)
-            each.is_shared |= index < len(shared) or each.n_users > 0
+            each.is_shared |= index < len(shared) or each.n_users > 0 or id(part) in self._previous
             digest.update(each.digest)
         waiting = [{"an open figure": _open_objects}, *(each.reached for each in found.values())]
         while waiting:
@@ -171,6 +179,8 @@ class Inputs:
         for each in found.values():
             each.n_users += 1
         self._known |= found
+        if self._is_concurrent:  # a sequential caller may fill the same object with each item
+            self._previous = {id(part): part for part in own}
         return digest.digest(16), list(found.values())
 
     def release(self, inputs: Iterable[Input]) -> None:
@@ -198,6 +208,7 @@ class Inputs:
     def forget(self) -> None:
         """Read all inputs anew for the next call, since the cell itself may change them until then."""
         self._known.clear()
+        self._previous = {}
 
     def _input(self, key: int | str, get: Callable[[], Any], deadline: float) -> Input:
         return self._known.get(key) or self._read(key, get, deadline)
@@ -217,6 +228,7 @@ class Inputs:
             raise NotKept(f"{_subject(key, value)} cannot be pickled in full") from None
         found = Input(key, get, probe.digest, probe.seen, probe.arrays)
         found.names_random = "random" in probe.used or value is sys.modules.get("random")
+        found.is_small = probe.size < _SMALL_BYTES and not callable(value) and not inspect.ismodule(value)
         modules = set(probe.modules)
         for code in probe.all_codes:
             self._follow(code, found)
@@ -230,6 +242,8 @@ class Inputs:
     def _follow(self, code: CodeType, found: Input) -> None:
         if dynamic.reads_any_global(code):
             raise NotKept(f"`{code.co_name}` may use any variable")
+        if bytecode.identifiers(code) & {"acquire", "release"} == {"release"}:
+            raise NotKept(f"`{code.co_name}` may release a lock that other code waits for")
         for name in sorted(bytecode.globals_read(code) | bytecode.globals_assigned(code)):
             found.reached[f"`{name}`"] = functools.partial(self._namespace.get, name)
         located = Code(code, self._namespace)

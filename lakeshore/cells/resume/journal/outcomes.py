@@ -8,6 +8,7 @@ from typing import Any
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
+from lakeshore.cells.clients import credentials, kinds
 from lakeshore.cells.pickling.picklers import VariablePickler
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.journal.entries import MOST_RESULT_BYTES
@@ -27,12 +28,17 @@ class _File(io.BytesIO):
 
 
 class _Pickler(VariablePickler):
-    def __init__(self, file: _File, table: Table, inputs: list[Input]) -> None:
+    def __init__(
+        self, file: _File, table: Table, inputs: list[Input], hidden: credentials.Hidden | None
+    ) -> None:
         super().__init__(file, table, arrays.Anchors(), lambda _: True)  # buffers stay in the pickle
         self._inputs = inputs
+        self._hidden = hidden
         self.instances: list[Any] = []
 
     def persistent_id(self, obj: Any) -> object:
+        if self._hidden and type(obj) in (str, bytes):
+            return self._hidden.replace("result", obj, has_client=False)
         if type(obj) not in ATOMS:
             key = id(obj)
             for place, each in enumerate(self._inputs):
@@ -50,11 +56,17 @@ class _Pickler(VariablePickler):
         return super().reducer_override(obj)
 
 
+def _credentials(table: Table) -> credentials.Hidden | None:
+    """Return those of all clients, since a response may quote the headers of its request."""
+    clients = list(kinds.known.values())
+    return credentials.Hidden(clients, table, credentials.memory.code or ()) if clients else None
+
+
 def pack(outcome: object, table: Table, inputs: list[Input]) -> bytes:
     """Return the pickle of what a call with these inputs has produced."""
     file = _File()
-    pickler = _Pickler(file, table, inputs)
     try:
+        pickler = _Pickler(file, table, inputs, _credentials(table))
         with transient_pass():
             pickler.dump(outcome)
         omissions.check_pickles(pickler.instances)
@@ -76,6 +88,8 @@ class _Loader(Unpickler):
     def persistent_load(self, reference: Any) -> Any:
         if isinstance(reference, str):
             return importlib.import_module(reference).nan
+        if isinstance(reference, bytearray):
+            return credentials.resolve(reference)
         if isinstance(reference, int):
             return self._table.objects[reference]
         place, index = reference

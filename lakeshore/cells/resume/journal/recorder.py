@@ -55,12 +55,13 @@ class Recorder:
         self._id = id
         self._shared = shared
         self._is_concurrent = is_concurrent
-        self._inputs = Inputs(ledger.session.namespace)
+        self._inputs = Inputs(ledger.session.namespace, is_concurrent=is_concurrent)
         self._finished: list[_Finished] = []
         self._finished_seconds = 0.0
         self._finished_bytes = 0
         self._next_batch_at = 0.0
         self._needed_seconds = 0.0
+        self._n_finished = 0
         self._n_losses = 0
         self._has_reason = False
         with ledger.working():
@@ -131,8 +132,10 @@ class Recorder:
                 self._finished.append(_Finished(entry, shared))
                 self._finished_seconds += seconds
                 self._finished_bytes += len(entry.outcome)
-            if self.has_earlier() and self._ledger.allowance() > 0:
-                self._inputs.compare(shared)  # the next answer must be for what this call has left
+            self._n_finished += 1
+            # The first calls may have set something up, which the entries of the others expect.
+            if self.has_earlier() and self._n_finished.bit_count() == 1:
+                self._inputs.compare(shared)
             self._complete_batch_if_due()
 
     def abandon(self, recording: Recording) -> None:
@@ -143,7 +146,7 @@ class Recorder:
     def _entry(self, recording: Recording, result: object, seconds: float) -> Entry:
         done = recording.effects
         done.check()
-        self._inputs.compare(each for each in recording.inputs if not each.is_shared)
+        self._inputs.compare(each for each in recording.inputs if each.is_small or not each.is_shared)
         _check_unchanged(recording.inputs)
         before, after = self._draws(recording)
         outcome = outcomes.pack((result, done.output), self._inputs.table, recording.inputs)

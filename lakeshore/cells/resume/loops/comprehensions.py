@@ -72,14 +72,14 @@ class Comprehension(Loop):
 
     def note_hidden(self, frame: FrameType, names: list[str]) -> None:
         """Record the variables of a function that those of the comprehension will replace in its frame."""
-        if _IS_INLINED and bytecode.is_function(frame.f_code):
+        if _IS_INLINED and names and bytecode.is_function(frame.f_code):
             variables = function_copies.locals_of(frame)
             self._names = names
             self._hidden = {name: variables[name] for name in names if name in variables}
 
-    def uncover(self, variables: dict[str, Any]) -> dict[str, Any]:
-        """Return the variables of that frame as they will be after the comprehension."""
-        return {name: value for name, value in variables.items() if name not in self._names} | self._hidden
+    def locals_around(self, frame: FrameType) -> dict[str, Any]:
+        """Return the variables of that function as they will be after the comprehension."""
+        return function_copies.locals_of(frame, without=self._names) | self._hidden
 
     def __getstate__(self) -> dict[str, Any]:
         if self.has_closures():
@@ -161,7 +161,7 @@ class Comprehension(Loop):
             self._done |= items
 
     def rounds(self, blank: object) -> list[tuple[Callable[[], Any] | None, Iterable[Any]]]:
-        """For the last phase of a set or a dict, return the source of the earlier items, and then the rest."""
+        """For the last phase of a set or a dict, return the source of the earlier items, and the rest."""
         if not self._is_cheap:
             return []
         parts = iter(self._done) if self._kind == "set" else itertools.chain.from_iterable(self._done.items())

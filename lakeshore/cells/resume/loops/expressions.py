@@ -120,6 +120,7 @@ class ExpressionRewriter:
         self._number = number
         self._line = line
         self._runs_once = runs_once
+        self._n_around = 0  # the comprehensions whose item is being rewritten
 
     def rewrite(self, node: ast.expr, finish: Callable[[Any], ast.expr] = lambda node: node) -> ast.expr:
         """Return an expression with the same value. `finish` is applied to each of its two forms."""
@@ -176,14 +177,13 @@ class ExpressionRewriter:
         key = self._slot("loop")
         iterator = phases.iterator_of(self._visit(node.generators[0].iter))
         kind = phases.KINDS[type(node)]
-        new = _loops(
-            "comprehension", key, next(self._keys), kind, " ".join(phases.variables_of(node)), iterator
-        )
-        loop = ast.IfExp(is_held(key), _loops("continued", key), new)
-        runs_once, self._runs_once = self._runs_once, False
+        names = "" if self._n_around else " ".join(phases.variables_of(node))
+        new = _loops("comprehension", key, next(self._keys), kind, names, iterator)
+        either = ast.IfExp(is_held(key), _loops("continued", key), new)
+        loop = method_call(either, "planned", self._runs_once and not self._n_around)
+        self._n_around += 1
         addition = self.rewrite(at(node, method_call(held(key), "add", *phases.elements_of(node))))
-        self._runs_once = runs_once
-        loop = method_call(loop, "planned", runs_once)
+        self._n_around -= 1
         result = method_call(loop, "result", *phases.phases_of(node, key, addition))
         return at(node, _loops("release", key, result))
 

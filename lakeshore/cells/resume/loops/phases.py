@@ -12,6 +12,8 @@ from __future__ import annotations
 import ast
 from typing import Any, Final
 
+from lakeshore.analysis.function_copies import captured_in
+from lakeshore.analysis.scopes import bindings
 from lakeshore.cells.resume.nodes import ISLICE, at, changed, held, method_call, named
 
 KINDS: Final[dict[type, str]] = {ast.ListComp: "list", ast.SetComp: "set", ast.DictComp: "dict"}
@@ -26,10 +28,10 @@ def is_supported(node: Any) -> bool:
     return not has_other_target and not any(clause.is_async for clause in node.generators)
 
 
-def variables_of(node: Any) -> list[str]:
-    """Return the names that the clauses of a comprehension assign."""
-    parts = (part for clause in node.generators for part in ast.walk(clause.target))
-    return [part.id for part in parts if isinstance(part, ast.Name)]
+def variables_of(node: ast.AST) -> list[str]:
+    """Return the names that the `for` clauses within a node assign."""
+    targets = (each.target for each in ast.walk(node) if isinstance(each, ast.comprehension))
+    return [name for target in targets for name in bindings(target)]
 
 
 def elements_of(node: Any) -> list[ast.expr]:
@@ -71,7 +73,9 @@ def _saving_clauses(node: Any, key: int) -> list[ast.comprehension]:
         conditions = [*_unless_repeating(key, clause.ifs), entering]
         clauses.append(changed(clause, iter=method_call(held(key), "items", depth, *new), ifs=conditions))
     if any(isinstance(each, (ast.Lambda, ast.GeneratorExp)) for each in ast.walk(node)):
-        variables = ast.Tuple([_read(clause.target) for clause in node.generators], ast.Load())
+        captured = captured_in(elements_of(node), node.generators)
+        own = [name for clause in node.generators for name in bindings(clause.target) if name in captured]
+        variables = ast.Tuple(list(map(named, own)), ast.Load())
         closure = ast.Lambda(ast.arguments([], [], None, [], [], None, []), variables)
         clauses[0].ifs.insert(0, method_call(held(key), "watch", closure))
     return clauses

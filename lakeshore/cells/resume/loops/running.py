@@ -93,7 +93,7 @@ class RunningLoops:
         return loop
 
     def comprehension(self, key: int, end: int, kind: str, names: str, first: itertools.islice[Any]) -> Any:
-        """Begin a comprehension. `names` has its variables, with spaces between them."""
+        """Begin a comprehension. An outermost one gives the `names` of all variables within it."""
         self.hold(key, end, Comprehension(kind, first)).note_hidden(sys._getframe(1), names.split())
         return self.continued(key)
 
