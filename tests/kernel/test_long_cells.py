@@ -52,6 +52,19 @@ def nb(notebook, monkeypatch):
     return opened
 
 
+@pytest.mark.parametrize(
+    "items", ["[ask(n) for n in range(5)]", "list(ThreadPoolExecutor(1).map(ask, range(5)))"]
+)
+def test_a_long_statement_keeps_its_finished_items(nb, items):
+    nb.ok(
+        "from concurrent.futures import ThreadPoolExecutor\n"
+        "def ask(n):\n    time.sleep(0.05)\n    if n == 3: crash_once('ask')\n    return os.getpid()"
+    )
+    seen = nb.run(f"pids = {items}")
+    assert seen.status == "ok", seen.text
+    assert nb.ok("pids.index(os.getpid())") == "3"
+
+
 def test_a_function_resumes_with_its_files_beside_an_unsaved_variable(nb, folder):
     nb.ok(
         "db = sqlite3.connect(':memory:')\nrandom.seed(0)\n"

@@ -6,7 +6,7 @@ from long_cells import long_cells
 
 @pytest.fixture(scope="module")
 def long(tmp_path_factory):
-    with long_cells(tmp_path_factory.mktemp("long")) as compare:
+    with long_cells(tmp_path_factory.mktemp("long"), ROWS_TOKEN="sk-9f8e7d6c5b4a39281706f5e4") as compare:
         yield compare
 
 
@@ -41,3 +41,26 @@ def ask(n):
 )
 def test_a_statement_resumes_after_its_worker_has_died(long, cell):
     assert long(cell, victim="worker").n_repeated == 1
+
+
+def test_a_loop_within_async_with_resumes(long):
+    cell = "async with httpx.AsyncClient() as c:\n result = [work((await c.get(URL)).text) for _ in 'abcde']"
+    assert long("import httpx", cell).n_repeated == 1
+
+
+def test_the_journal_stores_no_credential(long):
+    start = """
+import httpx, lakeshore, pathlib
+from concurrent.futures import ThreadPoolExecutor
+client = httpx.Client(base_url=URL, headers={"Authorization": "Bearer " + os.environ["ROWS_TOKEN"]})
+def check_store():
+    files = filter(os.path.isfile, pathlib.Path(os.environ["LAKESHORE_HOME"]).rglob("*"))
+    batches = [data for data in map(pathlib.Path.read_bytes, files) if f"/row/{7}".encode() in data]
+    assert batches and not any(os.environ["ROWS_TOKEN"].encode() in data for data in batches)
+"""
+    cell = """
+with ThreadPoolExecutor(2) as pool:
+    replies = list(pool.map(lambda n: work(client.get(f"/row/{n}")), range(12)))
+    if lakeshore.run.invocation_id: check_store()
+"""
+    long(start, cell, check="[reply.text for reply in replies]")

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any, NoReturn
 
 from lakeshore import context, settings
+from lakeshore.cells.clients import credentials
 from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resident.group_parcels import read_parcel
@@ -188,6 +189,7 @@ class JobSession(Session):
 
     def put_calls(self, batch: bytes) -> str:
         """Store a batch of the journal as content."""
+        credentials.keep_for_next_attempt(self.job)
         return self._writer.put_batch(batch)
 
     def get_calls(self, name: str) -> memoryview:

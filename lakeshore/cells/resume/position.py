@@ -12,7 +12,7 @@ from lakeshore.analysis import function_copies
 from lakeshore.analysis.closed_names import closed_names
 from lakeshore.cells.resume import contexts
 from lakeshore.cells.resume.flow import Activation, Flow, Point, where
-from lakeshore.cells.resume.loops.comprehensions import Comprehension
+from lakeshore.cells.resume.loops.comprehensions import Comprehension, check_names
 from lakeshore.cells.resume.nodes import Slot
 from lakeshore.cells.resume.obstacles import CannotResume
 from lakeshore.cells.resume.rewrite import Target
@@ -101,6 +101,8 @@ def capture(flow: Flow, point: Point, namespace: dict[str, Any], *, is_in_call: 
             stored["module"] = frames[body].f_globals["__name__"]
         position.add("the code", body.original, f"`{body.original.co_name}`")
         loops = [flow.held[slot.key] for slot in place.slots if slot.kind == "loop"]
+        if loops:
+            check_names(body.rewritten.original, function_copies.cells_of(flow.held[body.cells_key]))
         _add_locals(position, frames[body], flow.held[body.cells_key], loops)
     position.frames[-1]["is_in_call"] = is_in_call
     return position

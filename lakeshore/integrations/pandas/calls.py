@@ -10,6 +10,7 @@ from typing import Any, Final
 from lakeshore.analysis.function_copies import cells_of
 from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.journal.aspect import open_series
+from lakeshore.cells.resume.loops.applied import Applied, with_points
 from lakeshore.cells.resume.process.user_code import home_of, is_users
 from lakeshore.integrations import libraries, registry
 from lakeshore.patching import Patches
@@ -57,9 +58,30 @@ def _apply(
         return original(data, *args, **kwargs)
     with series:
         wrapped = series.wrap(function, item=item)
+        wrapped = with_points(data, wrapped, _detached)
         if within_bar:
             within_bar.cell_contents = wrapped
         return original(data, given if within_bar else wrapped, *others, **kwargs)
+
+
+def _loop(name: str, method: Any, /, *args: Any, **kwargs: Any) -> Applied | None:
+    """Return the loop of a call, unless pandas would copy each result into an array at once."""
+    function = args[0] if args else kwargs.get("func")
+    is_copied = args[2:] or kwargs.get("raw") or kwargs.get("result_type") == "broadcast"
+    if is_copied or kwargs.get("engine") or not _can_wrap(function):
+        return None
+    return Applied(name, method, *args, **kwargs)
+
+
+METHODS: Final = {
+    name: functools.partial(_loop, name) for name in ("apply", "map", "progress_apply", "progress_map")
+}
+"""The methods within which a statement that calls them gets snapshots, which also keep side effects."""
+
+
+def _detached(result: Any) -> Any:
+    """Copy a row as pandas does, since it fills the same object with the next one."""
+    return result.copy(deep=False) if libraries.is_instance(result, "pandas", "Series") else result
 
 
 def _can_wrap(function: Any) -> bool:

@@ -14,6 +14,7 @@ from lakeshore.cells.resume.journal import effects
 from lakeshore.cells.resume.journal.entries import Ledger, SeriesId
 from lakeshore.cells.resume.journal.inputs import TOO_SLOW, Arguments, parts_of
 from lakeshore.cells.resume.journal.recorder import Recorder, Recording
+from lakeshore.cells.resume.loops.base import retarget
 from lakeshore.worker.os_process import process_token
 
 SHORT_SECONDS: Final = 0.002
@@ -70,7 +71,7 @@ class Series:
             if self.is_recording():
                 return self.call(item_of(*args, **kwargs)).run(function, *args, **kwargs)
             if self._n_short >= 2 * _MOST_SHORT:  # until `wake`, the calls run at full speed
-                _retarget(wrapper(), function)
+                retarget(wrapper(), function)
             began = time.monotonic()
             result = function(*args, **kwargs)
             self._count(time.monotonic() - began)
@@ -85,7 +86,7 @@ class Series:
         """Measure the next calls again, which may have become slow. Any thread may call this."""
         self._n_short = min(self._n_short, _MOST_SHORT)
         for wrapper, observed in self._wrappers:
-            _retarget(wrapper, observed)
+            retarget(wrapper, observed)
 
     def call(self, item: object) -> Call:
         """Announce the next call. `item` has the inputs that are not shared."""
@@ -103,11 +104,6 @@ class Series:
 
     def _count(self, seconds: float) -> None:
         self._n_short = self._n_short + 1 if seconds < SHORT_SECONDS else 0
-
-
-def _retarget(wrapper: Any, function: Callable[..., Any]) -> None:
-    """Change the function of a `partial`, which is the only wrapper that costs no frame."""
-    wrapper.__setstate__((function, (), wrapper.keywords, vars(wrapper)))
 
 
 class Call:

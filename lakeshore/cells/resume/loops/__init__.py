@@ -9,6 +9,7 @@ these from their slots. No item runs twice, so items may have any side effect th
 `running`         What that code calls.
 `comprehensions`  The loop of a list, set or dict comprehension. `phases` builds its code.
 `consumers`       The loop of a function that reads an iterator, as in ``list(map(f, rows))``.
+`applied`         The loop of a library's method, as in ``df.apply(f)``.
 `base`            What all loops share, and what integrations provide.
 ================  =====================================================================================
 """

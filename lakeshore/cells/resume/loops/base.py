@@ -57,3 +57,8 @@ class Pulse:
         """Count an item, and return whether the rest of the loop should run without save points."""
         self._n_items += 1
         return not self._n_items % self.sample and self.elapsed() < self._n_items * _CHEAP_SECONDS
+
+
+def retarget(wrapper: Any, function: Callable[..., Any]) -> None:
+    """Change the function of a `partial`, which is the only wrapper that costs no frame."""
+    wrapper.__setstate__((function, (), wrapper.keywords, vars(wrapper)))

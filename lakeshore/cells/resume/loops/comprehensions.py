@@ -5,17 +5,19 @@ The user's iterators are only advanced by built-in ones, so that tracebacks get 
 
 from __future__ import annotations
 
+import ast
 import gc
 import itertools
 import operator
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from types import CellType, FrameType, FunctionType, GeneratorType
 from typing import Any, Final, Self
 
 from lakeshore.analysis import bytecode, function_copies
 from lakeshore.cells.resume.loops.base import Loop, Pulse
+from lakeshore.cells.resume.loops.phases import variables_of
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.started import Started, inside
 from lakeshore.integrations import libraries
@@ -45,6 +47,13 @@ def _length_of(iterator: Any) -> int:
         bars = filter(libraries.is_active_bar, gc.get_referents(iterator))
         return next((bar.total for bar in bars if type(bar.total) is int), 0)
     return operator.length_hint(iterator) if type(iterator) in _OF_CONTAINERS else 0
+
+
+def check_names(statements: list[ast.stmt], cells: Collection[str]) -> None:
+    """Raise `Obstacle` if Python would confuse two variables in the resumed copy of a function."""
+    for name in variables_of(ast.Module(statements, [])) if _IS_INLINED else ():
+        if name in cells:
+            raise Obstacle(f"both a comprehension and a closure have a variable `{name}`. Rename one of them")
 
 
 class Comprehension(Loop):

@@ -110,8 +110,10 @@ class RunningLoops:
         if type(function) is not MethodType:
             return function
         methods = LOOPS.for_class(type(function.__self__)) or {}
-        make = methods.get(getattr(function.__func__, "__name__", ""))
-        return function if make is None else functools.partial(self._call, key, make, function)
+        for name, make in methods.items():
+            if getattr(type(function.__self__), name, None) is function.__func__:
+                return functools.partial(self._call, key, make, function)
+        return function
 
     def _call(
         self, key: int, make: Callable[..., Loop | None], method: Any, /, *args: Any, **kwargs: Any

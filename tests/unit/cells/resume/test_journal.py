@@ -13,12 +13,13 @@ from lakeshore.cells.resume.journal.aspect import Journal, open_series
 from lakeshore.worker.os_process import process_token
 
 START = """
-import functools, logging, os, random, tempfile, threading
+import functools, logging, os, queue, random, tempfile, threading
 import numpy as np
 random.seed(0); np.random.seed(0)
 rows = [{"n": n % 4} for n in range(10)]
 table, grid, seen, total = {"shared": []}, np.zeros((4, 2)), [], 0
 rng, lock = random.Random(0), threading.Lock()
+inbox, slots = queue.Queue(), threading.Semaphore()
 class Answer:
     count = 0
     def __init__(self, n): self.n = n
@@ -48,6 +49,8 @@ REPEATED = {
     "grid[row['n']]": "shares its memory",
     "cached(row['n'])": "`cached`",
     "open('out', 'a').close()": "write files",
+    "(inbox.put(1), inbox.get(), inbox.task_done())": "Queue",
+    "slots.release()": "release a lock",
     "globals()['seen'].append(1)": "any variable",
 }
 

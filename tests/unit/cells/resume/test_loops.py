@@ -111,7 +111,7 @@ def test_a_generated_statement_resumes_anywhere(seed, monkeypatch):
     monkeypatch.setattr(base, "_CHEAP_SECONDS", 1e9)
     monkeypatch.setattr(base, "SAMPLE", choices.choice([3, 5, 1000]))
     around = choices.choice(
-        ["x = 1\nr = E", "r = 0\nfor x in (1, 2): r += E", "def g(x): return E, x\nr = g(1)"]
+        ["x = 1\nr = E", "r = 0\nfor x in (1, 2): r += E", "x = 1\ndef g(y): return E, y\nr = g(1)"]
     )
     cell = around.replace("E", expression(choices, 3))
     found, _ = resumed(cell, lambda: choices.randint(2, 9))
