@@ -95,7 +95,12 @@ def test_datasets(long):
         "rows.map(lambda batch: batch | {'b': work(batch['a'])}, batched=True, batch_size=1)[:]",
         "DatasetDict(train=rows).filter(lambda row: work(row['a']) % 2)['train'][:]",
         "rows.map(dict)._fingerprint, stored.map(lambda a: {'b': work(a)}, input_columns='a')[:]",
+        "rows.with_format('numpy').map(lambda row: {'b': work(row['a'])})[:]",  # it follows a cached one
     )
+
+
+def test_datasets_in_processes(long):
+    long(ROWS, "result = rows.filter(lambda row: work(row['a']) % 2, num_proc=2)[:], work(0)", crash=[-1])
 
 
 def test_searches_and_cross_validation(long):

@@ -8,16 +8,21 @@ from __future__ import annotations
 import copy
 import functools
 import inspect
+import sys
 from collections.abc import Callable, Iterator
 from types import ModuleType
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from lakeshore.cells.resume.features import intercept
-from lakeshore.cells.resume.journal.aspect import open_series
+from lakeshore.cells.resume.journal import forks
+from lakeshore.cells.resume.journal.aspect import current_session, open_series, saved_counts
 from lakeshore.cells.resume.journal.effects import running
-from lakeshore.cells.resume.journal.series import Series
+from lakeshore.cells.resume.journal.series import Series, is_inside
 from lakeshore.integrations import libraries
 from lakeshore.patching import Patches
+
+_SHARE: Final = "lakeshore_share"
+_FILTER: Final = "`Dataset.filter`"
 
 
 class _Columns(NamedTuple):
@@ -55,20 +60,74 @@ class _Outcome(NamedTuple):
 
 
 def patch(patches: Patches, module: ModuleType) -> None:
-    """Replace the generator that maps one shard."""
-    intercept(patches, module.Dataset, "_map_single", functools.partial(map_shard, open_series))
+    """Replace `map`, and the functions through which it maps its shards."""
+    intercept(patches, module.Dataset, "map", _map)
+    intercept(patches, module.Dataset, "_map_single", functools.partial(_map_shard, open_series))
+    intercept(patches, module, "iflatmap_unordered", _distribute)
+    intercept(patches, sys.modules["datasets.utils.py_utils"], "_write_generator_to_queue", _map_share)
 
 
-def map_shard(
+def _map(original: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+    """Count a series for each shard, even a cached one, so that later ones keep their numbers."""
+    __tracebackhide__ = True
+    if is_inside.get() or current_session() is None:
+        return original(*args, **options)
+    name = _name_of(options.get("function"))
+    counts = saved_counts()
+    before = counts[name]
+    mapped = original(*args, **options)
+    counts[name] = max(counts[name], before + int(options.get("num_proc") or 1))
+    return mapped
+
+
+def _name_of(function: Any) -> str:
+    """Return the user's method. `filter` maps a function that calls the user's for each row of a batch."""
+    inner = function.func if type(function) is functools.partial else None
+    is_filter = getattr(inner, "__name__", "").endswith("get_indices_from_mask_function")
+    return _FILTER if is_filter else "`Dataset.map`"
+
+
+def _distribute(original: Callable[..., Any], pool: Any, func: Any, *, kwargs_iterable: Any) -> Iterator[Any]:
+    """Yield the progress of the processes of `num_proc`, and store the calls that they send with it."""
+    __tracebackhide__ = True
+    is_map = getattr(func, "__name__", None) == "_map_single"
+    if not is_map or is_inside.get() or current_session() is None or pool._ctx.get_start_method() != "fork":
+        yield from original(pool, func, kwargs_iterable=kwargs_iterable)
+        return
+    shards = list(kwargs_iterable)  # without those that are cached
+    n_ranks = max(each.get("rank", 0) for each in shards) + 1
+    with forks.sharing(_name_of(shards[0]["function"]), n_ranks) as shares:
+        shards = [each | {_SHARE: shares[each.get("rank", 0)]} for each in shards]
+        for message in original(pool, func, kwargs_iterable=shards):
+            if type(message) is forks.Request:
+                message.perform()
+            else:
+                yield message
+
+
+def _map_share(original: Callable[..., Any], queue: Any, func: Any, kwargs: dict[str, Any]) -> Any:
+    """Map a shard in a forked process."""
+    if _SHARE not in kwargs:
+        return original(queue, func, kwargs)
+    ledger = forks.ForkedLedger(kwargs.pop(_SHARE), queue.put)
+
+    def run(**options: Any) -> Iterator[Any]:
+        for progress in _map_shard(ledger.open, func, **options):
+            ledger.tick()
+            yield progress
+        ledger.close_series()
+
+    return original(queue, run, kwargs)
+
+
+def _map_shard(
     open: Callable[..., Series | None], original: Callable[..., Any], /, *args: Any, **options: Any
 ) -> Iterator[Any]:
     """Run ``_map_single`` in the series that `open` returns."""
     __tracebackhide__ = True
     given: Any = options.get("function")
-    # For `filter`, it is a function that calls the user's for each row of a batch.
-    inner = given.func if type(given) is functools.partial else None
-    is_filter = getattr(inner, "__name__", "").endswith("get_indices_from_mask_function")
-    name = "`Dataset.filter`" if is_filter else "`Dataset.map`"
+    name = _name_of(given)
+    is_filter = name == _FILTER
     function = given.args[0] if is_filter else given
     is_async = inspect.iscoroutinefunction(function)
     shared = function, options.get("fn_kwargs")

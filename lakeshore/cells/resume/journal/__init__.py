@@ -7,7 +7,7 @@ That is exact only if the call would get the same inputs, and if all that it did
 ===========  ==========================================================================================
 `aspect`     `Journal`, which numbers the series of a cell. Integrations start here.
 `pools`      Where the calls of the standard library are, with `tasks`.
-`elsewhere`  The calls that run in the processes of a pool.
+`elsewhere`  The calls that run in the processes of a pool. `forks` has those with a fixed share.
 `series`     The calls of one function by one ``apply``, pool or ``gather``.
 `recorder`   Answers each of them, or makes its entry.
 `inputs`     The digests of all that a call can reach, which must be the same before and after it.

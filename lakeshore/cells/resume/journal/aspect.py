@@ -43,6 +43,11 @@ def current_session() -> Session | None:
     return session
 
 
+def current_ledger() -> Ledger:
+    """Return the ledger of the running cell."""
+    return _watching[-1]._ledger
+
+
 def saved_counts() -> Counter[str]:
     """Return the counters of the running cell, which snapshots save. Each name of a series has one."""
     return _watching[-1].counts

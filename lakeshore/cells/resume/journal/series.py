@@ -37,7 +37,7 @@ class Series:
     def __init__(self, ledger: Ledger, id: SeriesId, shared: object, *, is_concurrent: bool) -> None:
         self.is_open = True
         self.recorder = Recorder(ledger, id, list(parts_of(shared)), is_concurrent=is_concurrent)
-        self._ledger = ledger
+        self._process = process_token()
         self._is_concurrent = is_concurrent
         self._unfinished: weakref.WeakSet[Call] = weakref.WeakSet()  # a cancelled one never runs
         # Most sequential series are short, so their first call only shows whether this one is.
@@ -58,7 +58,7 @@ class Series:
     def is_recording(self) -> bool:
         """Return whether the next call is worth the digests of its inputs."""
         is_wanted = self._n_short < _MOST_SHORT or self.recorder.has_earlier()
-        return is_wanted and self.is_open and self._ledger.session.sink.process == process_token()
+        return is_wanted and self.is_open and self._process == process_token()
 
     def wrap(
         self, function: Callable[..., Any], item: Callable[..., Any] | None = None
