@@ -123,6 +123,7 @@ def test_a_database_gets_no_extra_trials(long):
     long(STUDY, cell, check=TRIALS, crash=[1, 16])
 
 
-def test_trials_in_threads(long):
-    cell = "study = create()\nstudy.optimize(objective, 20, n_jobs=2, catch=ValueError)"
-    long(STUDY, cell, check="[t.number for t in study.trials if t.state.is_finished()]")
+@pytest.mark.parametrize("create", ["study = create()\n", IN_DATABASE], ids=["memory", "database"])
+def test_trials_in_threads(long, create):
+    cell = create + "study.optimize(objective, 20, n_jobs=2, catch=ValueError)"
+    long(STUDY, cell, check="[trial.state.is_finished() for trial in study.trials]")

@@ -7,5 +7,9 @@ from lakeshore.integrations.datasets import calls
 
 # This is below the transforms of a `Dataset`, which may be random.
 count_items("datasets.arrow_dataset", None, "table_iter")
-_NEEDS = Needs("keep the finished rows of `map`", ["datasets.arrow_dataset:Dataset._map_single", "datasets.utils.py_utils:_write_generator_to_queue"], "2.11")
+_NEEDS = Needs(
+    "keep the finished rows of `map`",
+    ["datasets.arrow_dataset:Dataset._map_single", "datasets.utils.py_utils:_write_generator_to_queue"],
+    "2.11",
+)
 SITES.add("datasets.arrow_dataset", calls.patch, _NEEDS)

@@ -79,11 +79,11 @@ def create_study(
     return storage.get_study_id_from_name(study_name)
 
 
-def settle(session: Session, study: Any, n_trials: int | None, *, is_restored: bool) -> int:
+def settle(session: Session, study: Any, arguments: dict[str, Any], *, is_restored: bool) -> int:
     """Remove the lost trials of a study, so that they run again, or else keep them with a note.
 
     Returns the number of finished ones that stay, and that count towards `n_trials`. `is_restored` says
-    whether the snapshot was taken in this call of `optimize`.
+    whether the snapshot was taken in this call of `optimize`, which has these `arguments`.
     """
     lost = _lost_trials(session, study.study_name)
     if not lost:
@@ -98,46 +98,50 @@ def settle(session: Session, study: Any, n_trials: int | None, *, is_restored: b
         return 0
     first, last = min(own), max(own)
     # A cell that computes `n_trials` from the study has already allowed for them.
-    is_same_call = first.n_trials == n_trials
+    is_same_call = first.n_trials == arguments.get("n_trials")
     # A cell that could not be saved may have hours of work in them.
     is_little = is_restored or last.started_at - first.started_at < 2 * INTERVAL_SECONDS
-    if is_same_call and is_little and _can_remove(storage, trials, {each.number for each in own}):
-        _remove(storage, list(own.values()))
+    is_sequential = arguments.get("n_jobs", 1) == 1  # otherwise, no two runs have the same trials anyway
+    new = {trial.number for trial in own.values() if "fixed_params" not in trial.system_attrs}  # not enqueued
+    # The numbers of a study must have no gaps.
+    are_last = new == set(range(len(trials) - len(new), len(trials)))
+    if is_sequential and is_same_call and is_little and are_last and _has_tables(storage):
+        _take_back(storage, list(own.values()), deleted=new)
         return 0
+
+    interrupted = [trial for trial in own.values() if not trial.state.is_finished()]
+    _take_back(storage, interrupted, deleted=set())
     saved_counts()[_counter_of(study.study_name)] = last.ordinal + 1
-    n_finished = sum(trial.state.is_finished() for trial in own.values())
-    for trial in own.values():
-        if not trial.state.is_finished():
-            storage.set_trial_state_values(trial._trial_id, type(trial.state).FAIL)
-    session.note(
-        f"the study `{study.study_name}` keeps the trials of the earlier attempt, and the interrupted ones "
-        "count as failed. Its trials may differ from those of an uninterrupted run"
-    )
-    return n_finished if is_same_call else 0
+    if is_sequential:
+        study.sampler.reseed_rng()  # it would suggest the parameters of the kept trials again
+        session.note(
+            f"the study `{study.study_name}` keeps the trials of the earlier attempt, so its later trials "
+            "may differ from those of an uninterrupted run"
+        )
+    if len(interrupted) < len(own):
+        session.note("what the kept trials of the study had changed in variables and files was not repeated")
+    return len(own) - len(interrupted) if is_same_call else 0
 
 
-def _can_remove(storage: Any, trials: list[Any], numbers: set[int]) -> bool:
-    """Return whether no other trial follows these, since the numbers of a study must have no gaps."""
-    if not libraries.is_instance(storage, _STORAGE, "RDBStorage") or _TO_REMOVE.problem("optuna"):
-        return False
-    new = [each.number for each in trials if each.number in numbers and not _was_enqueued(each)]
-    return not new or len(trials) - min(new) == len(new)
+def _has_tables(storage: Any) -> bool:
+    return libraries.is_instance(storage, _STORAGE, "RDBStorage") and not _TO_REMOVE.problem("optuna")
 
 
-def _was_enqueued(trial: Any) -> bool:
-    return "fixed_params" in trial.system_attrs
-
-
-def _remove(storage: Any, trials: list[Any]) -> None:
-    """Delete trials in one transaction. One from `enqueue_trial` returns to its queue instead."""
+def _take_back(storage: Any, trials: list[Any], deleted: set[int]) -> None:
+    """Delete the trials with these numbers, and put the others into the study's queue."""
+    waiting = importlib.import_module("optuna.trial").TrialState.WAITING
+    if not _has_tables(storage):
+        for trial in trials:
+            storage.set_trial_state_values(trial._trial_id, waiting)
+        return
     module = importlib.import_module(_STORAGE)
     with module._create_scoped_session(storage.scoped_session) as transaction:
         for trial in trials:
             row = module.models.TrialModel.find_or_raise_by_id(trial._trial_id, transaction)
-            if not _was_enqueued(trial):
+            if trial.number in deleted:
                 transaction.delete(row)
                 continue
-            row.state = type(trial.state).WAITING
+            row.state = waiting
             row.datetime_start = row.datetime_complete = None
             row.system_attributes = [each for each in row.system_attributes if each.key == "fixed_params"]
             for name in _PARTS:

@@ -42,9 +42,8 @@ class Trials(Loop):
         arguments = dict(self._arguments)
         session = current_session()
         if session is not None and not databases.is_in_memory(self._study):
-            n_trials = arguments.get("n_trials")
             with tolerating("find the trials of an earlier attempt"):
-                self.n_done += databases.settle(session, self._study, n_trials, is_restored=self.n_done > 0)
+                self.n_done += databases.settle(session, self._study, arguments, is_restored=self.n_done > 0)
             arguments["func"] = functools.partial(self._remembered_trial, session)
         for name, used in (("n_trials", self.n_done), ("timeout", self._seconds)):
             if used and arguments.get(name) is not None:
