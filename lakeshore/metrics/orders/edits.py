@@ -16,7 +16,7 @@ LOOK_BACK: Final = 200
 """How many characters before a number are examined."""
 ENDINGS: Final = ("loss", "error", "score", "cost", "rate")
 """These words continue a name, as in ``mse loss``."""
-_NEVER_LOSSES: Final = ("acc", "lr", "ppl", "perplexity")
+_RARELY_LOSSES: Final = ("acc", "f1", "lr", "ppl", "perplexity")
 
 
 class Edit(NamedTuple):
@@ -71,5 +71,5 @@ def _ends_name(word: str, rest: str) -> bool:
     if word != "lr" and not is_score(key_of(word)):
         return False
     if following[0] in ENDINGS:
-        return following[0] == "loss" and word.startswith(_NEVER_LOSSES)
+        return following[0] == "loss" and word.startswith(_RARELY_LOSSES)
     return is_known(rest) and not counts(rest) and not any(map(FILLER.fullmatch, following))

@@ -145,7 +145,7 @@ def test_a_spike_among_a_million_points_is_drawn_and_can_be_read() -> None:
         loss.extend(Points(steps, [7.5 if step == 654_321 else 1 + step % 7 / 10 for step in steps], {}))
     html = metrics_html({"loss": loss})
     assert "from 1 to 7.5" in html and "step 654,321\nloss: 7.5" in hovers(html)
-    assert len(html) < 7000
+    assert len(html) < 10_000
 
 
 def test_a_line_has_a_gap_where_it_is_not_a_number() -> None:

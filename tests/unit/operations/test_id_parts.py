@@ -65,7 +65,8 @@ def test_other_planes_find_the_end_of_an_id_and_the_latest_sweep(q, nb, kind):
             plane = HttpDispatch(stack.enter_context(background(create_app(q.plane, Options(auth=False)))))
         else:
             plane = open_postgres(shared_dsn(), new_id().lower())
-        set_default_plane(stack.enter_context(plane))
+        stack.callback(plane.close)
+        set_default_plane(plane)
         nb("%%lakeshore submit gpu -q --grid x=[1,2]\ndef train(x): pass")
         ids = nb.names.pop("_lakeshore")
         assert nb("_lakeshore") == ids
