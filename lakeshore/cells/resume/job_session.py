@@ -132,7 +132,7 @@ class JobSession(Session):
         when = timestamp(self._report.saved_at)
         resumed = f"the cell resumed at line {state['line']} from its snapshot of {when}"
         if n_items := self.flow.n_kept_items():
-            resumed += f", with {n_items:,} finished {plural(n_items, 'item')} of that statement"
+            resumed += f", with {n_items:,} finished {plural(n_items, 'item')} of the loop in that statement"
         self._report.remarks.insert(0, resumed)
 
     @accesses.unobserved()

@@ -10,7 +10,7 @@ from lakeshore.cells.resume.aspects import Runner
 from lakeshore.errors import DispatchError
 from lakeshore.locks import RLock
 from lakeshore.operations.stored import SavingReport
-from lakeshore.worker.children.crashes import crashes_in
+from lakeshore.worker.children.crashes import crashes_in, has_finished_calls
 
 _OBSTACLE: Final = "obstacle"
 _NOTHING: Final = SavingReport(saved_at=None, line=None, obstacle=None, notes=[], remarks=[])
@@ -33,7 +33,9 @@ class Report:
     def note_restart(self) -> None:
         """Record that the cell starts at its first line again, since it had not been saved."""
         why = "it had no snapshot"
-        for value in self._sink.remembered():
+        remembered = self._sink.remembered()
+        # With a journal, the cell has lost little, and the user need not remove the obstacle.
+        for value in () if any(map(has_finished_calls, remembered)) else remembered:
             if type(value) is dict and _OBSTACLE in value:
                 why = f"it could not be saved: {value[_OBSTACLE]}"
         self.notes.append(f"the cell started again from its first line, because {why}")

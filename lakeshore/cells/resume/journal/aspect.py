@@ -28,6 +28,7 @@ from lakeshore.worker.os_process import process_token
 
 SITES: Final = Feature[Patch]("resume")
 """The patches of the functions that make many calls. They last for one cell, and use `open_series`."""
+_COLLECTING_SECONDS: Final = 2.0
 _RECENT_SECONDS: Final = 600.0
 
 _watching: list[Journal] = []
@@ -98,11 +99,16 @@ class Journal(Aspect):
         tasks = Tasks(open_concurrent, is_cells_call)
         _watching.append(self)
         try:
-            with patched(SITES, pools.sites(), tasks.sites()):
+            with patched(SITES, pools.sites(), tasks.sites()), accesses.watching_events(self._on_event):
+                accesses.skip_reads(self._on_event)
                 yield
         finally:
             _watching.remove(self)
             self._close_series()
+
+    def _on_event(self, event: str, arguments: tuple[object, ...]) -> None:
+        if event == "socket.connect" and threading.get_ident() == self.thread and not is_inside.get():
+            self._ledger.has_reconnected |= type(arguments[1]) is tuple
 
     def open(self, name: str, shared: object, *, is_concurrent: bool) -> Series:
         """Begin the next series of this name."""
@@ -126,8 +132,9 @@ class Journal(Aspect):
             series.wake()
 
     def is_busy(self) -> bool:
-        """Return whether calls are running that it tries to keep."""
-        return bool(self._ledger.observer.busy)
+        """Return whether calls that it tries to keep are running, or the cell is still collecting them."""
+        observer = self._ledger.observer
+        return bool(observer.busy) or time.monotonic() < observer.rested_at + _COLLECTING_SECONDS
 
     def is_keeping(self) -> bool:
         """Return whether the cell's present work goes into the journal, so that it needs no snapshot."""

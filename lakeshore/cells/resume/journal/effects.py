@@ -6,9 +6,11 @@ import contextlib
 import copy
 import functools
 import logging
+import math
 import os
 import pickle
 import sys
+import time
 import traceback
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -69,12 +71,14 @@ class Effects:
 
     def add_access(self, access: accesses.Access, subject: str) -> None:
         """Record an access that the call is about to make."""
-        if access in ("read", "look", "name"):
+        if access == "database":  # a commit may only reach the write-ahead log
+            self.add_access("read", f"{subject}-wal")
+        elif access in ("read", "look", "name"):
             if subject not in self.written:
                 self.read.setdefault(subject, version_of(subject))
         elif access == "remove" or (access in ("write", "append", "mkdir") and not Path(subject).is_dir()):
             self.written.setdefault(subject, os.path.lexists(subject))
-        elif access == "setting":
+        elif access == "setting" and not subject.startswith("LAKESHORE_"):
             self.problem = f"they set the environment variable {subject}"
         elif access == "outside" and subject in accesses.COMMANDS and not _describes_platform():
             self.problem = "they start other programs"
@@ -86,6 +90,9 @@ class Effects:
         for path, has_existed in self.written.items():
             if has_existed or os.path.lexists(path):  # otherwise, it was a temporary file
                 raise NotKept(f"they write files, such as {paths.shown([path])}")
+        for path, version in self.read.items():
+            if version_of(path) != version:
+                raise NotKept(f"{paths.shown([path])} changed while they ran")
 
 
 running: Final[ContextVar[Effects | None]] = ContextVar("lakeshore_effects", default=None)
@@ -99,10 +106,13 @@ class Observer:
     ----------
     is_online : bool
         Whether a call has used the network.
+    rested_at : float
+        The monotonic time at which a series last stopped being busy.
     """
 
     def __init__(self) -> None:
         self.is_online = False
+        self.rested_at = -math.inf
         self.busy: set[object] = set()
         self._exits = contextlib.ExitStack()
 
@@ -118,6 +128,8 @@ class Observer:
 
     def discard(self, *series: object) -> None:
         """Stop observing the calls of some series."""
+        if self.busy:
+            self.rested_at = time.monotonic()
         self.busy.difference_update(series)
         if not self.busy:
             self._exits.close()

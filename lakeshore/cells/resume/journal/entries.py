@@ -76,6 +76,8 @@ class Ledger:
     ----------
     interval : float
         How many seconds of finished calls make a batch.
+    has_reconnected : bool
+        Whether this attempt has used the network outside any series.
     kept_at : float or None
         The monotonic time at which a call was last recorded or answered.
     """
@@ -84,6 +86,7 @@ class Ledger:
         self.session = session
         self.interval = min(session.interval, _BATCH_SECONDS)
         self.kept_at: float | None = None
+        self.has_reconnected = False
         self.observer = Observer()
         self._taken: dict[SeriesId, Earlier] = {}
         self._lock = RLock()

@@ -24,6 +24,7 @@ from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.parts import CACHED_FUNCTION
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
+from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.input_digests import InputProbe
 from lakeshore.cells.pickling.picklers import TooLarge
@@ -33,6 +34,7 @@ from lakeshore.cells.resume.obstacles import NotKept
 from lakeshore.cells.resume.process import omissions
 from lakeshore.cells.resume.process.addresses import address_of
 from lakeshore.cells.resume.process.user_code import Code, is_users
+from lakeshore.cells.updates import set_items
 from lakeshore.functions.capture import type_name
 from lakeshore.integrations import libraries
 
@@ -72,7 +74,13 @@ class _StateProbe(InputProbe):
             return tuple, ([obj.__wrapped__],)
         if kind is CodeType:
             self.all_codes.append(obj)
-        return super().reducer_override(obj)
+        n_files = len(self.files)
+        reduced = super().reducer_override(obj)
+        if libraries.is_instance(obj, "sqlite3", "Connection"):  # its pickle does not show what was written
+            return tuple, ([obj.total_changes, *reduced[1:3]],)
+        if len(self.files) > n_files and CLIENTS.for_class(kind):
+            raise NotKept(f"they use a {type_name(obj)}, which writes files")
+        return reduced
 
     @functools.cached_property
     def all_codes(self) -> list[CodeType]:
@@ -92,6 +100,8 @@ class Input:
         Its mutable parts by their `id`, each after an index that is the same in every attempt.
     reached : dict
         For the variables and modules that its code uses, their keys and the functions that return them.
+    row : dict or None
+        A shallow copy of an argument that is a dict.
     is_small : bool
         Whether it is data that can be compared after every call, before the cell could undo a change.
     n_users : int
@@ -107,6 +117,7 @@ class Input:
     arrays: list[Any]
     reached: dict[str, Callable[[], Any]] = field(default_factory=dict)
     names_random: bool = False
+    row: dict[Any, Any] | None = None
     is_small: bool = False
     n_users: int = 0
     is_shared: bool = False
@@ -201,6 +212,22 @@ class Inputs:
             if each.has_changed:
                 self._known.pop(each.key, None)
 
+    def edits(self, inputs: list[Input]) -> dict[int, dict[Any, Any]]:
+        """Return the new items of each row that a call has only assigned to, by its index in `inputs`."""
+        edited = {}
+        for place, each in enumerate(inputs):
+            if each.has_changed and not each.is_shared and each.row is not None:
+                before = self._read(each.key, functools.partial(_same, each.row), float("inf"))
+                if before.digest == each.digest:
+                    edited[place] = each.get().copy()
+        return edited
+
+    def apply(self, edits: dict[int, dict[Any, Any]], inputs: list[Input]) -> None:
+        """Repeat the `edits` of an earlier attempt."""
+        for place, items in edits.items():
+            set_items(inputs[place].get(), list(items.items()))
+            self.compare([inputs[place]])
+
     def are_in_use(self) -> bool:
         """Return whether a call is running."""
         return any(each.n_users for each in self._known.values())
@@ -229,6 +256,7 @@ class Inputs:
         found = Input(key, get, probe.digest, probe.seen, probe.arrays)
         found.names_random = "random" in probe.used or value is sys.modules.get("random")
         found.is_small = probe.size < _SMALL_BYTES and not callable(value) and not inspect.ismodule(value)
+        found.row = value.copy() if type(value) is dict and isinstance(key, int) else None
         modules = set(probe.modules)
         for code in probe.all_codes:
             self._follow(code, found)

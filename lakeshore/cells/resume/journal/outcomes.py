@@ -4,19 +4,29 @@ from __future__ import annotations
 
 import importlib
 import io
-from typing import Any
+from typing import Any, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
 from lakeshore.cells.clients import credentials, kinds
 from lakeshore.cells.pickling.picklers import VariablePickler
 from lakeshore.cells.pickling.table import Table
+from lakeshore.cells.resume.journal.effects import Output
 from lakeshore.cells.resume.journal.entries import MOST_RESULT_BYTES
 from lakeshore.cells.resume.journal.inputs import Input, transient_pass
 from lakeshore.cells.resume.obstacles import NotKept
 from lakeshore.cells.resume.process import omissions
 from lakeshore.functions.pickler import Unpickler
 from lakeshore.text import size
+
+
+class Outcome(NamedTuple):
+    """What a call has produced. `edits` is as in `Inputs.edits`, and `was_online` as in `Observer`."""
+
+    result: Any
+    output: list[Output]
+    edits: dict[int, dict[Any, Any]]
+    was_online: bool
 
 
 class _File(io.BytesIO):
@@ -62,13 +72,13 @@ def _credentials(table: Table) -> credentials.Hidden | None:
     return credentials.Hidden(clients, table, credentials.memory.code or ()) if clients else None
 
 
-def pack(outcome: object, table: Table, inputs: list[Input]) -> bytes:
+def pack(outcome: Outcome, table: Table, inputs: list[Input]) -> bytes:
     """Return the pickle of what a call with these inputs has produced."""
     file = _File()
     try:
         pickler = _Pickler(file, table, inputs, _credentials(table))
         with transient_pass():
-            pickler.dump(outcome)
+            pickler.dump(tuple(outcome))
         omissions.check_pickles(pickler.instances)
     except NotKept:
         raise
@@ -96,9 +106,9 @@ class _Loader(Unpickler):
         return self._inputs[place].by_index[index]
 
 
-def load(data: bytes, table: Table, inputs: list[Input]) -> Any:
+def load(data: bytes, table: Table, inputs: list[Input]) -> Outcome:
     """Return the value in a result of `pack`, given equal inputs."""
     try:
-        return _Loader(data, table, inputs).load()
+        return Outcome(*_Loader(data, table, inputs).load())
     except Exception as error:  # noqa: BLE001 - loading runs the user's code, which may raise anything
         raise NotKept(f"a result could not be loaded ({type(error).__name__})") from None

@@ -12,6 +12,7 @@ from lakeshore.cells.resume.journal import effects, outcomes
 from lakeshore.cells.resume.journal.effects import Effects, Output
 from lakeshore.cells.resume.journal.entries import Entry, Ledger, SeriesId
 from lakeshore.cells.resume.journal.inputs import TOO_SLOW, Input, Inputs, parts_of
+from lakeshore.cells.resume.journal.outcomes import Outcome
 from lakeshore.cells.resume.obstacles import NotKept
 from lakeshore.patching import tolerating
 
@@ -111,10 +112,17 @@ class Recorder:
         if not equal:
             del self._earlier.entries[recording.key]
         try:
-            recording.answer = outcomes.load(entry.outcome, self._inputs.table, recording.inputs)
+            outcome = outcomes.load(entry.outcome, self._inputs.table, recording.inputs)
         except NotKept as error:
             self._ledger.note_repeated(self._id, str(error))
             return
+        recording.answer = outcome.result, outcome.output
+        if outcome.was_online and self._ledger.has_reconnected:
+            self._ledger.session.note(
+                f"the code before the calls of {self._id.name} used the network again. If it has reset "
+                "something on a server, what the kept calls had written there is missing"
+            )
+        self._inputs.apply(outcome.edits, recording.inputs)
         generators.restore(entry.random_after)
         self._inputs.release(recording.inputs)
         self._ledger.count_answer(self._id.name)
@@ -147,10 +155,12 @@ class Recorder:
         done = recording.effects
         done.check()
         self._inputs.compare(each for each in recording.inputs if each.is_small or not each.is_shared)
-        _check_unchanged(recording.inputs)
+        edits = self._inputs.edits(recording.inputs)
+        _check_unchanged([each for place, each in enumerate(recording.inputs) if place not in edits])
         before, after = self._draws(recording)
-        outcome = outcomes.pack((result, done.output), self._inputs.table, recording.inputs)
-        return Entry(recording.key, seconds, outcome, done.read, before, after)
+        outcome = Outcome(result, done.output, edits, self._ledger.observer.is_online)
+        data = outcomes.pack(outcome, self._inputs.table, recording.inputs)
+        return Entry(recording.key, seconds, data, done.read, before, after)
 
     def _draws(self, recording: Recording) -> tuple[dict[str, bytes], dict[str, Any]]:
         """Return `Entry.random_before` and `Entry.random_after`."""

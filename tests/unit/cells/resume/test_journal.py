@@ -16,7 +16,7 @@ START = """
 import functools, logging, os, queue, random, tempfile, threading
 import numpy as np
 random.seed(0); np.random.seed(0)
-rows = [{"n": n % 4} for n in range(10)]
+rows = [{"n": n % 4, "tags": []} for n in range(10)]
 table, grid, seen, total = {"shared": []}, np.zeros((4, 2)), [], 0
 rng, lock = random.Random(0), threading.Lock()
 inbox, slots = queue.Queue(), threading.Semaphore()
@@ -39,13 +39,14 @@ KEPT = [
     "row['n'] * 2", "row", "table['shared']", "Answer(row['n'])", "random.random()", "np.random.rand(2)",
     "print(row)", "logging.getLogger('rows').warning('%s', row['n'])", "(lock.acquire(), lock.release())",
     "tempfile.NamedTemporaryFile(dir='.').close()", "os.path.exists('absent')",
+    "row.update(shared=table['shared'])",
 ]  # fmt: skip
 REPEATED = {
     "seen.append(1)": "`seen` changed",
     "add(row['n'])": "`total` changed",
     "rng.random()": "`rng` changed",
     "setattr(Answer, 'count', Answer.count + 1)": "`Answer` changed",
-    "row.update(m=1)": "an argument (dict) changed",
+    "row['tags'].append(1)": "an argument (dict) changed",
     "grid[row['n']]": "shares its memory",
     "cached(row['n'])": "`cached`",
     "open('out', 'a').close()": "write files",
