@@ -38,7 +38,8 @@ class Outside:
 
     def __init__(self, on_effect: Callable[[str], object], *folders: str) -> None:
         self._on_effect = on_effect
-        self._folders = list(folders)
+        self._folders = tuple(folder.rstrip(os.sep) + os.sep for folder in folders)
+        self._temporary: set[Path] = set()
         self._other_threads = set(threading.enumerate()) - {threading.current_thread()}
 
     def _is_own(self) -> bool:
@@ -49,12 +50,14 @@ class Outside:
         """Examine a change of a file. This is the listener for `accesses.watching`."""
         if access not in ("write", "append", "remove", "mkdir"):
             return
-        if any(f"{path}{os.sep}".startswith(folder.rstrip(os.sep) + os.sep) for folder in self._folders):
+        if f"{path}{os.sep}".startswith(self._folders):
+            return
+        if self._temporary and not self._temporary.isdisjoint((Path(path), *Path(path).parents)):
             return
         frames = _library_frames()
         if any(_package(frame) == "tempfile" for frame in frames):
             if not Path(path).is_dir():
-                self._folders.append(path)
+                self._temporary.add(Path(path))
             return
         if access == "mkdir" or not self._is_own() or _is_loading(frames):
             return

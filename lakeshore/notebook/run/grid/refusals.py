@@ -13,17 +13,22 @@ from lakeshore.analysis.syntax import last_name
 from lakeshore.cells.settings.environment import is_private
 from lakeshore.notebook.run.code import refusal_of
 from lakeshore.reuse.history.records import FILE, Executed
+from lakeshore.reuse.survey import survey
 
 RUN_ALL: Final = "Restart the kernel, run the cells above this one, and start the sweep again."
+_SECRET_NAME: Final = re.compile(r"(api|access|private).?key|token$|secret|authorization", re.IGNORECASE)
 _MAY_BE_SECRET: Final = re.compile(r"(?=.*[\d-])(Bearer )?[\w+=.:-]{8,}")
 """What a credential looks like, as opposed to ``pad_token="[PAD]"`` or ``key="label"``."""
 _IS_SECRET: Final = re.compile(r"(sk-|hf_|gh[pos]_|xox\w-|AKIA)[\w-]{16,}$|\w[\w+]*://[^/@\s]*:[^/@\s]+@")
 
 
-def refusal(record: Executed, namespace: dict[str, Any], *, repeats_effects: bool) -> str | None:
-    """Return why a statement cannot be repeated and what to do, or None if it can."""
+def refusal(record: Executed, inputs: dict[str, Any], *, repeats_effects: bool) -> str | None:
+    """Return why a statement cannot be repeated and what to do, or None if it can.
+
+    `inputs` has the variables that it reads, and that the cell would not send anyway.
+    """
     start = f"each job would have to repeat {title_of(record)}, but it"
-    variables = ((name, namespace.get(name)) for name in record.reads)
+    variables = ((each.key or name, each.text) for name in inputs for each in survey(inputs[name]).texts)
     if any(_is_credential(*each) for each in (*_texts_in(record), *variables)):
         return (
             f"{start} uses what looks like a credential, which would be stored with the job. Set an "
@@ -69,7 +74,8 @@ def _is_credential(name: str, value: object) -> bool:
     if _IS_SECRET.match(value):
         return True
     is_password = "passw" in name.lower() and bool(value)
-    return is_password or (is_private(name, "-") and bool(_MAY_BE_SECRET.fullmatch(value)))
+    is_named = _SECRET_NAME.search(name) or (is_private(name, "-") and is_private("", value))
+    return is_password or bool(is_named and _MAY_BE_SECRET.fullmatch(value))
 
 
 def _texts_in(record: Executed) -> Iterator[tuple[str, object]]:

@@ -27,7 +27,7 @@ from lakeshore.notebook.run.grid.uses import Kind, UseFinder
 from lakeshore.notebook.run.notes import listed
 from lakeshore.notebook.run.session import session_of
 from lakeshore.reuse import reach as statement_reach
-from lakeshore.reuse.history.flow import Flow, Source, Sweep
+from lakeshore.reuse.history.flow import Flow, Node, Source, Sweep
 from lakeshore.reuse.history.inferred import Completed
 from lakeshore.reuse.history.order import notebook_above
 from lakeshore.reuse.history.plan import Lost, Plan
@@ -47,6 +47,7 @@ from lakeshore.reuse.survey import CODE, survey
 
 _QUICK_SECONDS: Final = 5.0
 """How long a statement may take that is only repeated so that `load` can bring its result."""
+_MOST_OPTIONAL: Final = 200
 _MOST_NAMED: Final = 20
 
 
@@ -145,7 +146,7 @@ class Upstream:
     def _is_named(self, file: pathlib.Path) -> bool:
         return any(text.endswith(file.name) or text.rstrip("/") == str(file.parent) for text in self._texts)
 
-    def _checked_plan(self, wanted: Collection[str]) -> Plan:
+    def _checked_plan(self, wanted: Collection[str], checked: Collection[Node] = ()) -> Plan:
         try:
             plan = Plan(self._flow, wanted, self._states, self._unsent)
         except Lost as error:
@@ -154,8 +155,10 @@ class Upstream:
                 f"--grid: each job would have to repeat {title_of(record)}, but `{name}` has changed "
                 f"since, and no cell above creates it. {RUN_ALL}"
             ) from None
-        for node in plan.nodes:
-            reason = refusal(node.record, self._namespace, repeats_effects=self.repeats_effects)
+        for node in (each for each in plan.nodes if each not in checked):
+            own = (node.record.reads - self._reads) & self._namespace.keys()
+            inputs = {name: self._namespace[name] for name in own}
+            reason = refusal(node.record, inputs, repeats_effects=self.repeats_effects)
             if reason is None and node.causes:
                 reason = stale_cache(node.record, self._notebook.statements)
             if reason is not None:
@@ -167,10 +170,10 @@ class Upstream:
         wanted = {name for name, source in self._flow.final.items() if self._is_wanted(name, source)}
         plan = self._checked_plan(wanted | self._states.keys() | {str(path[0]) for path in self.sites})
         self._needed = plan
-        for name in plan.outdated():
-            if name in self._namespace and not name.startswith("_"):
+        for name in plan.outdated()[:_MOST_OPTIONAL]:
+            if name in self._namespace and not name.startswith("_") and not plan.is_final(name):
                 with contextlib.suppress(UsageError):
-                    wider = self._checked_plan({*plan.wanted, name})
+                    wider = self._checked_plan({*plan.wanted, name}, set(plan.nodes))
                     is_quick = all(_is_quick(node.record) for node in set(wider.nodes) - set(plan.nodes))
                     if is_quick and all(map(self._is_light, wider.inputs - plan.inputs)):
                         plan = wider
