@@ -77,12 +77,8 @@ def _recorded(
     envelope = envelope_of(plane, id)
     if envelope is None:
         return contextlib.nullcontext()
-    cell = cell_of(envelope)
     swept = {each["path"][0] for each in envelope.cfg.get("grid", {}).values()} if is_whole else set()
-    reads = [*cell["firm"], *(cell["replay"]["rebuilt"] if "replay" in cell else ())] if cell else []
-    return session_of(shell).lineage.loading(
-        Origin.of(envelope), list(filter(str.isidentifier, reads)), swept
-    )
+    return session_of(shell).lineage.loading(Origin.of(envelope), cell_of(envelope), swept)
 
 
 def _load_variables(

@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from itertools import islice
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from lakeshore.analysis import clock
 from lakeshore.analysis.modules import names_installed_module
@@ -38,6 +38,9 @@ from lakeshore.tracking.activity import Activity
 from lakeshore.tracking.patches import reporting_entropy
 from lakeshore.wire.last_changes import LastChange
 from lakeshore.wire.origin import Origin
+
+if TYPE_CHECKING:
+    from lakeshore.cells.request import Cell
 
 _MOST_REPLACED: Final = 10_000
 _RunCode = Callable[..., Awaitable[Any]]
@@ -231,8 +234,8 @@ class Lineage:
         record.seeded.update(generator_resource(name) for name in changed if self.is_seeded(name))
 
     @contextlib.contextmanager
-    def loading(self, origin: Origin, reads: Collection[str], swept: Collection[str]) -> Iterator[None]:
-        """Record the block as the loading of a job, which has read some variables and `swept` others."""
+    def loading(self, origin: Origin, cell: Cell | None, swept: Collection[str]) -> Iterator[None]:
+        """Record the block as the loading of a job, which also sets its `swept` variables."""
         values = self._shell.user_ns
         before = dict(values)
         states = generators.states()
@@ -241,7 +244,9 @@ class Lineage:
         self._has_loaded = True
         with self._never_failing():
             count = self.history.current.count
-            record = Executed(count, 1, "...", reads=set(reads), obstacle=LOADS)
+            replay = cell.get("replay") if cell else None
+            reads = [*(cell["firm"] if cell else ()), *(replay["rebuilt"] if replay else ())]
+            record = Executed(count, 1, "...", reads=set(filter(str.isidentifier, reads)), obstacle=LOADS)
             assigned = {name for name in values if name not in before or values[name] is not before[name]}
             job = cast("Job | None", self._job)  # the block may have set it
             self.history.note_results(record, assigned, {*swept, *(job.changes if job else ())})
@@ -249,7 +254,9 @@ class Lineage:
                 name: state for name, state in generators.states().items() if state != states.get(name)
             }
             self._note_generators(record, states, changed)
-            self.history.add(record, Execution(count, origin.cell_id or None, origin.source, is_load=True))
+            load = Execution(count, origin.cell_id or None, origin.source, is_load=True)
+            load.has_rebuilt = replay is not None
+            self.history.add(record, load)
 
     def _end(
         self, running: _Running, activity: Activity, changed: dict[str, Any], *, has_failed: bool

@@ -56,7 +56,7 @@ def test_the_weights_cross_the_link_only_for_a_local_cell(tmp_path):
             assert kernel.ok(GENERATE) == generated
 
             seen = kernel.run("%%lakeshore run q --grid args.learning_rate=[0.1,0.2]\ntrainer.train()")
-            assert "`trainer` already has an optimizer" in seen.text
-            assert "all 2 jobs have" in kernel.run("%lakeshore load").text
+            assert "`trainer = Trainer(" in seen.text
+            assert "is the best of 2 jobs" in kernel.run("%lakeshore load").text
     finally:
         far.close()

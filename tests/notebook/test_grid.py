@@ -72,9 +72,9 @@ def test_a_sweep_runs_only_its_new_combinations_and_load_takes_the_best(start):
     assert "best of 3" in kernel.run("%lakeshore load wider").text
     assert kernel.ok("lr, model, alias is model") == "(0.5, {'w': 2.0}, True)"
     text, rows = sweep(kernel, "--grid lr=[0.25,0.5]", TRAIN, "lr", "loss")
-    assert rows == [[0.25, 7.0], [0.5, 6.0]]
+    assert rows == [[0.25, 5.0], [0.5, 4.0]]
     assert "`model`" in text
-    assert kernel.ok("worst = runs.iloc[0]", "%lakeshore load worst", "lr, model") == "(0.25, {'w': 1.0})"
+    assert kernel.ok("worst = runs.iloc[0]", "%lakeshore load worst", "lr, model") == "(0.25, {'w': 3.0})"
 
 
 def test_the_value_reaches_each_kind_of_place_and_the_notebook_keeps_its_own(start):

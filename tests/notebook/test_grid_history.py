@@ -64,6 +64,7 @@ EQUAL = {
     "it was interrupted": (f"{BUILD}|d:for _ in 1, 2:\n    m[0] += 1\n    raise KeyboardInterrupt|d:{SWEEP} n=[3]\n{TRAIN}", 3),
     "an equal cell is above": (f"{BUILD}|d:{TRAIN}|e:{SWEEP} n=[3]\n{TRAIN}", 6),
     "after load": (f"{BUILD}|d:{SWEEP} n=[5]\n{TRAIN}|e:%lakeshore load|d:{SWEEP} n=[3]\n{TRAIN}", 3),
+    "after load, without ids": (f"n = 2|m = [0]|opt = dict(m=m, n=n)|{SWEEP} n=[5]\n{TRAIN}|%lakeshore load|{SWEEP} n=[3]\n{TRAIN}", 3),
     "a second stage": (f"a:n = 2|b:m = [0]|c:{SWEEP} n=[5]\nm[0] += n|d:%lakeshore load|e:{SWEEP} n=[3]\nresult = m[0] + n", 8),
     "edited settings": (f"a:n, k = 2, 1|b:m = [k]|c:opt = {{'n': n}}|a:n, k = 2, 10|d:{SWEEP} n=[3]\n{TRAIN}", 13),
     "an inserted cell": (f"{BUILD}|x:k = n * 10|c:opt = {{'n': k}}|d:{SWEEP} n=[3]\n{TRAIN}", 30),

@@ -52,6 +52,8 @@ def _is_replaced(old: Execution, new: Execution, cell: Execution, swept: Collect
         return False
     if old.id is not None and new.id is not None:
         return old.id == new.id
+    if old.is_load and not old.has_rebuilt:  # this may be a second stage, which continues from those results
+        return False
     if any(record.obstacle == FAILED for record in old.statements):
         return _is_similar(old, new)
     # Without ids, equal cells may well be different ones, such as two that set a seed.

@@ -107,6 +107,8 @@ class Execution:
         The front end's id of the cell, if it has one, and its text. For a load, those of the job's cell.
     first_line : int
         The line from which it was observed.
+    has_rebuilt : bool
+        Whether it loads a job that has repeated earlier statements.
     is_observed : bool
         False if its statements must be inferred from its text.
     """
@@ -117,6 +119,7 @@ class Execution:
     statements: list[Executed] = field(default_factory=list)
     first_line: int = 1
     is_load: bool = False
+    has_rebuilt: bool = False
     is_observed: bool = True
 
 
