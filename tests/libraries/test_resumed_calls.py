@@ -123,6 +123,12 @@ def test_a_database_gets_no_extra_trials(long):
     long(STUDY, cell, check=TRIALS, crash=[1, 16])
 
 
+def test_a_storage_that_cannot_delete_runs_its_interrupted_trial_again(long):
+    start = STUDY + "from optuna.storages.journal import *"
+    cell = "study = create(storage=JournalStorage(JournalFileBackend('trials.log')))\n" + OPTIMIZE
+    long(start, cell, check="[trial.state.is_finished() for trial in study.trials]")
+
+
 @pytest.mark.parametrize("create", ["study = create()\n", IN_DATABASE], ids=["memory", "database"])
 def test_trials_in_threads(long, create):
     cell = create + "study.optimize(objective, 20, n_jobs=2, catch=ValueError)"

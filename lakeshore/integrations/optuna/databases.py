@@ -88,7 +88,9 @@ def settle(session: Session, study: Any, arguments: dict[str, Any], *, is_restor
     lost = _lost_trials(session, study.study_name)
     if not lost:
         return 0
-    storage = getattr(study._storage, "_backend", study._storage)  # its cache must not see them
+    storage = study._storage
+    if libraries.is_instance(storage, "optuna.storages", "_CachedStorage"):  # it must not see them
+        storage = storage._backend
     trials = storage.get_all_trials(study._study_id)
     by_start = {
         (each.number, each.datetime_start.timestamp()): each for each in trials if each.datetime_start
@@ -98,14 +100,16 @@ def settle(session: Session, study: Any, arguments: dict[str, Any], *, is_restor
         return 0
     first, last = min(own), max(own)
     # A cell that computes `n_trials` from the study has already allowed for them.
-    is_same_call = first.n_trials == arguments.get("n_trials")
+    if first.n_trials != arguments.get("n_trials"):
+        saved_counts()[_counter_of(study.study_name)] = last.ordinal + 1
+        return 0
     # A cell that could not be saved may have hours of work in them.
     is_little = is_restored or last.started_at - first.started_at < 2 * INTERVAL_SECONDS
     is_sequential = arguments.get("n_jobs", 1) == 1  # otherwise, no two runs have the same trials anyway
     new = {trial.number for trial in own.values() if "fixed_params" not in trial.system_attrs}  # not enqueued
     # The numbers of a study must have no gaps.
     are_last = new == set(range(len(trials) - len(new), len(trials)))
-    if is_sequential and is_same_call and is_little and are_last and _has_tables(storage):
+    if is_sequential and is_little and are_last and _has_tables(storage):
         _take_back(storage, list(own.values()), deleted=new)
         return 0
 
@@ -120,7 +124,7 @@ def settle(session: Session, study: Any, arguments: dict[str, Any], *, is_restor
         )
     if len(interrupted) < len(own):
         session.note("what the kept trials of the study had changed in variables and files was not repeated")
-    return len(own) - len(interrupted) if is_same_call else 0
+    return len(own) - len(interrupted)
 
 
 def _has_tables(storage: Any) -> bool:
