@@ -1,11 +1,13 @@
-"""Pickle the parts of a `Trainer` without what belongs to one process."""
+"""Pickle the parts of a `Trainer` without what belongs to one process, and compare pipelines."""
 
 from __future__ import annotations
 
 import importlib
 import sys
+from collections.abc import Iterator
 from typing import Any
 
+from lakeshore.cells.pickling.input_digests import NOISE, Noise
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import Call, with_state
 from lakeshore.integrations.accelerate.pickling import STATE
@@ -58,5 +60,12 @@ def _reduce_progress(callback: Any, _: Pickler) -> Any:
     return with_state(callback.__reduce_ex__(5), {"training_bar": None, "prediction_bar": None})
 
 
+def _call_count_in(pipeline: Any, reduced: Any) -> Iterator[Noise]:
+    """Leave out the number of a pipeline's calls, which only decides when it advises to use batches."""
+    state = vars(pipeline)
+    yield Noise(state, tuple(item for item in state.items() if item[0] != "call_count"))
+
+
+NOISE.add("transformers.pipelines.base:Pipeline", _call_count_in)
 REDUCERS.add("transformers.training_args:TrainingArguments", _reduce_arguments)
 REDUCERS.add("transformers.trainer_callback:ProgressCallback", _reduce_progress)
