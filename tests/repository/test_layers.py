@@ -288,7 +288,7 @@ def libraries_named_in(path: Path) -> set[str]:
                 words |= set(re.findall(r"[A-Za-z0-9]+", text)) - ORDINARY_WORDS
                 if isinstance(node, (ast.Constant, ast.alias, ast.ImportFrom)):
                     words.add(text.partition(".")[0])
-    return words.intersection(registry.packages()) - {"httpx", "httpcore"}  # lakeshore uses them itself
+    return words.intersection(registry.packages()) - {"httpx", "httpcore", "joblib"}  # lakeshore uses them
 
 
 @pytest.mark.slow
