@@ -20,6 +20,7 @@ from typing import Any, Final
 from lakeshore.analysis.modules import is_own, location_of, names_installed_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import rebuild
+from lakeshore.cells.clients.standard import leaving_clients
 from lakeshore.cells.own_modules.module_origins import Origin, Place, is_same, origin_of
 from lakeshore.cells.own_modules.module_places import ABSENT, is_data, put, survives_copying
 from lakeshore.cells.pickling.reductions import Call
@@ -84,7 +85,10 @@ def _is_imported_as(name: str, module: ModuleType) -> bool:
 def _is_sendable(origin: Origin, place: Place, can_send: CanSend) -> bool:
     if type(place.value) in ATOMS:
         return True
-    return (origin.is_rebound(place) or survives_copying(place.owner, place.value)) and can_send(place.value)
+    if not origin.is_rebound(place) and not survives_copying(place.owner, place.value):
+        return False
+    with leaving_clients():
+        return can_send(place.value)
 
 
 def _stays(origin: Origin, place: Place, *, is_near: bool) -> bool:

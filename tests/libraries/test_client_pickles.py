@@ -90,6 +90,8 @@ def send(names, *, shares_files=True):
         ("x = httpx.Client(auth=('me', KEY), cookies={'a': 'b'})", "x.get(URL).text, dict(x.cookies)"),
         ("x = httpx.Client(base_url=URL, params={'key': KEY}, verify=False)", "x.get('/a').text"),
         ("x = httpx.Client(proxy=URL)", "x.get(URL).text"),
+        ("x = asyncio.Semaphore(2)", "asyncio.run(x.acquire()), x.locked(), x.release()"),
+        ("from concurrent import futures\nwith futures.ThreadPoolExecutor() as x: pass", "x._shutdown"),
         ("x = httpx.Client(); x.close()", "x.is_closed"),
         ("x = requests.Session(); x.headers['Authorization'] = f'Bearer {KEY}'", "x.get(URL).text"),
         ("x = Sdk(httpx.Client())", "x.pool.get(URL).text, x.api_key"),

@@ -174,7 +174,7 @@ def _marker(reference: Reference) -> str:
 def _lack_of(reference: Reference) -> str:
     problem = f"{reference.label} of a client is a credential, which is never stored"
     if reference.variable is None:
-        return problem
+        return f"{problem}, and it did not come from an environment variable"
     return f"{problem}, and the environment variable {reference.variable} is not set here"
 
 

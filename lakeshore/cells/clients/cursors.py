@@ -22,7 +22,7 @@ class _State(NamedTuple):
 
 def _of_last_query(name: str) -> Any:
     def read(cursor: Cursor) -> Any:
-        own = super(Cursor, cursor)
+        own: Any = super(Cursor, cursor)
         is_current = cursor._received is not None and own.description is cursor._idle_description
         return getattr(cursor._received if is_current else own, name)
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 import threading
+from collections.abc import Iterator
+from contextvars import ContextVar
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_definition
-from lakeshore.cells.clients import cursors, sqlite, tls
+from lakeshore.cells.clients import cursors, idle, search, sqlite, tls
 from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused, remember
 from lakeshore.cells.pickling.reducers import REDUCERS
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, Call
@@ -16,12 +19,28 @@ from lakeshore.cells.resume.obstacles import Obstacle
 PATCHES: Final = {"sqlite3": sqlite.patch, "ssl": tls.patch}
 """They record the calls that create their resources."""
 
+_is_in_module: Final = ContextVar("lakeshore_clients_of_module", default=False)
 
-def reduce_client(obj: object, pickler: object) -> Any:
+
+@contextlib.contextmanager
+def leaving_clients() -> Iterator[None]:
+    """Refuse the clients of one of the user's modules, which creates them with each machine's own keys."""
+    token = _is_in_module.set(True)
+    try:
+        yield
+    finally:
+        _is_in_module.reset(token)
+
+
+def reduce_client(obj: object, pickler: Any) -> Any:
     """Return the reduction of a client of any library, or None for another object."""
     client = CLIENTS.for_class(type(obj))
     if client is None or _pickles_itself(type(obj)):
         return None
+    if _is_in_module.get() and not client.has_own_pickle:
+        is_saved = pickler.table.reduce_live is not None and not search.credentials_in([obj])
+        if not is_saved:
+            raise Obstacle("it is a client of a module")
     reduced = client.reduce(obj, pickler)
     if reduced is not None:
         remember(obj)
@@ -57,6 +76,9 @@ def _reduce_cookies(obj: Any, _: object) -> tuple[Any, ...] | None:
     return NEW_OBJECT, (type(obj),), state
 
 
+REDUCERS.add("asyncio:Lock", idle.reduce_limit)
+REDUCERS.add("asyncio:Semaphore", idle.reduce_limit)
+REDUCERS.add("concurrent.futures:Executor", idle.reduce_executor)
 REDUCERS.add("http.cookiejar:CookieJar", _reduce_cookies)
 REDUCERS.add("http.cookiejar:DefaultCookiePolicy", _reduce_cookies)
 CLIENTS.add("http.client:HTTPConnection", Client(_reduce_http, has_own_pickle=True))

@@ -31,7 +31,7 @@ from lakeshore.cells.bulks import slices
 from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS, Bulk, Seen, Slice, read_bulk
 from lakeshore.cells.bulks.transfer import reduce_bulk
 from lakeshore.cells.clients.kinds import CLIENTS
-from lakeshore.cells.clients.standard import reduce_client
+from lakeshore.cells.clients.standard import leaving_clients, reduce_client
 from lakeshore.cells.module_state import imported_function, reduce_module
 from lakeshore.cells.opened import reducers as opened
 from lakeshore.cells.own_modules.module_globals import reduce_with_globals
@@ -301,7 +301,8 @@ class VariablePickler(Pickler):
             self.by_value.add(id(module))
             self.modules.add(module.__name__)
             if not self.table.has_module_places:
-                return reduce_with_globals(module, self.can_send)
+                with leaving_clients():
+                    return reduce_with_globals(module, self.can_send)
         reduced = reduce_module(module, self.can_send, is_near=self.table.shares_files)
         return reduced or super().reducer_override(module)
 

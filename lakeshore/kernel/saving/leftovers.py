@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import _thread
-import concurrent.futures
 import multiprocessing.pool
 from typing import Any
 
 from lakeshore.cells import rebuild
+from lakeshore.cells.clients.idle import ended_executor
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 
 
@@ -19,18 +19,14 @@ class Leftovers(Aspect):
         kind = type(obj)
         if kind is _thread.LockType and not obj.locked():
             return Rebuild(rebuild.lock, (False,))
-        if kind in (concurrent.futures.ThreadPoolExecutor, concurrent.futures.ProcessPoolExecutor):
-            has_ended = vars(obj).get("_shutdown") or vars(obj).get("_shutdown_thread")
-            return Rebuild(_ended_executor, (kind,)) if has_ended else None
         if kind in (multiprocessing.pool.Pool, multiprocessing.pool.ThreadPool) and obj._state != "RUN":
             return Rebuild(_ended_pool, (kind,))
         return None
 
 
 def _ended_executor(kind: Any) -> Any:
-    executor = kind(1)
-    executor.shutdown()
-    return executor
+    """Load a pool from the save of an earlier release."""
+    return ended_executor(kind)
 
 
 def _ended_pool(kind: type) -> Any:

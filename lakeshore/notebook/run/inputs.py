@@ -191,7 +191,7 @@ def collect(
         raise KernelVariable(min(collector.firm.intersection(left)))
     _check_sent(required, left, code)
     if not job_inputs.link.is_local:
-        _check_far_clients(packer, collector.firm.intersection(names), options)
+        _check_far_clients(packer, collector.firm.intersection(names), required, options)
     lending.lend(table.numbers)
 
     values = [namespace[name] for name in names]
@@ -299,7 +299,7 @@ def _check_sent(required: Collection[str], left: dict[str, str], code: Code) -> 
         )
 
 
-def _check_far_clients(packer: Packer, names: set[str], options: JobOptions) -> None:
+def _check_far_clients(packer: Packer, names: set[str], required: set[str], options: JobOptions) -> None:
     """Raise for a client that another machine cannot create."""
     for name in sorted(names & packer.probes.keys()):
         clients = [each for each in packer.clients_in(name) if not kinds.has_own_pickle(each)]
@@ -307,7 +307,7 @@ def _check_far_clients(packer: Packer, names: set[str], options: JobOptions) -> 
         if options.is_automatic and clients and not any(id(each) in kinds.loaded for each in clients):
             raise KernelVariable(name)
         for reference in packer.hidden.used[name] if packer.hidden else ():
-            if options.is_hosted and reference.is_only_here():
+            if options.is_hosted and name in required and reference.is_only_here():
                 label = reference.label
                 raise CaptureError(
                     f"`{name}` cannot be sent to another machine, because its {label} is a credential, which "

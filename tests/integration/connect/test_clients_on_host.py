@@ -7,8 +7,15 @@ from running import RUN
 
 from tests.notebook.conftest import Kernel
 
+SERVICES = """
+import httpx, sqlite3
+client = httpx.Client(headers={'X-Api-Key': 'in-file'})
+db = sqlite3.connect('own.db')
+def one():
+    return db.execute('select 1').fetchone()[0]
+"""
 START = """
-import httpx, os, sqlite3
+import httpx, os, services, sqlite3
 db = sqlite3.connect('rows.db')
 cursor = db.executescript('create table t (a)')
 def add(a):
@@ -23,6 +30,7 @@ literal = httpx.Client(auth=('me', 'hunter2'))
 def test_a_database_goes_there_and_back_and_credentials_need_the_environment(lab, home, tmp_path):
     folder = tmp_path / "project"
     folder.mkdir()
+    (folder / "services.py").write_text(SERVICES)
     start = ["%load_ext lakeshore", f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}", START]
     with contextlib.closing(Kernel(home, folder)) as kernel:
         for cell in [*start, RUN + "add(1)", "add(2)", RUN + "add(3)", RUN + "add(4)"]:
@@ -34,5 +42,9 @@ def test_a_database_goes_there_and_back_and_credentials_need_the_environment(lab
         assert "TEAM_TOKEN is not set" in kernel.run(RUN + cell, 300).text
         reply = kernel.run(RUN.replace("\n", " --env TEAM_TOKEN\n") + cell, 300)
         assert kernel.value("n") == 31, reply.text
+        reply = kernel.run(RUN + "n = len(services.client.headers['X-Api-Key']), services.one()", 300)
+        assert kernel.value("list(n)") == [7, 1], reply.text
+        reply = kernel.run(RUN + "own = httpx.Client(auth=('me', 'in-the-job'))", 300)
+        assert kernel.run(RUN + "own.auth", 300).status == "ok", reply.text
         kernel.run("%lakeshore auto q", 300)
         assert kernel.run("n = len(literal.headers)", 300).status == "ok"  # it runs in the kernel
