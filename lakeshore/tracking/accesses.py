@@ -369,7 +369,7 @@ def is_users_file(path: str) -> bool:
     if not _can_be_path(path):
         return False
     if path.startswith(_SHARED_MEMORY):
-        return True
+        return "/__pycache__" not in path
     if "/site-packages/" in path or "/__pycache__" in path or "/ipykernel_" in path:
         return False
     return not (path.rpartition(OWN_TREE)[2] + os.sep).startswith(_not_the_users())

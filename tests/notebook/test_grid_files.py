@@ -182,6 +182,28 @@ def test_logs_can_be_watched_and_inputs_can_be_edited_during_a_sweep(kernel, her
     assert results(kernel) == [("old", "old", 3)] * 2
 
 
+CRASH = """
+os.mkdir('out')
+for step in 'ab':
+    with open('rows', 'a') as file:
+        print(n, step, file=file)
+    if n == 2 and not os.path.exists('../flags/killed'):
+        os.mkdir('../flags/killed')
+        while '2 a' not in open('../flags/merged').read():
+            time.sleep(0.02)
+        os.kill(os.getpid(), 9)
+result = open('rows').read()
+"""
+
+
+def test_a_killed_job_does_not_add_its_rows_twice(kernel, here):
+    (here / "../flags").mkdir()
+    (here / "../flags/merged").symlink_to(here / "rows")
+    sweep(kernel, CRASH, "[1,2] --retries 1")
+    assert results(kernel) == ["1 a\n1 b\n", "2 a\n2 b\n"]
+    assert (here / "rows").read_text() == "1 a\n1 b\n2 a\n2 b\n"
+
+
 def test_the_processes_of_a_pool_use_the_files_of_their_job(kernel):
     pytest.importorskip("joblib")
     kernel.ok("from joblib import Parallel, delayed")

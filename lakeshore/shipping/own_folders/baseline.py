@@ -9,7 +9,7 @@ import shutil
 import stat
 import subprocess
 import tempfile
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
@@ -17,8 +17,8 @@ from typing import Final, Literal, NamedTuple
 from lakeshore import settings
 from lakeshore.file_version import FileVersion, PortableVersion
 from lakeshore.shipping.own_folders import copying
-from lakeshore.shipping.own_folders.layout import Area, discard, read_data, write_data
-from lakeshore.shipping.returned import LINK_PREFIX, state_of
+from lakeshore.shipping.own_folders.layout import Area, Placed, discard, read_data, write_data
+from lakeshore.shipping.returned import LINK_PREFIX
 from lakeshore.text import some
 from lakeshore.tracking.places import ENVIRONMENTS, is_shared
 from lakeshore.tracking.stamps import identity_of, open_files
@@ -106,13 +106,7 @@ def take(area: Area, sweep: str, project: Path, members: Sequence[str], store: s
         if path.exists():
             return Baseline.read(path)
         entries = _Scan(project, area, store).entries()
-        for job in filter(None, map(area.job, members)):  # new jobs start like those that the sweep reuses
-            for name, change in sorted(job.record.changes.items(), reverse=True):
-                if change.kind == "written" and name in placed and placed[name].job == job.id:
-                    if placed[name].state == state_of(project / name) and not change.before:
-                        entries.pop(name, None)
-                elif change.kind == "folder" and not any(each.startswith(f"{name}/") for each in entries):
-                    entries.pop(name, None)
+        _leave_out(_created_by(members, area, placed), entries, placed)
         draft = Path(tempfile.mkdtemp(suffix=".new", dir=path.parent))
         try:
             write_data(draft / "symbolic", _keep_files(entries, draft))
@@ -123,6 +117,26 @@ def take(area: Area, sweep: str, project: Path, members: Sequence[str], store: s
         finally:
             discard(draft)
     return Baseline.read(path)
+
+
+def _created_by(members: Sequence[str], area: Area, placed: dict[str, Placed]) -> set[str]:
+    """Return the paths that these jobs did not find, and have created."""
+    ids = set(members)
+    names = {name for name, each in placed.items() if each.job in ids and each.way == "created"}
+    for job in filter(None, map(area.job, members)):
+        changes = job.record.changes.items()
+        names.update(name for name, each in changes if each.kind in ("written", "folder") and not each.before)
+    return names
+
+
+def _leave_out(names: set[str], entries: dict[str, Entry], placed: dict[str, Placed]) -> None:
+    """Let new jobs start like those that the sweep reuses. The user's changes stay."""
+    n_inside = Counter(name.rpartition("/")[0] for name in entries)
+    for name in sorted(names & entries.keys(), reverse=True):  # files come before their directory
+        is_of_job = name in placed and placed[name].state == entries[name].state
+        if not n_inside[name] and (is_of_job or entries[name].kind == "folder"):
+            del entries[name]
+            n_inside[name.rpartition("/")[0]] -= 1
 
 
 def _keep_files(entries: dict[str, Entry], folder: Path) -> dict[str, str]:

@@ -106,6 +106,10 @@ class Area(NamedTuple):
         record.changes = {name: Change(*change) for name, change in record.changes.items()}
         return JobFolder(self, id, record)
 
+    def placed(self) -> dict[str, Placed]:
+        """Return the ledger."""
+        return {name: Placed(*fields) for name, fields in read_data(self.path / "placed").items()}
+
     @contextlib.contextmanager
     def placing(self) -> Iterator[dict[str, Placed]]:
         """Keep other jobs from changing the project. Yield the ledger, and store it after the block."""
@@ -114,7 +118,7 @@ class Area(NamedTuple):
         with (self.path / "lock").open("w") as lock:
             with contextlib.suppress(OSError):  # some network disks have no locks
                 fcntl.flock(lock, fcntl.LOCK_EX)
-            before = {name: Placed(*fields) for name, fields in read_data(self.path / "placed").items()}
+            before = self.placed()
             placed = dict(before)
             try:
                 yield placed

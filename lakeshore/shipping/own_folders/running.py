@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import threading
 import time
@@ -29,6 +30,7 @@ from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
 from lakeshore.tracking.stamps import FileUse, stamp_of
 
+_ABSENCES: Final = (FileUse("read"), FileUse("maybe"))
 _LIVE_SECONDS: Final = 1.0
 _LIVE_SHARE: Final = 0.02
 """The part of a job's time that may go into showing its files while it runs."""
@@ -113,13 +115,23 @@ class OwnFolder:
 
     def uses_of_project(self, uses: Mapping[str, FileUse], reads: Reads) -> dict[str, FileUse]:
         """Return how the job depends on the project. Its own versions of files are no part of that."""
-        moved = {}
+        job = self.tree.job
+        placed = functools.cache(job.area.placed)
+
+        def is_of_another_job(name: str) -> bool:
+            found = placed().get(name) if os.path.lexists(job.project / name) else None
+            return found is not None and found.job in job.record.members
+
+        def moved(path: str, use: FileUse) -> FileUse:
+            name = self.tree.name_of(path)
+            if name is None:
+                return use
+            if use in _ABSENCES and name not in self.tree.entries and is_of_another_job(name):
+                return FileUse("unused")
+            return self._input(path, reads) if reads.is_output(path, use) and self._is_own(name) else use
+
         with accesses.unobserved():
-            for path, use in uses.items():
-                name = self.tree.name_of(path)
-                is_changed = name is not None and reads.is_output(path, use) and self._is_own(name)
-                moved[self.tree.move.to_submitter(path)] = self._input(path, reads) if is_changed else use
-        return moved
+            return {self.tree.move.to_submitter(path): moved(path, use) for path, use in uses.items()}
 
     def _input(self, path: str, reads: Reads) -> FileUse:
         entry = self.tree.entries.get(self.tree.name_of(path) or "")
