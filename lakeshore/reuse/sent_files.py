@@ -81,7 +81,7 @@ class HostFiles(Files):
                 return "same"
         elif self._was_written_here(name):
             pass
-        elif name in self._changed_by_job:
+        elif name in self._changed_by_job and not self._was_only_read(name, use):
             if not self._is_output_intact(name):
                 return "differs"
         elif use in _ABSENCES and self._has_appeared(name):
@@ -106,6 +106,11 @@ class HostFiles(Files):
         name = os.path.relpath(path, self._stored.folder or os.sep)
         is_near = not name.startswith("../../") or name in self._all_old or name in self._changed_by_job
         return name if is_near else path
+
+    def _was_only_read(self, name: str, use: FileUse) -> bool:
+        """Return whether a job of a sweep has read a sent file. Its changes went to its own version."""
+        is_inside = name in self._all_old and not name.startswith("../")
+        return self._stored.area is not None and use.kind == "read" and is_inside
 
     def _missing(self, name: str, use: FileUse) -> Finding:
         hardware = self._stored.hardware

@@ -8,7 +8,7 @@ import glob
 import os
 import tempfile
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Container, Hashable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
@@ -124,6 +124,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
         if job.swept is not None:
             tree = tree_for(job.swept, state, filter(copies.has_created, copies.paths()))
             own = tree.job
+            accesses.visible = tree.entries
             in_own_folder = own_folder(job.swept, tree)
             unsent = UnsentFiles(copies, manifest, move, tree.move.tree.__add__)
             outside = OutsideLookups(own.own, Path(f"{own.tree}{job.notebook_folders.resolve()}"))
@@ -250,6 +251,7 @@ class _Accesses:
     def __init__(self, copies: Copies, folder: Path, manifest: Manifest) -> None:
         sent = {os.path.normpath(folder / name) for name in manifest.files}
         self.paths = JobPaths(sent, opened=set(sent), unsent=set())
+        self.visible: Container[str] | None = None  # the names that a job of a sweep starts with
         self._copies = copies
         self._folder = folder
         self._partial = {os.path.normpath(folder / name) for name in manifest.partial}
@@ -261,7 +263,8 @@ class _Accesses:
     def note(self, access: Access, path: str) -> None:
         sent, opened, unsent = self.paths
         path = shared_path(path)
-        if access in ("read", "argument", "look", "append") and path not in sent and len(unsent) < MOST_FILES:
+        is_use = access in ("read", "argument", "look", "append")
+        if is_use and path not in sent and len(unsent) < MOST_FILES and self._is_visible(path):
             unsent.add(path)
         if access == "read" and path in self._partial:
             self._listed.add(os.path.relpath(path, self._folder))
@@ -271,6 +274,9 @@ class _Accesses:
             with unobserved():  # the ledger is no input of the job
                 if access != "write" and self._copies.is_foreign(path):
                     self._foreign.add(os.path.relpath(path, self._folder))
+
+    def _is_visible(self, path: str) -> bool:
+        return self.visible is None or path.removeprefix(f"{self._folder}{os.sep}") in self.visible
 
     def explain(self, note: Callable[[str], None], *, is_in_place: bool) -> None:
         if self._listed:

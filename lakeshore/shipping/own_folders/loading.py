@@ -73,6 +73,7 @@ class _Files:
             with self._handling(name):
                 self._apply(name, changes[name])
         self._undo_other_loads()
+        self._note_foreign()
         if self._open:
             self._found.notes.append(
                 f"the notebook has {some(self._open)} open, and may see the former content until you open "
@@ -161,8 +162,24 @@ class _Files:
                 if was_loaded and before and state_of(other.originals / name) == before:
                     with self._handling(name):
                         self._put(other.originals / name, name)
-                        self._placed[name] = Placed(job.id, state_of(shared), "replaced")
+                        self._placed[name] = Placed(job.id, state_of(shared), "restored")
                         self._found.loaded.append(name)
+
+    def _note_foreign(self) -> None:
+        """Name what only other jobs have replaced. It stays, since its name may contain their value."""
+        job = self._job
+        others = set(job.record.members) - {job.id}
+        replaced = {
+            name
+            for name, each in self._placed.items()
+            if each.job in others and each.way in ("replaced", "loaded")
+        }
+        names = sorted(filter(self._is_placed, replaced - job.record.changes.keys()))
+        names = [name for name in names if self._placed[name].state != ABSENT]
+        if names:
+            self._found.notes.append(
+                f"{some(names)} was written by another job of the sweep, not by this one"
+            )
 
     def compared(self) -> OwnFiles:
         found = self._found

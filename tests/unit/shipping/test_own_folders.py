@@ -128,6 +128,14 @@ def test_a_write_that_was_not_intercepted_is_named():
     assert note.startswith("d/a was changed in place")
 
 
+def test_load_names_a_file_that_only_another_job_has_replaced():
+    sweep = Sweep()
+    sweep.run(0, lambda: Path("a").write_text("new"))
+    job, _ = sweep.run(1, contents)
+    (note,) = compare(job, load=True).notes
+    assert note.startswith("a was written by another job")
+
+
 def test_a_full_disk_fails_the_job_and_spares_the_users_file(monkeypatch):
     monkeypatch.setattr(shutil, "copy2", fail_with(errno.ENOSPC))
     with pytest.raises(TransportError):
