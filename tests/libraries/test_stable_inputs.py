@@ -53,3 +53,20 @@ def test_a_model_of_keras_counts_by_its_weights():
     environment = os.environ | {"KERAS_BACKEND": "jax"}
     digests = subprocess.check_output([sys.executable, "-c", KERAS], env=environment, text=True).split()
     assert digests[0] == digests[1] != digests[2]
+
+
+PIPELINE = """
+from transformers import FeatureExtractionPipeline, GPT2Config, GPT2Model
+from lakeshore.cells.pickling.input_digests import input_digest
+pipe = FeatureExtractionPipeline(GPT2Model(GPT2Config(vocab_size=9, n_embd=2, n_layer=1, n_head=1)), device="cpu")
+for pipe.call_count, step in enumerate((0, 0, 1)):
+    pipe.model.wte.weight.data += step
+    print(input_digest(pipe, {}).hex())
+"""
+
+
+def test_a_pipeline_counts_by_its_model_and_not_by_its_calls():
+    if importlib.util.find_spec("transformers") is None:
+        pytest.skip("needs Transformers")
+    digests = subprocess.check_output([sys.executable, "-c", PIPELINE], text=True).split()
+    assert digests[0] == digests[1] != digests[2]
