@@ -10,7 +10,7 @@ from lakeshore.cells.resume.features import CLASSES, REDUCERS, SUPPORT, Support,
 from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.iterators.counted import count_items
 from lakeshore.cells.resume.journal.aspect import SITES
-from lakeshore.cells.resume.loops.base import LOOPS
+from lakeshore.cells.resume.loops.base import COLLECTORS, LOOPS
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.integrations.pandas import calls
 from lakeshore.integrations.stored_names import stored_as
@@ -50,6 +50,8 @@ def _reopen(path: str, version: paths.Version, engine: str, options: dict[str, A
 CLASSES.add(f"{_READERS}:TextFileReader", Usage.MANAGER)
 REDUCERS.add(f"{_READERS}:TextFileReader", _reduce_reader)
 SITES.add("pandas", calls.patch)
+for _name in ("concat", "DataFrame", "Series"):
+    COLLECTORS.add("pandas", _name)
 LOOPS.add("pandas:Series", calls.METHODS)
 LOOPS.add("pandas:DataFrame", calls.METHODS)
 CLASSES.add("pandas:option_context", Usage.MANAGER)

@@ -2,6 +2,7 @@
 
 import contextlib
 import random
+from pathlib import Path
 from types import SimpleNamespace
 
 import numpy as np
@@ -173,6 +174,17 @@ def test_a_result_that_cannot_be_stored_is_computed_again(expression, reason, mo
     job.attempt(expression)
     assert job.n_calls == 10
     assert reason in job.notes
+
+
+def test_calls_that_write_to_a_database_run_again():
+    before = "import sqlite3\ndb = sqlite3.connect('a.db')\ndb.executescript('create table t (x)').close()"
+    job = Job()
+    for last in (8, None):
+        job.attempt("(db.execute('insert into t values (1)').close(), db.commit())", last, before)
+        job.namespace["db"].close()
+        Path("a.db").unlink()
+    assert job.n_calls == 10
+    assert "`db`" in job.notes
 
 
 def test_each_result_is_stored_once():

@@ -91,6 +91,15 @@ def test_cheap_items_lose_their_save_points_at_any_place(cell, monkeypatch):
         assert outcome(Attempt(fresh(START)).run(cell).names) == outcome(fresh(START, cell))
 
 
+@pytest.mark.slow
+def test_pandas_gets_the_finished_items_of_a_generator_again():
+    pytest.importorskip("pandas")
+    cell = "import pandas as pd\nr = pd.concat(pd.Series(f(x)) for x in 'abc'), pd.DataFrame(map(f, 'abc'))"
+    found, n_attempts = resumed(cell, lambda: 2)
+    assert found == outcome(fresh(START, cell))
+    assert n_attempts > 6
+
+
 def expression(choices, depth):
     """Return a random expression for a number."""
     if not depth:
