@@ -63,6 +63,7 @@ class Recorder:
         self._next_batch_at = 0.0
         self._needed_seconds = 0.0
         self._n_finished = 0
+        self._alone: Recording | None = None  # the running call, unless another has overlapped with it
         self._n_losses = 0
         self._has_reason = False
         with ledger.working():
@@ -80,6 +81,7 @@ class Recorder:
         recording = Recording()
         with self._ledger.working(), tolerating("record a call"):
             self._ledger.observer.add(self._id)
+            self._alone = None if self._inputs.are_in_use() else recording
             try:
                 recording.key, recording.inputs = self._acquire(item)
             except NotKept as error:
@@ -170,7 +172,8 @@ class Recorder:
         states = generators.states()
         digests = effects.random_digests(states)
         drawn = {name: states[name] for name in before if digests.get(name, before[name]) != before[name]}
-        if not self._is_concurrent:
+        is_alone = self._alone is recording and len(self._ledger.observer.busy) == 1
+        if is_alone or not self._is_concurrent:
             return {name: before[name] for name in drawn}, drawn
         # Nothing tells which of the running calls has drawn. HTTP clients do so for the pause before a
         # retry, and the numbers that follow then differ between uninterrupted runs too.
@@ -220,6 +223,7 @@ class Recorder:
             self._ledger.observer.discard(self._id)
             self._complete_batch()
             self._inputs.forget()
+            self._alone = None
 
 
 def _check_unchanged(inputs: list[Input]) -> None:

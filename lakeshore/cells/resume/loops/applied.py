@@ -13,6 +13,8 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from lakeshore.cells.resume.loops.base import Loop, Pulse, retarget
+from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.cells.resume.process.user_code import UserCode
 
 _starting: Final[ContextVar[Applied | None]] = ContextVar("lakeshore_applied", default=None)
 
@@ -26,6 +28,12 @@ class Applied(Loop):
         self._args = args
         self._kwargs = kwargs
         self._results: list[Any] = []
+
+    def __getstate__(self) -> dict[str, Any]:
+        # The second call would loop over what the function has made of the data.
+        if UserCode.of_value([self._args, self._kwargs]).reaches(self.owner):
+            raise Obstacle(f"the function may change the data that `{self._name}` reads. Apply it to a copy")
+        return vars(self)
 
     def run(self, offer: Callable[[], object]) -> Any:
         """Call the method."""

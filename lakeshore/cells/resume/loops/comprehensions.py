@@ -6,25 +6,19 @@ The user's iterators are only advanced by built-in ones, so that tracebacks get 
 from __future__ import annotations
 
 import ast
-import gc
 import itertools
-import operator
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
-from types import CellType, FrameType, FunctionType, GeneratorType
-from typing import Any, Final, Self
+from types import CellType, FrameType, FunctionType
+from typing import Any, Final
 
 from lakeshore.analysis import bytecode, function_copies
 from lakeshore.cells.resume.loops.base import Loop, Pulse
 from lakeshore.cells.resume.loops.phases import variables_of
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.started import Started, inside
-from lakeshore.integrations import libraries
 
-_MOST_WATCHED: Final = 20_000
-"""Up to this length, a comprehension outside loops keeps its save points, which takes about 10 ms."""
-_OF_CONTAINERS: Final = {type(iter(each)) for each in ([0], (0,), range(1), {0}, {0: 0}, {0: 0}.items())}
 _IS_INLINED: Final = sys.version_info >= (3, 12)
 """Whether a comprehension runs in the frame around it (PEP 709)."""
 
@@ -39,14 +33,6 @@ class _Level:
 
 def _second(_: None, item: Any) -> Any:
     return item
-
-
-def _length_of(iterator: Any) -> int:
-    """Return the length of a built-in container's iterator or of a progress bar, or else 0."""
-    if type(iterator) is GeneratorType:
-        bars = filter(libraries.is_active_bar, gc.get_referents(iterator))
-        return next((bar.total for bar in bars if type(bar.total) is int), 0)
-    return operator.length_hint(iterator) if type(iterator) in _OF_CONTAINERS else 0
 
 
 def check_names(statements: list[ast.stmt], cells: Collection[str]) -> None:
@@ -95,14 +81,10 @@ class Comprehension(Loop):
             raise Obstacle("a function refers to its variables. Write the statement as a `for` loop")
         return vars(self) | {"n_done": len(self._done), "_cells": (), "_n_references": 0}
 
-    def planned(self, runs_once: bool) -> Self:
-        """Decide how many cheap items end the first phase. They may be followed by slow ones."""
-        length = _length_of(self._levels[0].iterator)
-        if length > _MOST_WATCHED:
-            self.pulse.sample //= 4
-        elif runs_once and length >= self.pulse.sample:
-            self.pulse.sample = length + 1
-        return self
+    @property
+    def iterator(self) -> Iterator[Any]:
+        """That of the first clause."""
+        return self._levels[0].iterator
 
     @property
     def add(self) -> Callable[..., None]:
@@ -159,7 +141,7 @@ class Comprehension(Loop):
 
     def rest(self) -> Iterable[Any]:
         """Return the items of the first clause in the last phase."""
-        return Started(self._levels[0].iterator) if self._is_cheap else ()
+        return Started(self.iterator) if self._is_cheap else ()
 
     def extend(self, items: Any) -> None:
         """Add the result of the second phase."""

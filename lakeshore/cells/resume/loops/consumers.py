@@ -80,7 +80,7 @@ class Feed(Loop):
 
     def __init__(self, use: Use, items: Iterable[Any], namespace: dict[str, Any]) -> None:
         self._use = use
-        self._iterator = iter(items)
+        self.iterator = iter(items)
         self._namespace = namespace
         self._done: list[Any] = []
         self._digests: dict[int, bytes] = {}  # of the mutable items that were reduced, by index
@@ -100,10 +100,10 @@ class Feed(Loop):
 
     def _phases(self) -> Iterator[Iterable[Any]]:
         yield self._done.copy()
-        yield map(self._keep, self._ticks(), Started(self._iterator))
+        yield map(self._keep, self._ticks(), Started(self.iterator))
         self._done = []
         if self._has_given_up:
-            yield Started(self._iterator)
+            yield Started(self.iterator)
 
     def _ticks(self) -> Iterator[None]:
         while not self._has_given_up and not self.pulse.finds_cheap():

@@ -173,14 +173,16 @@ class ExpressionRewriter:
         value = self._visit(node)
         return at(node, ast.IfExp(is_held(key), held(key), _loops("hold", key, next(self._keys), value)))
 
+    def _on_loop(self, method: str, key: int, *arguments: ast.expr | int | str) -> ast.expr:
+        return _loops(method, key, self._runs_once and not self._n_around, *arguments)
+
     def _comprehension(self, node: Any) -> ast.expr:
         key = self._slot("loop")
         iterator = phases.iterator_of(self._visit(node.generators[0].iter))
         kind = phases.KINDS[type(node)]
         names = "" if self._n_around else " ".join(phases.variables_of(node))
-        new = _loops("comprehension", key, next(self._keys), kind, names, iterator)
-        either = ast.IfExp(is_held(key), _loops("continued", key), new)
-        loop = method_call(either, "planned", self._runs_once and not self._n_around)
+        new = self._on_loop("comprehension", key, next(self._keys), kind, names, iterator)
+        loop = ast.IfExp(is_held(key), self._on_loop("continued", key), new)
         self._n_around += 1
         addition = self.rewrite(at(node, method_call(held(key), "add", *phases.elements_of(node))))
         self._n_around -= 1
@@ -197,5 +199,5 @@ class ExpressionRewriter:
     def _fed(self, items: ast.expr, function: ast.expr) -> ast.expr:
         key = self._slot("loop")
         value = self._visit(items)
-        new = _loops("feed", key, next(self._keys), function, value)
-        return at(items, ast.IfExp(is_held(key), method_call(_loops("continued", key), "items"), new))
+        new = self._on_loop("feed", key, next(self._keys), function, value)
+        return at(items, ast.IfExp(is_held(key), method_call(self._on_loop("continued", key), "items"), new))

@@ -86,24 +86,27 @@ class RunningLoops:
         del self._held[key]
         return value
 
-    def continued(self, key: int) -> Any:
+    def continued(self, key: int, runs_once: bool) -> Any:
         """Return the loop in a slot, with its save point."""
         loop = self._held[key]
         loop.pulse = Pulse(functools.partial(self._save, key))
+        loop.pulse.plan(loop.iterator, runs_once=runs_once)
         return loop
 
-    def comprehension(self, key: int, end: int, kind: str, names: str, first: itertools.islice[Any]) -> Any:
+    def comprehension(
+        self, key: int, runs_once: bool, end: int, kind: str, names: str, first: itertools.islice[Any]
+    ) -> Any:
         """Begin a comprehension. An outermost one gives the `names` of all variables within it."""
         self.hold(key, end, Comprehension(kind, first)).note_hidden(sys._getframe(1), names.split())
-        return self.continued(key)
+        return self.continued(key, runs_once)
 
-    def feed(self, key: int, end: int, function: object, items: Any) -> Any:
+    def feed(self, key: int, runs_once: bool, end: int, function: object, items: Any) -> Any:
         """Return what to give to a function in place of its first argument."""
         use = consumers.use_of(function, items)
         if use is None:
             return items
         self.hold(key, end, consumers.Feed(use, items, sys._getframe(1).f_globals))
-        return self.continued(key).items()
+        return self.continued(key, runs_once).items()
 
     def callee(self, key: int, function: Any) -> Any:
         """Return a wrapper of a library's method that an integration can continue, or the same object."""

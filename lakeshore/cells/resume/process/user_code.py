@@ -75,6 +75,7 @@ class UserCode:
     def __init__(self, codes: list[Code], limit: float = _MOST_OBJECTS) -> None:
         self.codes: list[Code] = []
         self.caches: list[Any] = []
+        self._data: list[list[object]] = []
         self._unread: list[object] = []  # the objects whose strings are not yet among the words
         self._looked_up: set[tuple[int, str]] = set()
         self._waiting: list[object] = []
@@ -99,6 +100,15 @@ class UserCode:
     def of_cell(cls, session: Session) -> UserCode:
         """Return the code that the cell of a session may run."""
         return cls([Code(code, session.namespace) for code in _codes_of_cell(session.cell["code"])])
+
+    @classmethod
+    def of_value(cls, value: object) -> UserCode:
+        """Return the code that a value leads to."""
+        return cls([Code(code, {"value": value}) for code in _codes_of_cell("value")])
+
+    def reaches(self, obj: object) -> bool:
+        """Return whether an object was found in the variables of the code."""
+        return any(each is obj for each in chain.from_iterable(self._data))
 
     @functools.cached_property
     def identifiers(self) -> frozenset[str]:
@@ -145,6 +155,7 @@ class UserCode:
         elif kind is CACHED_FUNCTION:
             self.caches += filter(is_users, objects)
         elif not _is_skipped(kind):
+            self._data.append(objects)
             self._unread += objects
             if is_users_module(home_of(kind)):  # the limit may come before the class
                 self._waiting.append(kind)

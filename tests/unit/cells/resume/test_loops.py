@@ -1,5 +1,6 @@
 """A statement continues between any two of its items, and runs none of its parts twice."""
 
+import copy
 import random
 import traceback
 import weakref
@@ -8,7 +9,8 @@ import pytest
 from flow_attempts import Attempt, define, fresh
 
 from lakeshore.cells.resume.loops import base
-from lakeshore.cells.resume.loops.comprehensions import Comprehension
+from lakeshore.cells.resume.loops.applied import Applied
+from lakeshore.cells.resume.obstacles import Obstacle
 
 START = """
 import collections, random
@@ -57,7 +59,7 @@ CELLS = [
 @pytest.fixture(autouse=True)
 def _every_item(monkeypatch):
     monkeypatch.setattr(base, "LEAST_SECONDS", 0)
-    monkeypatch.setattr(Comprehension, "planned", lambda self, runs_once: self)
+    monkeypatch.setattr(base.Pulse, "plan", lambda self, iterator, runs_once: None)
 
 
 def outcome(names):
@@ -142,10 +144,18 @@ def test_an_error_has_the_same_message_and_frames(cell):
     assert shown(Attempt(fresh(START)).run) == shown(lambda cell: define(cell, fresh(START)))
 
 
-def test_slow_items_are_saved_after_thousands_of_cheap_ones(monkeypatch):
+@pytest.mark.parametrize("cell", ["[ask(x) for x, _ in enumerate(rows)]", "list(map(ask, rows))"])
+def test_slow_items_are_saved_after_thousands_of_cheap_ones(cell, monkeypatch):
     monkeypatch.undo()
-    cell = "r = [x < 3000 or time.sleep(0.02) for x in range(3003)]"
-    assert len(Attempt(fresh("import time")).run(cell).lines) >= 3
+    start = "import time\nrows = range(3003)\ndef ask(x): return x < 3000 or time.sleep(0.02)"
+    assert len(Attempt(fresh(start)).run(cell).lines) >= 3
+
+
+def test_a_method_is_not_saved_if_its_function_can_reach_its_data():
+    names = fresh("rows, others = [1], [2]\ndef drop(): rows.pop()\ndef f(x): drop()")
+    assert copy.copy(Applied("sort", names["others"].sort, key=names["f"])).owner == [2]
+    with pytest.raises(Obstacle, match="may change the data"):
+        copy.copy(Applied("sort", names["rows"].sort, key=names["f"]))
 
 
 def test_an_exception_frees_the_finished_items():
