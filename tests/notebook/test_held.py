@@ -80,7 +80,7 @@ def test_each_job_of_a_sweep_starts_from_the_variable_that_stayed_with_the_worke
     k.ok(FAR.replace("\n", " --grid lr=[1,2,4]\n") + cell, "ids = _lakeshore", "%lakeshore wait ids")
     assert k.ok("runs = %lakeshore table ids", "runs['loss'].tolist()") == "[1.0, 0.0, 2.0]"
     assert far.n_bytes < LARGE / 4
-    assert "first.npy changed after this job" in k.run("%lakeshore load").text
+    assert "version of first.npy" in k.run("%lakeshore load").text
     assert k.ok(FAR + "lr, float(big[0])") == "(2, 2.0)"
     assert "changed after" not in k.run("%lakeshore load {ids[2]}").text
     assert k.ok("lr, float(big[0])") == "(4, 4.0)"
