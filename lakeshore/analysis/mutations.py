@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from lakeshore.analysis.read_only import changed_by, may_be_read_only
-from lakeshore.analysis.scopes import FUNCTIONS, as_module, bindings, loads
+from lakeshore.analysis.scopes import COMPREHENSIONS, FUNCTIONS, as_module, bindings, loads
 from lakeshore.analysis.syntax import called_name
 
 _Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -17,7 +17,7 @@ _CHANGES_ARGUMENT: Final = re.compile(
     r"\w*shuffle|(set|del)attr|fill\w*|put\w*|place|copyto|at|heap\w+|insort\w*|nan_to_num|next|\w+_"
 )
 _EXPORTS: Final = re.compile(r"(save|dump|to_|tofile|plot|show|print)\w*")
-_BRANCHES: Final = (ast.If, ast.IfExp, ast.Match, ast.While, ast.For, ast.BoolOp)
+_BRANCHES: Final = (ast.If, ast.IfExp, ast.Match, ast.While, ast.For, ast.BoolOp, *COMPREHENSIONS)
 
 
 @functools.lru_cache(maxsize=1024)
@@ -119,6 +119,8 @@ class Intent:
 
     def _targets_of_call(self, call: ast.Call) -> Iterator[str]:
         name = called_name(call)
+        if name in ("append", "extend", "insert", "setdefault"):
+            yield from _roots(call)
         if call.args and _CHANGES_ARGUMENT.fullmatch(name):
             yield from _roots(call.args[0])
         for function in self._functions.get(name, ()):

@@ -22,9 +22,9 @@ from lakeshore.cells import generators
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.patching import Patches
 from lakeshore.reuse.derivations import Derivations, Entry, Trace, may_share
+from lakeshore.reuse.history.observation import Observation
 from lakeshore.reuse.history.recorder import (
     History,
-    Observation,
     generator_resource,
     labelled,
     note_states,
@@ -204,7 +204,7 @@ class Lineage:
         step = observation = None
         if not statement.is_ours:
             step = Step(statement, values, self.variables, self._modules)
-            observation = Observation(record, statement, step, self.history.outlines, values)
+            observation = Observation(record, statement, step, self.history, values)
         return _Running(statement, step, generators.states(), record, observation, time.monotonic())
 
     def _add_to_history(

@@ -204,11 +204,13 @@ def _in_class(name: str, key: str, statements: list[Executed]) -> Site | None:
     if record is None or not isinstance(definition, ast.ClassDef):
         return None
     body = [each for each in definition.body if not isinstance(each, ast.FunctionDef)]
+    paths: list[Path] = [(key,)]
     for each in definition.body:
         if isinstance(each, ast.FunctionDef) and each.name in ("__init__", "__post_init__"):
             body += each.body
+            paths += [(first.arg, key) for first in each.args.args[:1]]
     tree = as_module(*body)
-    values = [each.node for each in assigned_values(tree) if each.path in ((key,), ("self", key))]
+    values = [each.node for each in assigned_values(tree) if each.path in paths]
     read = (node for node in ast.walk(tree) if isinstance(getattr(node, "ctx", None), ast.Load))
     return Site(record, [partial(replacing, values[0])]) if values and key in map(last_name, read) else None
 

@@ -124,7 +124,8 @@ class Upstream:
         finder = UseFinder(
             path, as_module(), self._namespace, lambda each: places.is_stored_data(self._namespace, each)
         )
-        return any(use.kind is not Kind.PRINTS for use in finder.uses_in(trees, root))
+        has_file = any(name.startswith(FILE) for name in record.writes)  # printing may go there
+        return any(has_file or use.kind is not Kind.PRINTS for use in finder.uses_in(trees, root))
 
     def _is_wanted(self, name: str, source: Source) -> bool:
         """Return whether the cell may depend on a resource."""
@@ -212,13 +213,15 @@ class Upstream:
 
     def built_before(self, path: Path) -> list[str]:
         """Return the cell's inputs that were created from an assignment before the swept one."""
-        found: dict[str, bool] = {}
+        found: set[str] = set()
         for node in self._flow.nodes:
-            if node.record.obstacle is None:
-                is_user = path[0] in node.record.reads - node.record.indirect and path not in node.causes
-                names = node.record.assigns & self._reads - {path[0]}
-                found |= dict.fromkeys(names, bool(names) and is_user and self._uses(node.record, path))
-        return sorted(name for name in found if found[name])
+            record = node.record
+            if record.obstacle is None and record.assigns:
+                is_early = path[0] in record.reads and path not in node.causes and self._uses(record, path)
+                is_built = is_early or not found.isdisjoint(record.reads)
+                found -= record.assigns
+                found.update(record.assigns - {path[0]} if is_built else ())
+        return sorted(found & self._reads)
 
     def check_loaded(self, path: Path) -> None:
         """Refuse a value of which a loaded job has already made something that the cell uses."""

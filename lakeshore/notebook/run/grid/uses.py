@@ -168,4 +168,5 @@ def _is_printed(node: ast.AST, parents: dict[ast.AST, ast.AST]) -> bool:
     parent = parents.get(node)
     while isinstance(parent, _FORMATTING):
         parent = parents.get(parent)
-    return called_name(parent) in _PRINTERS
+    has_file = any(each.arg == "file" for each in getattr(parent, "keywords", ()))
+    return called_name(parent) in _PRINTERS and not has_file
