@@ -178,7 +178,12 @@ class _Run:
 
     def _swept(self) -> SweptJob | None:
         cfg = self._envelope.cfg
-        if "own_folder" not in cfg or not self._rules.allow_pickled or not Path.cwd().name:
+        if "own_folder" not in cfg or not self._rules.allow_pickled:
+            return None
+        if sys.platform == "win32" or not Path.cwd().name:
+            self._note(
+                f"the jobs of this sweep share the files in {Path.cwd()}, so give those different names"
+            )
             return None
         from lakeshore.operations.members import Members
         from lakeshore.shipping.own_folders.running import SweptJob

@@ -79,7 +79,7 @@ def test_no_writer_reaches_the_large_file_of_the_user_or_of_another_job(kernel, 
     sweep(kernel, WRITERS)
     assert results(kernel) == [({"old"}, "11111", 2), ({"old"}, "22222", 2)]
     assert [name for name in names if (here / name).read_bytes() != LARGE] == []
-    kernel.ok("%lakeshore load {ids[1]}")
+    assert "own version of data.db" in kernel.run("%lakeshore load {ids[1]}").text
     assert [(here / name).read_text()[0] for name in names] == ["2"] * 5
     assert kernel.ok("chr(mapped[0])") == "'2'"
 

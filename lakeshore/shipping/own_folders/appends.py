@@ -16,6 +16,7 @@ from lakeshore.shipping.own_folders.layout import JobFolder, discard
 MOST_BYTES: Final = 256 * 1024 * 1024
 """If a job appends more to one file, that file is its own, like one that it has replaced."""
 TABLES: Final = (".csv", ".tsv", ".jsonl")
+RESULTS: Final = (*TABLES, ".json")
 _NUMBER: Final = re.compile(rb"(^|[\s,;:=|])[-+]?\.?\d[\d.e+-]*($|[\s,;:|}])")
 _PIECE_BYTES: Final = 1 << 20
 
@@ -61,6 +62,15 @@ class Appends:
             return is_added
         is_extended_table = name.endswith(TABLES) and ("write" not in uses or "read" in uses)
         return (is_added or is_extended_table) and _starts_with(own, original)
+
+    def may_collect_results(self, name: str) -> bool:
+        """Return whether a file that the job has written is a database, or results that it has updated."""
+        if name.endswith(RESULTS):
+            uses = self._uses.get(name, set())
+            return "remove" not in uses and ("look" in uses or "read" in uses)
+        with contextlib.suppress(OSError), (self._job.own / name).open("rb") as file:
+            return file.read(16) == b"SQLite format 3\0"
+        return False
 
     def merge(self, name: str, added: bytes, *, is_new: bool) -> None:
         """Make `added` the job's part of the project's file. A resumed job may have taken back some rows."""

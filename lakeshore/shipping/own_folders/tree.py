@@ -21,6 +21,10 @@ from lakeshore.shipping.returned import ABSENT, state_of
 from lakeshore.text import some
 from lakeshore.tracking.stamps import identity_of
 
+_UNMERGED: Final = (
+    "each job of the sweep has its own version of {}, in {}. To collect the results of all jobs in one file, "
+    "put it outside the notebook's directory, or only append to it"
+)
 _UNKEPT: Final = (
     "{} was changed in place during the sweep, and lakeshore could not keep a version for each job. If the "
     "cell uses it, the job's result may be wrong. If the cell writes it, delete it before the sweep"
@@ -182,8 +186,7 @@ class Tree:
         for name, change in job.record.changes.items():
             self._keep(name, change)
         self._move_out()
-        if self._unkept:
-            job.record.notes = [_UNKEPT.format(some(sorted(self._unkept)))]
+        job.record.notes = list(self._notes())
         job.record.state = "succeeded" if has_succeeded else "stopped"
         job.save()
         discard(job.tree)
@@ -191,6 +194,14 @@ class Tree:
         if not job.path.is_relative_to(job.project):  # which would make a cycle
             job.own.parent.mkdir(parents=True)
             job.own.symlink_to(job.project)
+
+    def _notes(self) -> Iterator[str]:
+        written = (name for name, change in self.job.record.changes.items() if change.kind == "written")
+        unmerged = list(filter(self.appends.may_collect_results, written))
+        if unmerged:
+            yield _UNMERGED.format(some(unmerged), self.job.path.with_name("JOB") / self.job.kept.name)
+        if self._unkept:
+            yield _UNKEPT.format(some(sorted(self._unkept)))
 
     def _keep(self, name: str, change: Change) -> None:
         job = self.job

@@ -12,7 +12,7 @@ from typing import Any, Final
 from lakeshore.locks import RLock
 from lakeshore.shipping.kernel_guard import is_placeholder
 from lakeshore.shipping.own_folders import copying
-from lakeshore.shipping.own_folders.appends import TABLES, Use
+from lakeshore.shipping.own_folders.appends import RESULTS, Use
 from lakeshore.shipping.own_folders.intentions import intention
 from lakeshore.shipping.own_folders.tree import Tree
 from lakeshore.shipping.returned import state_of
@@ -56,7 +56,7 @@ class Writes:
 
     def on_access(self, access: Access, path: str) -> None:
         """Record a use of a file. This is the listener for `accesses.watching`."""
-        if access in ("append", "write", "remove") or (access == "read" and path.endswith(TABLES)):
+        if access in ("append", "write", "remove") or (access == "read" and path.endswith(RESULTS)):
             self._note(access, path)
         elif access == "look" and accesses.is_in_background():  # a program has reported it
             self._note("look", path)

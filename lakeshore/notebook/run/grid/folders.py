@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -32,7 +33,7 @@ def baseline(
     option = FolderOption(area=None, store=None if store is None else str(store))
     with contextlib.ExitStack() as undo:
         # Otherwise the first job takes the baseline, on its machine and after the jobs that it waits for.
-        if store is not None and not (cell.after or cell.after_any):
+        if store is not None and os.name == "posix" and not (cell.after or cell.after_any):
             try:
                 with unobserved():
                     area = Area.of(Path.cwd(), settings.read().home)
