@@ -1,0 +1,94 @@
+"""Each job of a sweep gives the variables and files of a plain Run All. A refusal fails these tests."""
+
+import contextlib
+import os
+import random
+import subprocess
+import sys
+
+import pytest
+from generated_notebooks import generate
+from resuming import ALWAYS
+from running import project
+from sweeping import TRAINING, check_jobs, run_all, start_sweep, typed, write_inputs
+from waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+SEEDS = [random.randrange(10**9) for _ in range(100)] if os.environ.get("LONG_TESTS") else range(6)
+
+
+@pytest.fixture(scope="module")
+def plain(tmp_path_factory):
+    with project(tmp_path_factory.mktemp("plain")) as start:
+        yield start()
+
+
+@pytest.fixture
+def start(tmp_path):
+    with project(tmp_path) as start:
+        write_inputs(tmp_path / "project")
+        yield start
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_generated_notebook(start, plain, seed):
+    name, cells, history = generate(seed)
+    print(*history, cells[-1], sep="\n# %%\n")
+    kernel = start()
+    values = [3, 2, 4]
+    expected = run_all(plain, kernel.folder, cells, values)
+    kernel.ok(*typed(history, 2))
+    ids = start_sweep(kernel, cells[-1], name, values)
+    check_jobs(kernel, kernel.folder, ids, expected)
+
+
+@contextlib.contextmanager
+def worker(kernel):
+    """Run a worker for the kernel's queue, so that no automatic one starts."""
+    command = [sys.executable, "-m", "lakeshore.daemon", "q"]
+    env = {**os.environ, "LAKESHORE_HOME": str(kernel.home)}
+    with subprocess.Popen(command, cwd=kernel.folder, env=env) as process:
+        try:
+            kernel.ok("import lakeshore")
+            wait_until(lambda: kernel.ok("bool(lakeshore.SyncQueue('q').plane.workers('q'))") == "True")
+            yield process
+        finally:
+            process.kill()
+
+
+def training_with(line):
+    """Return the cell that is swept in `TRAINING`, with a line at the end of each epoch."""
+    return "import time\n" + TRAINING[-1].replace("# end of the epoch", line)
+
+
+def test_jobs_that_run_together_read_their_own_files(start, plain, tmp_path):
+    kernel = start()
+    expected = run_all(plain, kernel.folder, TRAINING, [2, 3])
+    kernel.ok(*typed(TRAINING[:-1], 2), f"place = Path({str(tmp_path)!r})")
+    meet = (
+        "(place / f'epoch-{epoch}-{width}').mkdir()\n"
+        "    while len(list(place.glob(f'epoch-{epoch}-*'))) < 2: time.sleep(0.02)"
+    )
+    with worker(kernel), worker(kernel):
+        ids = start_sweep(kernel, training_with(meet), "width", [2, 3])
+        check_jobs(kernel, kernel.folder, ids, expected)
+
+
+@pytest.mark.parametrize(("env", "n_starts"), [(ALWAYS, 1), ({}, 2)], ids=["resumed", "restarted"])
+def test_a_job_outlives_its_worker(start, plain, tmp_path, env, n_starts):
+    kernel = start(**env)
+    expected = run_all(plain, kernel.folder, TRAINING, [3, 2])
+    kernel.ok(*typed(TRAINING[:-1], 2), f"place = Path({str(tmp_path)!r})")
+    hold = (
+        "(place / f'epoch-{epoch}-{width}-{os.getpid()}').mkdir()\n"
+        "    while epoch == 2 and len(list(place.glob('epoch-2-*'))) < 2: time.sleep(0.02)"
+    )
+    # A cell that looks for its own checkpoint would continue from it, as it does outside a sweep.
+    cell = training_with(hold).replace("os.path.exists('best.txt')", "False")
+    with worker(kernel):
+        ids = start_sweep(kernel, cell, "width", [3, 2], "q --retries 1")
+        wait_until(lambda: list(tmp_path.glob("epoch-2-3-*")))
+    with worker(kernel):
+        check_jobs(kernel, kernel.folder, ids, expected)
+    assert len(list(tmp_path.glob("epoch-0-3-*"))) == n_starts

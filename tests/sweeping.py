@@ -1,0 +1,104 @@
+"""Compare each job of a sweep with a plain Run All in a copy of the directory.
+
+A notebook is a list of cells, with ``VALUE`` where the swept value is typed in. The last cell is swept, and
+assigns `result`.
+"""
+
+from __future__ import annotations
+
+import ast
+import shutil
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
+
+LOG = "log.txt"
+"""A file to which jobs append. Each job sees only its own rows, but the notebook gets those of all jobs."""
+_FIRST_ROW = "yesterday"
+
+
+class Outcome(NamedTuple):
+    """The text of an expression after a run, and the text files of its directory."""
+
+    value: str
+    files: dict[str, str]
+
+
+def typed(cells, value):
+    return [cell.replace("VALUE", repr(value)) for cell in cells]
+
+
+def text_files(folder):
+    return {path.relative_to(folder).as_posix(): path.read_text() for path in folder.rglob("*.txt")}
+
+
+def run_all(plain, folder, cells, values, check="result"):
+    """Return the outcome of each value in the kernel `plain`. Call this before a cell changes `folder`."""
+    outcomes = []
+    for value in values:
+        copy = Path(tempfile.mkdtemp(dir=plain.folder))
+        shutil.copytree(folder, copy, dirs_exist_ok=True)
+        text = plain.ok("%reset -f", f"%cd {copy}", *typed(cells, value), check)
+        outcomes.append(Outcome(text, text_files(copy)))
+    assert len({outcome.value for outcome in outcomes}) == len(values), "the values must matter"
+    return outcomes
+
+
+def start_sweep(kernel, cell, name, values, options="q"):
+    """Start a sweep, which must not be refused, and return the ids of its jobs."""
+    kernel.ok(f'%%lakeshore run {options} --grid "{name}={values!r}"\n{cell}')
+    return ast.literal_eval(kernel.ok("list(_lakeshore)"))
+
+
+def check_jobs(kernel, folder, ids, expected, check="result"):
+    """Load each job in turn, and compare the notebook's variables and files with its plain run."""
+    kernel.ok("%lakeshore wait _lakeshore")
+    for id, outcome in zip(ids, expected, strict=True):
+        value = kernel.ok(f"%lakeshore load {id}", check)
+        assert value == outcome.value, f"job: {value}\nplain: {outcome.value}"
+        files = text_files(folder)
+        for name, text in outcome.files.items():
+            if name == LOG:
+                rows = [row for each in expected for row in each.files[LOG].splitlines()[1:]]
+                assert sorted(files[LOG].splitlines()) == sorted([_FIRST_ROW, *rows]), files[LOG]
+            else:
+                assert files.get(name) == text, f"{name}: job: {files.get(name)!r}, plain: {text!r}"
+    extra = set(text_files(folder)).difference(*(outcome.files for outcome in expected))
+    assert not extra, f"no plain run leaves {extra}"
+
+
+def same_as_run_all(kernel, plain, folder, cells, name, values, check="result"):
+    """Run the earlier cells with the first value, sweep the last cell, and check each job."""
+    expected = run_all(plain, folder, cells, values, check)
+    *earlier, last = typed(cells, values[0])
+    kernel.ok(*earlier)
+    ids = start_sweep(kernel, last, name, values)
+    check_jobs(kernel, folder, ids, expected, check)
+
+
+TRAINING = [
+    "import os, random\nfrom pathlib import Path\ntarget = float(Path('target.txt').read_text())",
+    "width = VALUE\nrandom.seed(0)",
+    "weights = [random.random() for _ in range(width)]\nbias = random.random()",
+    "optimizer = {'weights': weights, 'rate': 0.5}\nPath('config.txt').write_text(f'width {width}')",
+    """\
+if os.path.exists('best.txt'):
+    bias = float(Path('best.txt').read_text())
+for epoch in range(4):
+    error = sum(weights) + bias - target
+    optimizer['weights'][0] -= optimizer['rate'] * error * random.random()
+    Path('best.txt').write_text(str(error))
+    with open('log.txt', 'a') as log:
+        print(epoch, error, file=log)
+    # end of the epoch
+Path(f'weights-{len(weights)}.txt').write_text(str(weights))
+result = weights, bias, Path('config.txt').read_text(), Path('log.txt').read_text()
+""",
+]
+"""A notebook in which a sweep of `width` needs both values that are built again and separate files."""
+
+
+def write_inputs(folder):
+    """Write the files that exist before `TRAINING` or a generated notebook runs."""
+    (folder / "target.txt").write_text("7")
+    (folder / LOG).write_text(f"{_FIRST_ROW}\n")
