@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import shutil
 import tempfile
+import uuid
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,6 +23,20 @@ class Outcome(NamedTuple):
 
     value: str
     files: dict[str, str]
+
+
+class WithIds:
+    """A `running.Kernel` whose cells have ids, as in JupyterLab."""
+
+    def __init__(self, kernel):
+        self._kernel = kernel
+
+    def ok(self, *cells, id=None):
+        """Run new cells, or else the cell with this `id`."""
+        for cell in cells:
+            self._kernel.client.session.metadata = {"cellId": id or uuid.uuid4().hex}
+            value = self._kernel.ok(cell)
+        return value
 
 
 def typed(cells, value):

@@ -6,7 +6,7 @@ import importlib.util
 
 import pytest
 from running import project
-from sweeping import run_all, same_as_run_all, start_sweep, typed
+from sweeping import WithIds, run_all, same_as_run_all, start_sweep, typed
 
 pytestmark = pytest.mark.skipif(
     not all(map(importlib.util.find_spec, ["torch", "transformers", "accelerate"])),
@@ -79,7 +79,8 @@ def plain(start):
 
 @pytest.fixture(scope="module")
 def kernel(start):
-    return start(HF_HUB_OFFLINE="1")
+    """Without ids, the equal cells of two tests would count as one cell that has run twice."""
+    return WithIds(start(HF_HUB_OFFLINE="1"))
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 from generated_notebooks import generate
 from resuming import ALWAYS
 from running import project
-from sweeping import TRAINING, check_jobs, run_all, start_sweep, typed, write_inputs
+from sweeping import TRAINING, WithIds, check_jobs, run_all, start_sweep, typed, write_inputs
 from waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -41,6 +41,23 @@ def test_a_generated_notebook(start, plain, seed):
     kernel.ok(*typed(history, 2))
     ids = start_sweep(kernel, cells[-1], name, values)
     check_jobs(kernel, kernel.folder, ids, expected)
+
+
+def test_cells_that_have_run_twice_count_once(start, plain):
+    cells = [
+        "import random\nrandom.seed(0)",
+        "width = VALUE",
+        "layers = [[width]]",
+        "for layer in layers:\n    layer.append(1)",
+        "result = layers, random.random()",
+    ]
+    started = start()
+    expected = run_all(plain, started.folder, cells, [3, 2])
+    kernel = WithIds(started)
+    for number in (0, 1, 2, 3, 3, 0):
+        kernel.ok(typed(cells, 2)[number], id=f"cell-{number}")
+    ids = start_sweep(kernel, cells[-1], "width", [3, 2])
+    check_jobs(kernel, started.folder, ids, expected)
 
 
 @contextlib.contextmanager

@@ -52,6 +52,7 @@ class Completed:
             if text and count not in known:
                 executions.append(Execution(count, None, text, is_observed=False))
         self.executions = list(map(self._completed, sorted(executions, key=lambda each: each.count)))
+        _add_repeated_seeds(record for each in self.executions for record in each.statements)
 
     def globals_of(self, names: Iterable[str]) -> set[str]:
         """Return the globals that the functions within some variables may read."""
@@ -92,7 +93,7 @@ class Completed:
                 continue
             own = copy.deepcopy(record)
             tree = own.tree()
-            if own.reads & own.assigns and own.obstacle is None:  # a loop reads the variables that it assigns
+            if own.reads & own.writes and own.obstacle is None:  # a loop reads the variables that it assigns
                 own.reads -= bindings(tree).keys() - self._reads(tree) - own.indirect
             self._learn(own, tree)
             statements.append(own)
@@ -209,6 +210,22 @@ class Completed:
         within = {name for name in within if name in names or not issubclass(type(values.get(name)), type)}
         found = within | {name for name, held in self._holds.items() if held & within}
         return {name for name in found if name not in values or may_share(values[name])}
+
+
+def _add_repeated_seeds(records: Iterable[Executed]) -> None:
+    """Complete the statements that set a seed again. Without a draw in between, they changed no state."""
+    states: dict[str, str | bytes] = {}
+    by_source: dict[str, Executed] = {}
+    for record in records:
+        former = by_source.get(record.source, record)
+        for name in (former.seeded - record.writes) & states.keys():
+            if former.after.get(name) == states[name]:
+                record.before[name] = record.after[name] = states[name]
+                record.seeded.add(name)
+                record.changes.add(name)
+                record.assigns |= former.assigns & {name}
+        by_source[record.source] = record
+        states |= record.after
 
 
 def _globals_in(function: Function) -> set[str]:

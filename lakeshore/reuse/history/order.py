@@ -102,7 +102,7 @@ def _moved_above(
         else:
             results.difference_update(*(record.assigns for record in each.statements))
     defined = set[str]().union(*map(_writes, before))
-    seeded = {name for each in before for record in each.statements for name in record.seeded}
+    seeded = {name for each in (*before, new) for record in each.statements for name in record.seeded}
     needed = _reads(new)
     is_running = any(record.is_block for record in new.statements)
     above: list[Execution] = []
