@@ -119,6 +119,9 @@ class Intent:
 
     def _targets_of_call(self, call: ast.Call) -> Iterator[str]:
         name = called_name(call)
+        keywords = (node for node in ast.walk(call) if isinstance(node, ast.keyword))
+        if call.args and any(each.arg in ("copy", "inplace", "overwrite_input") for each in keywords):
+            yield from _roots(call.args[0])
         if name in ("append", "extend", "insert", "setdefault"):
             yield from _roots(call)
         if call.args and _CHANGES_ARGUMENT.fullmatch(name):

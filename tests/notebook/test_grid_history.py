@@ -82,6 +82,7 @@ EQUAL = {
     "an input that cannot be sent": (f"n = 2|g = (i for i in range(5))|m = [g, n]|{SWEEP} n=[3]\nresult = sum(m[0]) + m[1]", 13),
     "no draw with the notebook's value": (f"n, g = 0, random.Random(0)|m = g.choices('ab', k=n)|a = g.randrange(99)|{SWEEP} n=[3]\nresult = a", 33),
     "a directory that is emptied": (f"import shutil\nn = 5|shutil.rmtree('s', ignore_errors=True)\nos.makedirs('s')|for i in range(n): open(f's/{{i}}', 'w').close()|{SWEEP} n=[3]\nresult = len(os.listdir('s'))", 3),
+    "a deleted variable": (f"n, x = 2, 1|del x|try: x = 6 // n\nexcept ValueError: x = 5|{SWEEP} n=[3]\nresult = x", 2),
     "the same seed twice": (f"random.seed(2)|n = 2|def set_seed(s):\n    random.seed(s)\n    np.random.seed(s)|set_seed(n)|a = random.randrange(99)|{SWEEP} n=[3]\nresult = a", 30),
     "draws in a job": (f"random.seed(0)|{JOB}n = 2\nm = random.choices('ab', k=n)\na = random.randrange(99)|{SWEEP} n=[3]\nresult = a", 33),
     "auto": (f"%lakeshore auto default|n = 2|m = [0]\nopt = dict(m=m, n=n)|{TRAIN}|%lakeshore auto off|{SWEEP} n=[3]\n{TRAIN}", 3),

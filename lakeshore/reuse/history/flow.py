@@ -139,6 +139,8 @@ class Flow:
         node = Node(record, index, frozenset(self.seeded))
         seen = self._seen.get(record, {})
         node.needs = record.reads | (record.changes - record.assigns)
+        if record.source.startswith("del "):
+            node.needs |= record.assigns
         node.causes = self._sweep.sites.get(record, frozenset())
         for name in node.needs & seen.keys() & self.final.keys():
             self._compare(node, name, seen[name])

@@ -122,6 +122,8 @@ class Observation:
             record.obstacle = "asks for input"
         if self._count_module_items() != self._n_module_items:
             record.obstacle = "has already changed a list in one of your modules"
+        if activity.written and self._intent.calls & {"move", "rename"}:
+            record.obstacle = "has already moved files"
         self._add_folders(activity)
 
     def _count_module_items(self) -> int:
@@ -177,6 +179,10 @@ class Observation:
         )
         # With another value, it may take numbers from a generator that it has not used here.
         record.may_change.update(name for name in kept if _GENERATOR.search(type(values[name]).__name__))
+        if not assigned:  # a call for its effects, of which a sample may show nothing
+            record.may_change.update(
+                name for name in kept if self._step.is_unchanged(name) is None and outlines.of(name).is_data
+            )
         former = outlines.sharing(self._mutable - kept) - kept - assigned
         outlines.forget(assigned - kept)
         record.changes |= self._changed(kept, targets)

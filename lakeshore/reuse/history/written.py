@@ -106,6 +106,8 @@ def written_effect(intent: Intent, values: Mapping[str, Any], *, is_observed: bo
         if magic is not None and magic.name in _PROGRAM_MAGICS and not is_harmless(magic.arguments):
             return RUNS_PROGRAM
         owner = _owner_of(call.func, values)
+        if called_name(call) == "to_sql":
+            return "changes a database"
         if called_name(call).startswith("execute"):
             texts = (node.value for node in ast.walk(call) if isinstance(node, ast.Constant))
             if any(_CHANGING_SQL.match(str(text)) for text in texts):

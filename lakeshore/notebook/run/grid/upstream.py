@@ -260,6 +260,10 @@ class Upstream:
         notes = []
         if self.repeated():
             notes.append(f"before the cell, each job repeats {_titles(self.repeated())}")
+        written = (name for node in self.plan.nodes if node.causes for name in node.record.writes)
+        files = sorted({pathlib.Path(name).name for name in written if name.startswith(FILE)})
+        if files:
+            notes.append(f"the jobs start with the notebook's {listed(files)}, as a second Run All would")
         differing = (node for node in self._flow.nodes if node.causes and node not in self.plan.nodes)
         skipped = [node.record for node in differing if node.record.effect]
         if skipped:
