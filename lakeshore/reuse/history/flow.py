@@ -138,6 +138,7 @@ class Flow:
     def _node(self, record: Executed, index: int) -> Node:
         node = Node(record, index, frozenset(self.seeded))
         seen = self._seen.get(record, {})
+        # A change in place builds on the former value, even if it is made through another name.
         node.needs = record.reads | (record.changes - record.assigns)
         if record.source.startswith("del "):
             node.needs |= record.assigns
@@ -149,6 +150,7 @@ class Flow:
         if node.differs:
             written = self._widen(node)
         for name in node.needs | written | self._states:
+            # No statement above writes it, so the version that the kernel had then is the right one.
             is_outside = name not in self.final and name in seen
             node.sources[name] = Source(seen[name], None) if is_outside else self.source_of(name)
         for name in written:
@@ -170,11 +172,14 @@ class Flow:
         """Add what a statement may need with other inputs, and return what it may then write."""
         record = node.record
         possible = {name for name in record.may_change if not name.startswith(STATE) or name in self.seeded}
+        # As with `shuffle=True`, any call may start to draw numbers.
         if node.causes & self._sweep.switches and "(" in record.source and record in self._seen:
             possible |= self.seeded
         node.needs |= possible - record.assigns
+        # Another branch may leave a variable as it was.
         if any(isinstance(each, _BRANCHES) for each in record.tree().body):
             node.needs |= record.assigns & self.final.keys()
+        # A variable may now hold another function, which reads other globals.
         node.needs |= self._history.globals_of(
             name for name in record.reads if self.source_of(name).version.causes
         )

@@ -93,6 +93,7 @@ def _moved_above(
     new: Execution, earlier: list[Execution], before: list[Execution], after: list[Execution]
 ) -> list[Execution]:
     """Return those of the cells `after` a cell's first execution that its `new` one shows to be above it."""
+    # A cell that has used the results of the earlier execution, directly or not, is probably below.
     results: set[str] = set()
     dependent = set()
     for each in after:
@@ -106,6 +107,7 @@ def _moved_above(
     needed = _reads(new)
     is_running = any(record.is_block for record in new.statements)
     above: list[Execution] = []
+    # A cell that moves up takes along those that it needs, so the search goes backwards.
     for each in reversed(after):
         if each in earlier:
             continue

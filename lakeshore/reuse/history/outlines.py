@@ -153,8 +153,10 @@ class Outlines:
             outline = self.of(name)
             others = inputs - {name}
             if not outline.has_hidden_parts:
+                # An input that is visibly within the result needs no link, unlike a slice of a long list.
                 parted = (other for other in others - replaced if self.of(other).is_partial)
                 others = {other for other in parted if self.of(other).root not in outline.marks}
+            # A result inherits the links of the inputs that it contains.
             relatives = inputs if outline.has_hidden_parts else inputs & (self.sharing([name]) | {name})
             found[name] = others.union(*(self._links.get(other, ()) for other in relatives))
         for name in replaced:
@@ -188,6 +190,7 @@ class Outlines:
     def changed_with(self, name: str, *, is_seen: bool) -> set[str]:
         """Return the other variables that a change of one affects. It `is_seen` if its outline shows it."""
         changed = self.of(name)
+        # The results of jobs have no outline yet, so nothing can show that they are unchanged.
         new = self.mutable(self._shell.user_ns.keys() - self._outlines.keys())
         for other in new:
             self.of(other)
@@ -195,6 +198,7 @@ class Outlines:
         linked = self.linked([name])
         found = {other for other in sharing | linked if self.has_changed(other)}
         found |= {other for other in linked if self.of(other).is_partial}
+        # It is not known which part has changed, so any view or holder may have that part.
         if changed.is_data or not is_seen:
             return sharing | found
         unseen = {other for other in sharing if changed.root in self.of(other).marks or self.of(other).is_cut}

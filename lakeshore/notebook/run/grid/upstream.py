@@ -84,6 +84,7 @@ class Upstream:
         self._reads.update(*reach.reads.values())
         if code.reads_any or reach.reads_any:
             self._reads.update(self._namespace, *map(WORD.findall, self._texts))
+        # A global that the cell assigns before it calls the function that reads it is no input.
         early = names_in(shell, as_module(*reach.stand_ins(), *code.tree.body)).reads
         self._reads -= code.own.difference(code.reads, early)
 
@@ -95,6 +96,7 @@ class Upstream:
         sites = Sites(self._notebook.statements, self._namespace, history.outlines)
         self.sites = {path: sites.find(path) for path in values}
         self._flow = Flow(self._history, self._notebook.statements, self._sweep(values))
+        # A function that is built again may read other globals than the kernel's version.
         self._reads |= self._history.globals_of(filter(self._differs, self._reads)) - code.own
         self.plan = self._widest_plan()
 
