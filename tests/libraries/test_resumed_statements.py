@@ -52,7 +52,7 @@ def long(tmp_path_factory):
     ],
 )
 def test_the_answers_of_a_client_are_kept(long, cell):
-    long(ASK, cell)
+    assert "environment variable" not in long(ASK, cell).text
 
 
 def test_an_apply_resumes_with_all_effects_of_its_calls(long):

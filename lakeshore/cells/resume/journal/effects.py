@@ -78,7 +78,7 @@ class Effects:
                 self.read.setdefault(subject, version_of(subject))
         elif access == "remove" or (access in ("write", "append", "mkdir") and not Path(subject).is_dir()):
             self.written.setdefault(subject, os.path.lexists(subject))
-        elif access == "setting" and not subject.startswith("LAKESHORE_"):
+        elif access == "setting" and self.problem is None and not _describes_platform():
             self.problem = f"they set the environment variable {subject}"
         elif access == "outside" and subject in accesses.COMMANDS and not _describes_platform():
             self.problem = "they start other programs"

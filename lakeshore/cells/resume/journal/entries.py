@@ -169,7 +169,7 @@ class Ledger:
 
     def note_repeated(self, series: SeriesId, reason: str) -> None:
         """Tell the user why calls that an earlier attempt has finished were not answered."""
-        self.session.note(f"finished calls of {series.name} ran again, because {reason}")
+        self.session.note(f"some finished calls of {series.name} ran again, because {reason}")
 
     def close_series(self) -> None:
         """Learn that the series so far get no more calls."""
