@@ -29,3 +29,15 @@ def test_clients_are_created_again_or_named(notebook, home, monkeypatch):
     stored = b"".join(path.read_bytes() for path in home.rglob("*") if path.is_file())
     assert b"correct horse" not in stored
     assert b"abc123abc123" not in stored
+
+
+def test_a_resumed_cell_does_not_double_rows(notebook):
+    nb = notebook()
+    nb.ok("%env LAKESHORE_SNAPSHOT_EVERY=0")
+    nb.ok("import os, sqlite3\ndb = sqlite3.connect('rows.db')\ndb.execute('create table t (a)');")
+    nb.ok(
+        "first = os.getpid()\nfor n in range(4):\n"
+        "    db.execute('insert into t values (?)', [n]); db.commit()\n"
+        "    if n == 2 and os.getpid() == first: os.kill(first, 9)"
+    )
+    assert nb.ok("[a for (a,) in db.execute('select a from t')]") == "[0, 1, 2, 3]"

@@ -16,6 +16,9 @@ TABLE = (
     "_ = db.executescript('create table t (a); insert into t values (7), (8)')"
 )
 ROWS = "db.execute('select a from t').fetchall()"
+INSERTING = (
+    "for n in range(8):\n    db.cursor().execute('insert into t values (?)', [n]); db.commit(); work(n)"
+)
 ASK = "chat.completions.create(model='mock', messages=[{'role': 'user', 'content': f'row {n}'}])"
 CLIENTS = {
     "OpenAI": (
@@ -118,11 +121,39 @@ def test_rows_that_were_not_committed_are_inserted_once(long):
 
 
 @pytest.mark.parametrize("mode", ["delete", "wal"])
-def test_commits_after_the_snapshot_are_named(long, mode):
-    cell = "for n in range(6):\n    db.execute('insert into t values (?)', [n]); db.commit(); work(n)"
-    outcome = long(TABLE, f"db.execute('pragma journal_mode = {mode}').fetchall()", cell, check="n")
-    assert "rows.db" in outcome.text
-    assert "twice" in outcome.text
+def test_commits_after_the_snapshot_are_undone(long, mode):
+    start = f"{TABLE}\ndb.execute('pragma journal_mode = {mode}').fetchall()"
+    outcome = long(start, INSERTING, check=ROWS, crash=[4, 8])
+    assert "restored" not in outcome.text
+
+
+def test_a_cell_that_connects_resumes_without_doubling_rows(long):
+    long(f"{TABLE}\n{INSERTING}", check=ROWS)
+
+
+def test_the_commits_of_short_connections_are_undone(long):
+    add = (
+        "def add(n):\n    with sqlite3.connect('rows.db') as own:\n"
+        "        own.execute('insert into t values (?)', [n])\n    own.close()"
+    )
+    long(TABLE, add, "for n in range(8):\n    add(n), work(n)", check=ROWS)
+
+
+def test_commits_before_the_first_snapshot_are_undone(long):
+    long.kernel.ok("%env LAKESHORE_SNAPSHOT_EVERY=10m")
+    try:
+        long(TABLE, INSERTING, check=ROWS, resumes=False, victim="worker")
+    finally:
+        long.kernel.ok("%env LAKESHORE_SNAPSHOT_EVERY=0")
+
+
+def test_the_commits_of_others_are_never_undone(long):
+    other = "sqlite3.Connection('rows.db').executescript('insert into t values (-1)'); work(n)"
+    cell = INSERTING.replace("work(n)", other)
+    assert "twice" in long(TABLE, cell, check="n").text
+    assert long.kernel.ok(f"{ROWS}.count((-1,))") == "9"
+    anew = TABLE.replace("create", "drop table if exists t; create")
+    assert "started again" in long(f"{anew}\n{cell}", check=ROWS, resumes=False).text
 
 
 def test_a_transaction_that_a_job_leaves_open_is_named_and_can_be_committed(long):

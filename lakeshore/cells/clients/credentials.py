@@ -22,7 +22,7 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.settings import environment
 from lakeshore.wire.parcel_records import UPDATES
 
-HANDED_OVER: Final = "LAKESHORE_CREDENTIAL_"
+HANDED_OVER: Final = "_CLIENT_CREDENTIAL_"
 """In a job's private file, the name of a credential is this prefix and its digest."""
 
 

@@ -33,6 +33,8 @@ class Client(NamedTuple):
         Drops what it has cached of its database, because the file may have been overwritten.
     is_connected : callable
         Returns whether it may reach a server without any event that shows this.
+    has_database_server : callable
+        Returns whether it may commit changes on a server, which a resumed cell would repeat.
     has_own_pickle : bool
         Whether its library pickles it. Its credentials are then stored if it might not load otherwise.
     """
@@ -43,6 +45,7 @@ class Client(NamedTuple):
     reopen: Callable[[Any], object] = lambda _: None
     refresh: Callable[[Any], object] = lambda _: None
     is_connected: Callable[[Any], bool] = lambda _: False
+    has_database_server: Callable[[Any], bool] = lambda _: False
     has_own_pickle: bool = False
 
 

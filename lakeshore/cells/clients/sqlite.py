@@ -205,7 +205,7 @@ def _reduce(db: Any, pickler: Any) -> tuple[Any, ...] | None:
 def blank() -> Connection:
     """Return a closed connection."""
     db = Connection(":memory:")
-    db.close()
+    sqlite3.Connection.close(db)  # a running cell follows our own method, which expects a file
     return remember(db)
 
 
@@ -253,6 +253,13 @@ def checkpoint(db: sqlite3.Connection) -> None:
             ((_, n_logged, n_moved),) = _rows(db, "pragma wal_checkpoint")
             if 0 < n_logged == n_moved:  # the log must not be applied to a file that replaces this one
                 _rows(db, "pragma wal_checkpoint(truncate)")
+
+
+def data_version(db: sqlite3.Connection) -> int:
+    """Return a number that changes whenever another connection commits."""
+    with _unobserved(db):
+        ((version,),) = _rows(db, "pragma data_version")
+    return int(version)
 
 
 def refresh(db: sqlite3.Connection) -> None:

@@ -1,63 +1,130 @@
-"""Name the databases that a lost attempt has changed. Others may use them too, so none is restored."""
+"""Return a cell's databases to their state at the snapshot. Otherwise, start again or name them."""
 
 from __future__ import annotations
 
-from typing import Final
+import contextlib
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final, TypedDict
 
-from lakeshore.cells.clients import kinds
-from lakeshore.cells.resume.aspects import Aspect
-from lakeshore.cells.resume.files.paths import shown, target_of, version_of
-from lakeshore.cells.resume.obstacles import CannotResume
-from lakeshore.tracking import accesses
+from lakeshore.cells.clients import kinds, places
+from lakeshore.cells.resume import commits
+from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.files import backups
+from lakeshore.cells.resume.files.paths import shown, target_of
+from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 
 _AT_START: Final = "databases"
-_SUFFIXES: Final = ("", "-wal", ".wal")
+_MOST_BYTES: Final = 256 << 20
+_MOST_EARLY_BYTES: Final = 32 << 20
+"""The limit for a copy before the first snapshot, which most cells never need."""
+
+
+class _Facts(TypedDict):
+    """The open databases.
+
+    Attributes
+    ----------
+    folder : str
+        The directory of the copies that are made from now on.
+    times : dict
+        The time at which each file was last changed.
+    own : list of str
+        The files to which the cell itself has connected.
+    """
+
+    folder: str
+    times: dict[str, int]
+    own: list[str]
+    has_server: bool
 
 
 def open_databases() -> set[str]:
     """Return the files of the open connections."""
-    places = (kind.database(client) for client, kind in kinds.with_kinds())
-    return {target_of(place.path) for place in places if place is not None}
+    found = (kind.database(client) for client, kind in kinds.with_kinds())
+    return {target_of(place.path) for place in found if place is not None}
 
 
 class Databases(Aspect):
-    """The times at which the files of the open connections were last changed."""
+    """The databases that the cell may write to."""
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self._commits = commits.Commits()
+        self._earlier = kinds.known.copy()
+        self._own: set[str] = set()
+        self._next_folder = Path()
+
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[None]:
+        """Follow the cell's commits."""
+        with self._commits.watching():
+            yield
+        if not self.session.cell["may_retry"]:
+            self._commits.discard()
 
     def start(self) -> None:
-        """Compare the databases of the cell's inputs with those that its first attempt found."""
-        times = self.facts()
-        if not times:
+        """Undo what earlier attempts have committed through the connections of the notebook."""
+        facts = self.facts() if kinds.known and places.job.folder is not None else None
+        if facts is None or not (facts["times"] or facts["has_server"]):
             return
         sink = self.session.sink
         earlier = [each[_AT_START] for each in sink.remembered() if type(each) is dict and _AT_START in each]
         if earlier:
-            self._name_changes(earlier[0])
+            facts = earlier[0]
+            self._name(self._undo(facts), facts)
         else:
-            sink.remember({_AT_START: times})
+            sink.remember({_AT_START: facts})
+        paths = facts["times"]
+        self._commits.begin(Path(facts["folder"]), lambda path: _MOST_EARLY_BYTES if path in paths else 0)
 
-    def facts(self) -> dict[str, int]:
-        """Return the times."""
-        return {path: _modified_ns(path) for path in open_databases()}
+    def facts(self) -> _Facts:
+        """Describe the open databases."""
+        has_server = False
+        for client, kind in kinds.with_kinds():
+            has_server |= kind.has_database_server(client)
+            if id(client) in self._earlier:
+                continue
+            if kind.has_database_server(client):
+                raise Obstacle(
+                    "the cell has connected to a database server, whose changes cannot be undone. If "
+                    "repeating them does no harm, create the engine in an earlier cell"
+                )
+            if place := kind.database(client):
+                self._own.add(target_of(place.path))
+        self._next_folder = backups.folder_of(self.session.job or "unnamed") / f"databases-{time.time_ns()}"
+        times = {path: commits.modified_ns(path) for path in open_databases()}
+        return _Facts(folder=str(self._next_folder), times=times, own=list(self._own), has_server=has_server)
 
-    def prepare(self, facts: dict[str, int]) -> None:
-        """Compare the databases with those of the snapshot."""
-        for path, modified_ns in facts.items():
-            if 0 < _modified_ns(path) < modified_ns:  # such as a new copy on another machine
-                raise CannotResume(f"the database {shown([path])} is older than its snapshot")
-        self._name_changes(facts)
+    def stored(self) -> None:
+        """Start new copies."""
+        self._commits.begin(self._next_folder, lambda _: _MOST_BYTES)
 
-    def _name_changes(self, times: dict[str, int]) -> None:
-        changed = [path for path, modified_ns in times.items() if _modified_ns(path) != modified_ns]
-        if changed:
+    def prepare(self, facts: _Facts) -> None:
+        """Undo the commits since the snapshot."""
+        self._own = set(facts["own"])
+        changed = self._undo(facts)
+        for path in changed:
+            # A cell that connects usually prepares its tables too. An older file is a new copy on a host.
+            if path in self._own or commits.modified_ns(path) < facts["times"][path]:
+                raise CannotResume(f"the database {shown([path])} has changed, and could not be restored")
+        self._name(changed, facts)
+        self._commits.begin(Path(facts["folder"]), lambda _: _MOST_BYTES)
+
+    def restore(self, objects: None) -> None:
+        """Learn which connections the snapshot had. Its facts say which of them are the cell's own."""
+        self._earlier = kinds.known.copy()
+
+    def _undo(self, facts: _Facts) -> list[str]:
+        """Return the files that still differ afterwards."""
+        commits.undo(Path(facts["folder"]))
+        return [path for path, before_ns in facts["times"].items() if commits.modified_ns(path) != before_ns]
+
+    def _name(self, changed: list[str], facts: _Facts) -> None:
+        if changed or facts["has_server"]:
             self.session.note(
-                f"the database {shown(changed)} was not restored, so the rows that the repeated part of the "
-                "cell had committed may be there twice. To prevent that, give the table a unique key, and "
-                "use `INSERT OR REPLACE`"
+                f"the database {shown(changed) if changed else 'on the server'} could not be restored, so "
+                "any rows that the repeated part of the cell had committed may be there twice. To prevent "
+                "that, give the table a unique key, and skip or replace existing rows"
             )
-
-
-@accesses.unobserved()
-def _modified_ns(path: str) -> int:
-    """Return the time of the last change to a database or to its log, or 0 if it has no data."""
-    versions = (version_of(path + suffix) for suffix in _SUFFIXES)
-    return max((each.modified_ns for each in versions if each and each.size_bytes), default=0)

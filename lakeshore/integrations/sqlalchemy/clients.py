@@ -117,13 +117,15 @@ def _refuse_session(*_: object) -> None:
     raise Obstacle("a session of SQLAlchemy has objects and a transaction that cannot be copied")
 
 
-def _is_connected(engine: Any) -> bool:
+def _is_remote(engine: Any) -> bool:
     return _place_of(engine) is None
 
 
 CLIENTS.add(
     "sqlalchemy:Engine",
-    Client(_reduce_engine, _place_of, _settle, lambda engine: engine.dispose(), _refresh, _is_connected),
+    Client(
+        _reduce_engine, _place_of, _settle, lambda engine: engine.dispose(), _refresh, _is_remote, _is_remote
+    ),
 )
 CLIENTS.add("sqlalchemy.engine:Connection", Client(_reduce_connection))
 CLIENTS.add("sqlalchemy.orm:Session", Client(_refuse_session))
