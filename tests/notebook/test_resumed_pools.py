@@ -77,8 +77,8 @@ def test_tasks(long):
 def test_processes_write_their_files_again(long):
     save = "def save(path):\n    with open(path, 'w') as file:\n        return file.write(work('x'))"
     tasks = "delayed(save)(os.path.abspath(f'out/{n}')) for n in items"
-    cell = f"shutil.rmtree('out', True), os.mkdir('out'), Parallel(2)({tasks})"
-    outcome = long(START + save, cell, check="sorted(os.listdir('out'))", resumes=False, victim="worker")
+    cell = f"first = work(0)\nshutil.rmtree('out', True), os.mkdir('out'), Parallel(2)({tasks})"
+    outcome = long(START + save, cell, check="sorted(os.listdir('out'))", resumes=False)
     assert "they write files" in outcome.text
 
 
