@@ -295,7 +295,7 @@ class Packer:
         preferred = {arrays.bounds(anchor): anchor for anchor in anchors}
         chosen = arrays.Anchors(preferred.get(arrays.bounds(anchor), anchor) for anchor in needed)
         carriers = {id(anchor) for anchor in chosen}
-        self.hidden = self._find_credentials() if kinds.known or credentials.memory.received else None
+        self.hidden = self._find_credentials()
         parcel = Parcel()
 
         def place(name: str) -> tuple[int | str, ...]:
@@ -327,7 +327,10 @@ class Packer:
         """Return the cells that are stored with the parcel, or None if it is the input of a job."""
         return credentials.memory.code
 
-    def _find_credentials(self) -> credentials.Hidden:
+    def _find_credentials(self) -> credentials.Hidden | None:
+        has_requests = any(probe.has_requests for probe in self.probes.values())
+        if not (has_requests or kinds.known or credentials.memory.received):
+            return None
         names = list(filter(self.clients_in, self.probes))
         for name in names:
             search.remember_owners(obj for index, obj in self.probes[name].seen.values() if index)
@@ -336,7 +339,7 @@ class Packer:
         if code is None:
             clients = [client for client in clients if id(client) in self._table.numbers]
             clients += [client for name in names for client in self.clients_in(name)]
-        return credentials.Hidden(clients, self._table, code)
+        return credentials.Hidden(clients, self._table, code, has_requests=has_requests)
 
     def _pickler_for(self, name: str) -> Callable[..., _PartsPickler]:
         if not self.hidden:

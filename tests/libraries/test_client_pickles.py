@@ -209,3 +209,11 @@ def test_another_machine_needs_neither_a_placeholder_nor_a_cookie(names, capsys)
     assert loaded.value[0].api_key == "EMPTY"
     assert b"hunter2" not in data
     assert "cookie" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("library", ["httpx", "requests"])
+def test_a_response_is_stored_without_a_key_from_the_environment(names, library):
+    exec(f"x = {library}.get(URL, headers={{'X-Api-Key': KEY}})", names)
+    loaded, data = send(names)
+    assert KEY.encode() not in data
+    assert loaded.value.request.headers["X-Api-Key"] == KEY

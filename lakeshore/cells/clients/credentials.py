@@ -71,6 +71,8 @@ class Hidden:
     code : iterable of str, optional
         The cells that are stored together with the table's variables. A credential that one of these
         contains gains nothing from a reference, and could no longer be loaded on another machine.
+    has_requests : bool
+        Whether to add the keys in the environment, which a request without a client may have.
 
     Attributes
     ----------
@@ -80,10 +82,15 @@ class Hidden:
         Those that `replace` has put into each value's pickle, by the name of the value.
     """
 
-    def __init__(self, clients: list[Any], table: Table, code: Iterable[str] | None) -> None:
+    def __init__(
+        self, clients: list[Any], table: Table, code: Iterable[str] | None, *, has_requests: bool = False
+    ) -> None:
         found = search.credentials_in(each for each in clients if not kinds.has_own_pickle(each))
         variables = {value: name for name, value in os.environ.items()} | search.private_environment()
         if table.shares_files and not table.is_for_save:
+            for text in search.private_environment() if has_requests else ():
+                if environment.is_private("", text):
+                    found.setdefault(text, "a header")
             for text, label in search.credentials_in(filter(kinds.has_own_pickle, clients)).items():
                 if code is None or text in variables:
                     found[text] = label

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused
+from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused, note_request
+from lakeshore.cells.pickling.reducers import REDUCERS
 from lakeshore.cells.pickling.reductions import Call, Reduction
 from lakeshore.integrations.base import Needs
 
@@ -27,6 +28,7 @@ def free_slots(kind: Any, size: int) -> Any:
     return slots
 
 
+REDUCERS.add("requests:PreparedRequest", note_request)
 CLIENTS.add("requests:Session", Client(lambda session, _: session.__reduce_ex__(5), has_own_pickle=True))
 CLIENTS.add("urllib3:PoolManager", Client(_reduce_manager), Needs("send a pool of connections", since="2.0"))
 CLIENTS.add("urllib3:HTTPConnectionPool", Client(_reduce_pool))
