@@ -5,7 +5,7 @@ from __future__ import annotations
 import ctypes
 import threading
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, NoReturn
 
 from lakeshore.errors import JobCancelled
@@ -17,6 +17,21 @@ _set_async_exc = ctypes.pythonapi.PyThreadState_SetAsyncExc
 _set_async_exc.argtypes = (ctypes.c_ulong, ctypes.py_object)
 _set_async_exc.restype = ctypes.c_int
 _NOTHING = ctypes.py_object()
+
+
+class _Delivered(BaseException):
+    """Only raised and caught within `_withdraw`."""
+
+
+def _withdraw(thread: int) -> None:
+    """Clear the pending exception of a thread."""
+    with suppress(_Delivered):
+        _set_async_exc(thread, _NOTHING)
+        # Python 3.11 now expects an exception until it has delivered one. In that state, a traced function
+        # never gets past its first instruction, so a debugger or a profiler would hang.
+        _set_async_exc(threading.get_ident(), _Delivered)
+        for _ in range(2):  # the interpreter delivers it after the call, or at the latest when it jumps back
+            pass
 
 
 class CancelScope:
@@ -81,7 +96,7 @@ class CancelScope:
         with self._lock:
             self._open = False
             if self.reason is not None:
-                _set_async_exc(self._thread, _NOTHING)
+                _withdraw(self._thread)
 
     def stopping(self) -> bool:
         """Return whether the function has been asked to stop."""
@@ -92,7 +107,7 @@ class CancelScope:
             self._shielded = True
             if self.reason is not None:
                 self._shielded = False
-                _set_async_exc(self._thread, _NOTHING)
+                _withdraw(self._thread)
                 raise JobCancelled
 
     def __exit__(self, *exc_info: object) -> None:

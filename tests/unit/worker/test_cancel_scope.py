@@ -1,6 +1,7 @@
 """`CancelScope` stops a body from another thread: never after its end, never in a shield."""
 
 import os
+import subprocess
 import sys
 import threading
 import time
@@ -130,3 +131,15 @@ def _race(n):
     for _ in range(50):
         pass
     assert (value == "value") != isinstance(failure, JobCancelled)
+
+
+def test_a_debugger_works_after_a_cancellation():
+    program = """
+import sys
+from lakeshore.worker.cancel import CancelScope
+cancel = CancelScope()
+_, error = cancel.run(cancel.stop, "cancelled")
+sys.settrace(lambda *_: None)
+print((lambda: type(error).__name__)())
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60) == "JobCancelled\n"
