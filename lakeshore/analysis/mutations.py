@@ -17,6 +17,7 @@ _CHANGES_ARGUMENT: Final = re.compile(
     r"\w*shuffle|(set|del)attr|fill\w*|put\w*|place|copyto|at|heap\w+|insort\w*|nan_to_num|next|\w+_"
 )
 _EXPORTS: Final = re.compile(r"(save|dump|to_|tofile|plot|show|print)\w*")
+_SHOWS: Final = re.compile(r"p?print|display|\w*(plot|show)")
 _BRANCHES: Final = (ast.If, ast.IfExp, ast.Match, ast.While, ast.For, ast.BoolOp, *COMPREHENSIONS)
 
 
@@ -84,6 +85,26 @@ class Intent:
     def seeds(self) -> bool:
         """Whether it calls what looks like the setter of a seed."""
         return any("seed" in name for name in self.calls)
+
+    @property
+    def calls_for_effect(self) -> bool:
+        """Whether it discards the result of a call that does more than show something."""
+        discarded = (node.value for node in self.nodes if isinstance(node, ast.Expr))
+        calls = (node for node in discarded if isinstance(node, ast.Call))
+        return not all(_SHOWS.fullmatch(called_name(call)) for call in calls)
+
+    @property
+    def passed(self) -> set[str]:
+        """The variables that it passes to a function, as a whole or in part."""
+        arguments = [each for node in self.nodes if isinstance(node, ast.Call) for each in node.args]
+        arguments += (node.value for node in self.nodes if isinstance(node, ast.keyword))
+        return set[str]().union(*map(_roots, arguments))
+
+    @property
+    def indexed(self) -> set[str]:
+        """The variables in which it looks up a key that is not a constant."""
+        lookups = (node for node in self.nodes if isinstance(node, ast.Subscript))
+        return {name for node in lookups if not isinstance(node.slice, ast.Constant) for name in _roots(node)}
 
     @property
     def assigned_globals(self) -> set[str]:

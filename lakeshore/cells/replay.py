@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import pickle
 import sys
@@ -12,7 +13,7 @@ from typing import Any, Final, cast
 
 from lakeshore.cells import generators
 from lakeshore.cells.request import Cell, Repeated
-from lakeshore.cells.settings import process_settings
+from lakeshore.cells.settings import loggers, process_settings
 from lakeshore.cells.shell import JobShell
 from lakeshore.errors import LakeshoreError
 from lakeshore.tracking import accesses
@@ -88,6 +89,22 @@ def _discarding(descriptor: int) -> Iterator[None]:
         os.close(original)
 
 
+@contextlib.contextmanager
+def _without_logs_outside(*folders: str) -> Iterator[None]:
+    """Write no log records to files outside some directories in the block."""
+
+    def reject(_: logging.LogRecord) -> bool:
+        return False
+
+    handlers = (each for logger in loggers.by_name().values() for each in logger.handlers)
+    with contextlib.ExitStack() as stack:
+        for handler in (each for each in handlers if isinstance(each, logging.FileHandler)):
+            if not any(map(Path(handler.baseFilename).is_relative_to, folders)):
+                handler.addFilter(reject)
+                stack.callback(handler.removeFilter, reject)
+        yield
+
+
 def _flush() -> None:
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(Exception):  # a statement may have closed or replaced it
@@ -115,6 +132,7 @@ def _run(shell: JobShell, cell: Cell, statement: Repeated) -> BaseException | No
             outside = Outside(_stop, str(Path.cwd()), cell["folder"])
             stack.enter_context(accesses.watching_events(outside.on_event))
             stack.enter_context(accesses.watching(outside.on_access))
+            stack.enter_context(_without_logs_outside(str(Path.cwd()), cell["folder"]))
         result = shell.run_cell(statement["code"], silent=True)
     error: BaseException | None = result.error_before_exec or result.error_in_exec
     if isinstance(error, FileExistsError) and statement["only_makes_folders"]:

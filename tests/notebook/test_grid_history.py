@@ -76,6 +76,13 @@ EQUAL = {
     "a default of a dataclass": (f"@dataclasses.dataclass\nclass C:\n    n: int = 2\n    def __post_init__(self): self.k = self.n * 2|c = C()|{SWEEP} c.n=[3]\nresult = c.k", 6),
     "overridden settings": (f"c, more = {{'n': 1}}, {{'n': 2}}|c.update(more)|m = [c['n']]|{SWEEP} c.n=[3]\nresult = m[0]", 3),
     "one item of a large array": (f"n = 2|x = {BIG}|def add(a, k): a[12345] += k|add(x, n)|{SWEEP} n=[3]\nresult = float(x.sum())", 3),
+    "copy=False": (f"n = 2|x = {BIG}|x[12345] = np.nan|y = np.nan_to_num(x, copy=False, nan=n)|{SWEEP} n=[3]\nresult = float(x.sum())", 3),
+    "copy=False in a constructor": (f"import types\nn = 0|x = {BIG}|y = types.SimpleNamespace(copy=False, apply=np.put).apply(x, 12345, n)|{SWEEP} n=[3]\nresult = float(x.sum())", 3),
+    "a library changes one item": (f"import operator\nn = 2|x = {BIG}|y = operator.setitem(x, 12345 + n, n)|{SWEEP} n=[3]\nresult = float(x.sum())", 3),
+    "a bare call without a change": (f"import operator\nn = 0|x = {BIG}|operator.setitem(x, 12345, n)|{SWEEP} n=[3]\nresult = float(x.sum())", 3),
+    "a store through a call": (f"import decimal\nn = 28|decimal.getcontext().prec = n|x = decimal.Decimal(1) / 3|{SWEEP} n=[3]\nresult = str(x)", "0.333"),
+    "a setting in a variable": (f"import decimal\nn = 20|c = decimal.getcontext()|c.prec = n|{SWEEP} n=[3]\nresult = str(decimal.Decimal(1) / 3)", "0.333"),
+    "a lookup that adds a key": (f"import collections\nn = 2|d = collections.defaultdict(list)|len(d[n])|{SWEEP} n=[3]\nresult = list(d)", [3]),
     "a view of a large array": (f"n = 2|x = {BIG}|v = x[5:7]|v += n|{SWEEP} n=[3]\nresult = float(x.sum())", 6),
     "rows deep in a long list": (f"n = 2|rows = [[1] for _ in range(9000)]|test = rows[-3:]|for row in test: row[0] *= n|{SWEEP} n=[3]\nresult = rows[-1]", [3]),
     "an input that has changed since": (f"n = 2|x = {BIG}|s = float(x.sum()) + n|x += 1|{SWEEP} n=[3]\nresult = s", 3),
@@ -175,7 +182,28 @@ def test_a_job_stops_before_an_effect_that_only_its_value_causes(run, tmp_path):
     assert not (tmp_path / "far").exists()
 
 
+def test_effects_that_cannot_be_verified_are_named(shared, run):
+    run("import logging\nn = 2|x = np.zeros(5_000_000, 'f8')[::5]|m = np.array_split(x, n)")
+    seen = run(f"logging.getLogger('a').info(n)|print(n)|{SWEEP} n=[3]\nresult = len(m)")
+    assert re.search(r"do not repeat `logging.getLogger\('a'\).info\(n\)`", seen.text)
+    assert "only a sample of `x`" in seen.text
+    assert "print(n)" not in seen.text
+    assert result_of(shared, seen) == 3
+
+
+def test_only_the_cell_writes_to_a_log_outside_the_directory(shared, run, tmp_path):
+    file = tmp_path / "log"
+    run(f"import logging|log = logging.getLogger('far')|log.addHandler(logging.FileHandler({str(file)!r}))")
+    run("n = 2|def build(k):\n    logging.getLogger('far').error(k)\n    return [k]|m = build(n)")
+    seen = run(f"{SWEEP} n=[3]\nlogging.getLogger('far').error('cell')\nresult = m")
+    assert result_of(shared, seen) == [3]
+    assert file.read_text().split() == ["2", "cell"]
+    run("log.handlers.clear()")
+
+
 REFUSED = {
+    "a moved file": ("open('a', 'w').close()|m = os.rename('a', f'a{n}')", "moved files"),
+    "to_sql": ("import pandas, sqlite3|m = pandas.Series([n]).to_sql('t', sqlite3.connect('d'))", "database"),
     "a program": ("m = os.system(f'exit {n}')", "runs a program"),
     "a file elsewhere": ("m = open('../elsewhere', 'w').write(str(n))", "changes"),
     "a credential": ("m = dict(n=n, api_key='abcd-1234-efgh')", "credential"),

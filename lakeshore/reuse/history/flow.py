@@ -172,8 +172,9 @@ class Flow:
         """Add what a statement may need with other inputs, and return what it may then write."""
         record = node.record
         possible = {name for name in record.may_change if not name.startswith(STATE) or name in self.seeded}
-        # As with `shuffle=True`, any call may start to draw numbers.
-        if node.causes & self._sweep.switches and "(" in record.source and record in self._seen:
+        # As with `shuffle=True`, any call that produces something may start to draw numbers.
+        produces = "(" in record.source and bool(record.writes or record.may_change or record.effect)
+        if node.causes & self._sweep.switches and produces and record in self._seen:
             possible |= self.seeded
         node.needs |= possible - record.assigns
         # Another branch may leave a variable as it was.

@@ -17,6 +17,8 @@ from lakeshore.analysis.scopes import as_module
 from lakeshore.analysis.syntax import called_name
 from lakeshore.cells.settings import process_settings
 from lakeshore.integrations import libraries
+from lakeshore.integrations.registry import package_of
+from lakeshore.reuse.history.outlines import checksum_of
 from lakeshore.reuse.history.recorder import History, generator_resource, note_states
 from lakeshore.reuse.history.records import (
     ANY_FILE,
@@ -24,12 +26,13 @@ from lakeshore.reuse.history.records import (
     FAILED,
     FILE,
     FOLDERS,
+    MODULE,
     OF_PROGRAMS,
     OWN_MODULES,
     Executed,
     packed_states,
 )
-from lakeshore.reuse.history.written import add_written, written_effect
+from lakeshore.reuse.history.written import add_written, growing_dicts, written_effect
 from lakeshore.reuse.statement import Statement
 from lakeshore.reuse.step import Step
 from lakeshore.tracking import accesses, native
@@ -73,6 +76,11 @@ class Observation:
         self._globals = set[str]().union(*map(bytecode.globals_assigned, step.reach.codes))
         self._ids = {name: id(values.get(name)) for name in self._globals}
         self._mutable = set() if step.is_read_only else outlines.mutable(step.reach.variables)
+        self._mutable |= growing_dicts(self._intent, values) & step.reach.variables.keys()
+        large = (
+            name for name in self._intent.passed & self._mutable if not step.reach.variables[name].is_small
+        )
+        self._checksums = {name: checksum_of(values[name]) for name in large if outlines.of(name).is_data}
         self._roots = {name: outlines.of(name).root for name in self._mutable}
         self._settings = _settings() if statement.may_configure or "configures" in step.traits else {}
 
@@ -113,6 +121,7 @@ class Observation:
             return
         record.effect = record.effect or written_effect(self._intent, self._values, is_observed=True)
         add_written(record, self._intent, self._values, list(map(generator_resource, generators)))
+        record.calls_for_effect &= not self._step.is_read_only
         if 0 < len(activity.written) <= _MOST_FILES and not self._intent.calls_in_branch:
             record.may_change.discard(ANY_FILE)  # its files are known
         kinds = (kind for found in self._step.reach.surveys for kind in found.kinds.values())
@@ -190,6 +199,7 @@ class Observation:
         if not has_failed:  # the new value of a variable in a loop may have the `id` of its old one
             record.changes |= outlines.mutable(stores - assigned)
         record.assigns |= assigned
+        record.sampled = {name for name in self._checksums if self._checksums[name] is None} - record.writes
         results = outlines.mutable(record.writes)
         outlines.link(
             results & (assigned | self._mutable),
@@ -206,12 +216,15 @@ class Observation:
         is_seen = {}
         for name in names:
             is_equal = self._step.is_unchanged(name)
+            if checksum := self._checksums.get(name):
+                is_equal = None if checksum == checksum_of(self._values[name]) else False
             if is_equal and not (name in targets and outlines.of(name).has_hidden_parts):
                 continue
             if outlines.has_changed(name):
                 is_seen[name] = True
                 continue
-            may_hide = outlines.of(name).is_cut and not self._statement.only_assigns
+            only_reads = self._statement.only_assigns or self._step.is_read_only
+            may_hide = outlines.of(name).is_cut and not only_reads
             if (
                 is_equal is False
                 or name in targets
@@ -244,5 +257,7 @@ class Observation:
                     record.assigns |= record.seeded  # the former state does not matter
         before = self._settings
         after = _settings() if before else {}
-        changed = (label for label in after if not process_settings.is_equal(before.get(label), after[label]))
+        changed = [label for label in after if not process_settings.is_equal(before.get(label), after[label])]
+        if not self._intent.seeds:  # the flags that are set together with a seed do not depend on it
+            record.changes.update(MODULE + package_of(process_settings.find(label)[0]) for label in changed)
         note_states(record, before, {label: after[label] for label in changed})

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import gc
 import math
+import pickle
 import random  # noqa: TID251 - only its class is used
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
@@ -13,6 +14,8 @@ from pathlib import PurePath
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
+from blake3 import blake3
+
 from lakeshore.analysis import parts
 from lakeshore.analysis.search import Search
 from lakeshore.reuse.derivations import may_share
@@ -20,6 +23,7 @@ from lakeshore.reuse.survey import home_of
 
 _MOST_OBJECTS: Final = 1500
 _MOST_ITEMS: Final = 64
+_MOST_BYTES: Final = 32_000_000
 _CONSTANT: Final = (tuple, frozenset, ModuleType, FunctionType, BuiltinFunctionType, PurePath, type)
 _OF_IPYTHON: Final = frozenset({"In", "Out", "exit", "quit", "get_ipython"})
 
@@ -79,6 +83,15 @@ def outline_of(value: object) -> Outline:
     outline.is_cut = not search.is_complete and n_objects > _MOST_OBJECTS // 2
     outline.is_partial = not search.is_complete and len(outline.marks) >= _MOST_ITEMS
     return outline
+
+
+def checksum_of(data: Any) -> bytes | None:
+    """Return a digest of all items of an array, or None if that would delay a plain statement."""
+    # Only an array that is one block of memory can be read without a copy.
+    with contextlib.suppress(TypeError, ValueError, BufferError), memoryview(data) as view:
+        if view.nbytes <= _MOST_BYTES:
+            return blake3(pickle.PickleBuffer(view).raw()).digest()
+    return None
 
 
 def _add_data(outline: Outline, contents: parts.Contents, obj: object) -> None:

@@ -106,6 +106,7 @@ class History:
             record.writes
             or record.may_change
             or record.effect
+            or record.calls_for_effect
             or record.obstacle == FAILED
             or record.is_block
         )

@@ -45,6 +45,8 @@ class Executed:
         What it may also replace or change if it gets other values.
     shares : set of str
         The variables that have objects in common with its results.
+    sampled : set of str
+        The arrays and tables that it has passed to a function, and of which only a sample was compared.
     before, after : dict
         The known values of what it has written: the source of a plain value, or the pickle of a state.
     seeded : set of str
@@ -55,6 +57,8 @@ class Executed:
         The working directory, if it has used files.
     looks_for_files : bool
         Whether it has only written its files because they were missing.
+    calls_for_effect : bool
+        Whether it discards the result of a call, which may thus have done something that was not observed.
     is_block : bool
         Whether it stands for several statements that were observed together.
     """
@@ -68,6 +72,7 @@ class Executed:
     changes: set[str] = field(default_factory=set)
     may_change: set[str] = field(default_factory=set)
     shares: set[str] = field(default_factory=set)
+    sampled: set[str] = field(default_factory=set)
     before: dict[str, str | bytes] = field(default_factory=dict)
     after: dict[str, str | bytes] = field(default_factory=dict)
     seeded: set[str] = field(default_factory=set)
@@ -76,6 +81,7 @@ class Executed:
     folder: str | None = None
     seconds: float = 0.0
     looks_for_files: bool = False
+    calls_for_effect: bool = False
     is_block: bool = False
 
     @property

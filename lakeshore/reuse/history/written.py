@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import os
 import re
+from collections import defaultdict
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from types import ModuleType
@@ -47,9 +48,16 @@ def module_of(value: object) -> str | None:
     return OWN_MODULES if is_users(value) else MODULE + package_of(home_of(value))
 
 
+def growing_dicts(intent: Intent, values: Mapping[str, Any]) -> set[str]:
+    """Return the dictionaries to which a statement may add a key by looking it up."""
+    return {name for name in intent.indexed if issubclass(type(values.get(name)), defaultdict)}
+
+
 def add_written(record: Executed, intent: Intent, values: Mapping[str, Any], states: Collection[str]) -> None:
     """Add what a statement may do to files, to modules, and to the generators with these `states`."""
     record.may_change |= intent.assigned_globals
+    record.may_change |= growing_dicts(intent, values) & record.reads
+    record.calls_for_effect = intent.calls_for_effect
     if intent.calls:
         record.reads.update(filter(None, [module_of(values.get(name)) for name in record.reads]))
     if intent.seeds or intent.calls_in_branch:
@@ -77,7 +85,7 @@ def add_written(record: Executed, intent: Intent, values: Mapping[str, Any], sta
             ):
                 record.reads.add(ENVIRONMENT + name)
             case ast.Attribute(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store()):
-                owner = _owner_of(node, values)
+                owner = _owner_of(node, values, through_calls=True)  # as in `getcontext().prec = 3`
                 # A helper that sets a seed also sets flags, which do not depend on that seed.
                 if not intent.seeds:
                     record.changes.update(filter(None, [module_of(owner)]))
@@ -90,9 +98,11 @@ def add_written(record: Executed, intent: Intent, values: Mapping[str, Any], sta
                 record.reads.update(filter(None, [module_of(_owner_of(node, values))]))
 
 
-def _owner_of(node: ast.expr, values: Mapping[str, Any]) -> object:
+def _owner_of(node: ast.expr, values: Mapping[str, Any], *, through_calls: bool = False) -> object:
     while isinstance(node, (ast.Attribute, ast.Subscript)):
         node = node.value
+    if through_calls and isinstance(node, ast.Call):
+        return _owner_of(node.func, values, through_calls=True)
     return values.get(node.id) if isinstance(node, ast.Name) else None
 
 

@@ -290,6 +290,27 @@ class Upstream:
             notes.append(
                 f"the cell does not need {listed(outdated)}, so `load` will not bring new values for them"
             )
+        return notes + self._unverified()
+
+    def _unverified(self) -> list[str]:
+        """Return the sentences that name the dependent statements whose effects may have gone unseen."""
+        notes = []
+        dependent = [node.record for node in self._flow.nodes if node.causes]
+        repeated = set(self.repeated())
+        calls = [each for each in dependent if each.calls_for_effect and not each.effect]
+        omitted = [each for each in calls if each not in repeated]
+        if omitted:
+            notes.append(
+                f"the jobs do not repeat {_titles(omitted)}, since no effect on the cell was seen. "
+                "Move a statement into the cell if each job needs it"
+            )
+        sampling = [each for each in dependent if each.sampled & self.plan.inputs]
+        if sampling:
+            names = sorted({name for each in sampling for name in each.sampled & self.plan.inputs})
+            notes.append(
+                f"only a sample of {listed(names)} was checked for changes by {_titles(sampling)}. "
+                "Pass a copy to a function that works in place"
+            )
         return notes
 
 
