@@ -184,8 +184,8 @@ def test_a_job_stops_before_an_effect_that_only_its_value_causes(run, tmp_path):
 
 def test_effects_that_cannot_be_verified_are_named(shared, run):
     run("import logging\nn = 2|x = np.zeros(5_000_000, 'f8')[::5]|m = np.array_split(x, n)")
-    seen = run(f"logging.getLogger('a').info(n)|print(n)|{SWEEP} n=[3]\nresult = len(m)")
-    assert re.search(r"do not repeat `logging.getLogger\('a'\).info\(n\)`", seen.text)
+    seen = run(f"logging.info(n)|print(n)|{SWEEP} n=[3]\nresult = len(m)")
+    assert "do not repeat `logging.info(n)`" in seen.text
     assert "only a sample of `x`" in seen.text
     assert "print(n)" not in seen.text
     assert result_of(shared, seen) == 3

@@ -32,7 +32,7 @@ from lakeshore.reuse.history.records import (
     Executed,
     packed_states,
 )
-from lakeshore.reuse.history.written import add_written, growing_dicts, written_effect
+from lakeshore.reuse.history.written import add_written, growing_dicts, may_log, written_effect
 from lakeshore.reuse.statement import Statement
 from lakeshore.reuse.step import Step
 from lakeshore.tracking import accesses, native
@@ -121,7 +121,8 @@ class Observation:
             return
         record.effect = record.effect or written_effect(self._intent, self._values, is_observed=True)
         add_written(record, self._intent, self._values, list(map(generator_resource, generators)))
-        record.calls_for_effect &= not self._step.is_read_only
+        if self._step.is_read_only and not may_log(record, self._values):  # such as `df.head()`
+            record.calls_for_effect = False
         if 0 < len(activity.written) <= _MOST_FILES and not self._intent.calls_in_branch:
             record.may_change.discard(ANY_FILE)  # its files are known
         kinds = (kind for found in self._step.reach.surveys for kind in found.kinds.values())

@@ -53,6 +53,11 @@ def growing_dicts(intent: Intent, values: Mapping[str, Any]) -> set[str]:
     return {name for name in intent.indexed if issubclass(type(values.get(name)), defaultdict)}
 
 
+def may_log(record: Executed, values: Mapping[str, Any]) -> bool:
+    """Return whether a statement uses `logging`, whose files are already open and raise no event."""
+    return any(_home(values.get(name)) == "logging" for name in record.reads)
+
+
 def add_written(record: Executed, intent: Intent, values: Mapping[str, Any], states: Collection[str]) -> None:
     """Add what a statement may do to files, to modules, and to the generators with these `states`."""
     record.may_change |= intent.assigned_globals
