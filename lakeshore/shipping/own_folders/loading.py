@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import filecmp
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 
 from lakeshore.file_version import FileVersion
@@ -31,7 +31,8 @@ def own_files(stored: StoredFacts, *, load: bool) -> OwnFiles:
         return OwnFiles(notes=[f"the job's own files are no longer available, because {why}"], is_gone=True)
     if load or job.record.state == "running":
         _wind_up(job, stored.plane)
-    return compare(job, load=load)
+    read = {job.project / path for path, use in stored.uses.items() if use.kind == "read"}
+    return compare(job, load=load, read=read)
 
 
 def _wind_up(chosen: JobFolder, plane: Plane) -> None:
@@ -48,13 +49,13 @@ def _wind_up(chosen: JobFolder, plane: Plane) -> None:
         discard(chosen.area.baseline(chosen.record.sweep))
 
 
-def compare(job: JobFolder, *, load: bool) -> OwnFiles:
-    """Return how the project compares with a job's files."""
+def compare(job: JobFolder, *, load: bool, read: Collection[Path] = ()) -> OwnFiles:
+    """Return how the project compares with a job's files. A load also restores those that it has `read`."""
     os.utime(job.path)
     with job.area.placing() as placed:
         files = _Files(job, placed)
         if load:
-            files.load()
+            files.load(read)
         return files.compared()
 
 
@@ -66,13 +67,13 @@ class _Files:
         self._in_use = open_files()
         self._open: list[str] = []
 
-    def load(self) -> None:
+    def load(self, read: Collection[Path]) -> None:
         changes = self._job.record.changes
         removed = [name for name, change in changes.items() if change.kind == "removed"]
         for name in dict.fromkeys([*reversed(removed), *changes]):  # files are removed before their directory
             with self._handling(name):
                 self._apply(name, changes[name])
-        self._undo_other_loads()
+        self._undo_others(read)
         self._note_foreign()
         if self._open:
             self._found.notes.append(
@@ -151,15 +152,17 @@ class _Files:
         self._placed[name] = Placed(job.id, state_of(shared), "loaded")
         self._found.loaded.append(name)
 
-    def _undo_other_loads(self) -> None:
-        """Bring back the files that this job has left alone, and that the load of another one has changed."""
+    def _undo_others(self, read: Collection[Path]) -> None:
+        """Bring back what this job has left alone, if it has read it or another job's load has changed it."""
         job = self._job
         for other in job.others():
             for name in other.record.changes.keys() - job.record.changes.keys():
                 shared = job.project / name
                 before = other.record.changes[name].before
-                was_loaded = self._placed.get(name) == Placed(other.id, state_of(shared), "loaded")
-                if was_loaded and before and state_of(other.originals / name) == before:
+                is_others = self._is_placed(name) and self._placed[name].job == other.id
+                ways = ("loaded", "replaced") if shared in read else ("loaded",)
+                is_undone = is_others and self._placed[name].way in ways
+                if is_undone and before and state_of(other.originals / name) == before:
                     with self._handling(name):
                         self._put(other.originals / name, name)
                         self._placed[name] = Placed(job.id, state_of(shared), "restored")

@@ -136,6 +136,16 @@ def test_load_names_a_file_that_only_another_job_has_replaced():
     assert note.startswith("a was written by another job")
 
 
+def test_load_restores_an_input_that_only_another_job_has_replaced():
+    sweep = Sweep()
+    writer, _ = sweep.run(0, lambda: Path("a").write_text("new"))
+    reader, _ = sweep.run(1, contents)
+    assert compare(reader, load=True, read=[reader.project / "a"]).notes == []
+    assert Path("a").read_text() == "old a\n"
+    compare(writer, load=True)
+    assert Path("a").read_text() == "new"
+
+
 def test_a_full_disk_fails_the_job_and_spares_the_users_file(monkeypatch):
     monkeypatch.setattr(shutil, "copy2", fail_with(errno.ENOSPC))
     with pytest.raises(TransportError):
