@@ -72,7 +72,7 @@ EQUAL = {
     "two axes": (f"n, k = 1, 1|m = [k]|opt = {{'n': n}}|{SWEEP} n=[3] --grid k=[10]\n{TRAIN}", 13),
     "a function as the value": (f"f = min|m = [f(1, 5)]|{SWEEP} f=[max]\nresult = m[0]", 5),
     "a frozen dataclass": (f"@dataclasses.dataclass(frozen=True)\nclass C:\n    n: int = 2|c = C()|m = [c.n]|{SWEEP} c.n=[3]\nresult = m[0]", 3),
-    "derived in the constructor": (f"class C:\n    def __init__(self):\n        self.n = 2\n        self.k = self.n * 2|c = C()|{SWEEP} c.n=[3]\nresult = c.k", 6),
+    "derived in the constructor": (f"class C:\n    def __init__(s):\n        s.n = 2\n        s.k = s.n * 2|c = C()|{SWEEP} c.n=[3]\nresult = c.k", 6),
     "a default of a dataclass": (f"@dataclasses.dataclass\nclass C:\n    n: int = 2\n    def __post_init__(self): self.k = self.n * 2|c = C()|{SWEEP} c.n=[3]\nresult = c.k", 6),
     "overridden settings": (f"c, more = {{'n': 1}}, {{'n': 2}}|c.update(more)|m = [c['n']]|{SWEEP} c.n=[3]\nresult = m[0]", 3),
     "one item of a large array": (f"n = 2|x = {BIG}|def add(a, k): a[12345] += k|add(x, n)|{SWEEP} n=[3]\nresult = float(x.sum())", 3),
@@ -109,6 +109,20 @@ def test_the_saved_notebook_gives_the_order_of_the_cells(shared, run, request, t
     file.write_text(json.dumps({"cells": [{"id": f"{request.node.name}-{id}"} for id in "abcxd"]}))
     seen = run(f"__session__ = {str(file)!r}|{BUILD}|d:{TRAIN}|x:m[0] += 10|d:{SWEEP} n=[3]\n{TRAIN}")
     assert result_of(shared, seen) == 13
+
+
+def test_a_guessed_order_of_the_cells_is_named(shared, run):
+    seen = run(f"a:n, k = 2, 1|b:m = [k * n]|x:k = 10|b:m = [k * n]|d:{SWEEP} n=[3]\nresult = m[0]")
+    assert "save the notebook" in seen.text
+    assert result_of(shared, seen) == 30
+
+
+def test_a_file_that_earlier_cells_start_and_continue_has_the_rows_of_one_job(shared, run):
+    first = "b:with open('rows.txt', 'w') as f: print('n', file=f)"
+    run(f"a:n = 2|{first}|c:with open('rows.txt', 'a') as f: print(n, file=f)|{first}")
+    run(f"d:{SWEEP} n=[3,4]\nresult = open('rows.txt').read()|job, other = _lakeshore")
+    run("%lakeshore wait _lakeshore|%lakeshore load job")
+    assert (shared.folder / "rows.txt").read_text() == "n\n3\n"
 
 
 def test_independent_values_are_not_built_again_and_load_brings_the_dependent_ones(shared, run):

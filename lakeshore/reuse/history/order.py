@@ -1,13 +1,15 @@
 """Reconstruct the notebook from the executions of its cells.
 
 The saved notebook gives the order of the cells that it has. Otherwise a cell keeps the place of its first
-execution, and a newer cell is above it only if the cell has used its results since.
+execution, and a newer cell is above it only if the cell has used its results since. That may be a
+guess, because an inserted cell looks like one further down.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import takewhile
 
 from lakeshore.reuse.history.records import ANY_FILE, FAILED, FILE, STATE, Executed, Execution
 from lakeshore.wire.origin import Origin
@@ -15,10 +17,17 @@ from lakeshore.wire.origin import Origin
 
 @dataclass(slots=True)
 class Notebook:
-    """The statements that Run All runs before a cell, and the executions that it would not include."""
+    """The statements that Run All runs before a cell, and the executions that it would not include.
+
+    Attributes
+    ----------
+    guesses : list of tuple
+        The numbers of an upper and a lower cell, whose order is not known and may affect the cell.
+    """
 
     statements: list[Executed] = field(default_factory=list)
     left_out: list[Execution] = field(default_factory=list)
+    guesses: list[tuple[int, int]] = field(default_factory=list)
 
 
 def notebook_above(
@@ -26,6 +35,8 @@ def notebook_above(
 ) -> Notebook:
     """Return what precedes a cell. `swept` has the swept variables, and `saved` the saved cells' ids."""
     cells: list[Execution] = []
+    latest = {each.id: each for each in [*executions, cell] if each.id is not None and not each.is_load}
+    unsure: set[tuple[Execution, Execution]] = set()
     for execution in [*executions, cell]:
         earlier = [each for each in cells if _is_replaced(each, execution, cell, swept)]
         if not earlier:
@@ -33,12 +44,34 @@ def notebook_above(
             continue
         start = cells.index(earlier[0])
         above = _moved_above(execution, earlier, cells[:start], cells[start:])
+        if execution.id in latest:
+            optional = _optional(above, execution, cells[:start])
+            unsure.update((latest[execution.id], latest[each.id]) for each in optional if each.id in latest)
+            if not _maybe_inserted(execution, earlier, cells[start:], latest).issuperset(optional):
+                above = [each for each in above if each not in optional]
         below = [each for each in cells[start:] if each not in above and each not in earlier]
         cells[start:] = [*above, execution, *below]
     _sort_as_saved(cells, saved)
     above = cells[: cells.index(cell)]
     statements = [record for each in above for record in each.statements if not _is_mistake(record)]
-    return Notebook(statements, [each for each in executions if each not in above])
+    left_out = [each for each in executions if each not in above]
+    unsaved = [pair for pair in unsure if any(each.id not in saved for each in pair)]
+    return Notebook(statements, left_out, _guesses(unsaved, cells, cell))
+
+
+def _guesses(
+    pairs: list[tuple[Execution, Execution]], cells: list[Execution], cell: Execution
+) -> list[tuple[int, int]]:
+    """Return the numbers of the pairs of `cells` whose order may affect a cell, with the upper one first."""
+    needed = _reads(cell)
+    relevant = {cell}
+    for each in reversed(cells[: cells.index(cell)]):
+        written = (name for record in each.statements for name in record.writes)
+        if any(name in needed or not name.isidentifier() for name in written):
+            relevant.add(each)
+            needed |= _reads(each)
+    ordered = (sorted(pair, key=cells.index) for pair in pairs if pair[0] in relevant and pair[1] in cells)
+    return sorted({(upper.count, lower.count) for upper, lower in ordered})
 
 
 def _is_mistake(record: Executed) -> bool:
@@ -78,6 +111,8 @@ def _reads(execution: Execution) -> set[str]:
     own: set[str] = set()
     for record in execution.statements:
         reads |= record.reads - own
+        if record.source.startswith("del "):
+            reads |= record.assigns - own
         own |= record.assigns
     return reads
 
@@ -89,11 +124,8 @@ def _writes(execution: Execution) -> set[str]:
     return names
 
 
-def _moved_above(
-    new: Execution, earlier: list[Execution], before: list[Execution], after: list[Execution]
-) -> list[Execution]:
-    """Return those of the cells `after` a cell's first execution that its `new` one shows to be above it."""
-    # A cell that has used the results of the earlier execution, directly or not, is probably below.
+def _dependent(earlier: list[Execution], after: list[Execution]) -> set[Execution]:
+    """Return a cell's `earlier` executions, and the cells that have used their results, directly or not."""
     results: set[str] = set()
     dependent = set()
     for each in after:
@@ -102,6 +134,40 @@ def _moved_above(
             results |= _writes(each)
         else:
             results.difference_update(*(record.assigns for record in each.statements))
+    return dependent
+
+
+def _maybe_inserted(
+    new: Execution, earlier: list[Execution], after: list[Execution], latest: Mapping[str, Execution]
+) -> set[Execution]:
+    """Return the cells for whose sake a cell may have run again.
+
+    They are newer than all that use its results. One that follows it again, as in a second Run All, is below.
+    """
+    dependent = _dependent(earlier, after)
+    count = latest.get(new.id or "", new).count
+    newest = takewhile(lambda each: each not in dependent, reversed(after))
+    return {each for each in newest if latest.get(each.id or "", each).count < count}
+
+
+def _optional(above: list[Execution], new: Execution, before: list[Execution]) -> list[Execution]:
+    """Return those of the cells `above` a `new` execution without which it would have all its variables."""
+    defined = set[str]().union(*map(_writes, before))
+    needed = _reads(new)
+    optional = []
+    for each in reversed(above):
+        if any(map(str.isidentifier, needed & _writes(each) - defined)):
+            needed |= _reads(each)
+        else:
+            optional.append(each)
+    return optional
+
+
+def _moved_above(
+    new: Execution, earlier: list[Execution], before: list[Execution], after: list[Execution]
+) -> list[Execution]:
+    """Return those of the cells `after` a cell's first execution that its `new` one shows to be above it."""
+    dependent = _dependent(earlier, after)  # these are probably below
     defined = set[str]().union(*map(_writes, before))
     seeded = {name for each in (*before, new) for record in each.statements for name in record.seeded}
     needed = _reads(new)

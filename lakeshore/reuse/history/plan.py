@@ -108,7 +108,7 @@ class Plan:
             source = source.writer.sources[name]
         if source.writer in self._chosen or self._is_provided(name, source, reader):
             return
-        if self.is_in_kernel(name, source):
+        if self.is_in_kernel(name, source) and not _is_continued(name, source, reader):
             self.inputs.add(name)
         elif source.writer is not None:
             self._chosen.add(source.writer)
@@ -186,6 +186,14 @@ class Plan:
     def is_final(self, name: str) -> bool:
         """Return whether a variable that the job assigns ends with the value of Run All."""
         return name in self.wanted or self._flow.source_of(name).writer in self._chosen
+
+
+def _is_continued(name: str, source: Source, reader: Node | None) -> bool:
+    """Return whether a job must start a file anew, since its additions would be merged with other jobs'."""
+    if not name.startswith(FILE) or reader is None or source.writer is None:
+        return False
+    first = source.writer.record
+    return name in reader.record.changes and name in first.assigns and not (first.effect or first.obstacle)
 
 
 def _is_guessed(name: str, writer: Node) -> bool:

@@ -260,6 +260,12 @@ class Upstream:
     def notes(self) -> list[str]:
         """Return the sentences that name what the jobs repeat and what they leave out."""
         notes = []
+        guesses = [f"cell {upper} is above cell {lower}" for upper, lower in self._notebook.guesses]
+        if guesses:
+            notes.append(
+                f"cells have run out of order, so the jobs assume that {listed(guesses, '{}')}. If that is "
+                "wrong, save the notebook or restart the kernel and run all cells, and start the sweep again"
+            )
         if self.repeated():
             notes.append(f"before the cell, each job repeats {_titles(self.repeated())}")
         written = (name for node in self.plan.nodes if node.causes for name in node.record.writes)
