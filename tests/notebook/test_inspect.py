@@ -12,7 +12,7 @@ PAUSE = """
 import itertools, os, time
 def pause():
     os.makedirs("runs", exist_ok=True)
-    any(os.path.exists("go") or time.sleep(0.02) for _ in itertools.count())  # it has no save point
+    next(filter(None, (os.path.exists("go") or time.sleep(0.02) for _ in itertools.count())))  # no save point
 """
 KILL = "import os, signal\ndef kill(): os.kill(os.getpid(), signal.SIGKILL)"
 TRAINING = "for epoch in range(9):\n    model.append(epoch)\n    if epoch == 4: pause()"

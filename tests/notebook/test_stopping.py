@@ -57,7 +57,7 @@ for step in range(4):
         time.sleep(1.1)
         os.mkdir(str(os.getpid()))
         os.symlink(str(os.getpid()), "runs")
-        any(time.sleep(0.01) or run.stopping for _ in iter(int, 1))  # a loop without save points
+        next(filter(None, (time.sleep(0.01) or run.stopping for _ in iter(int, 1))))  # it has no save point
 """
     seen = notebook.run(RUN + loop, then=lambda: signal_all(notebook))
     assert seen.error is None, seen.text
