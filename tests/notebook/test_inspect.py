@@ -200,8 +200,8 @@ def test_snapshots_that_are_replaced_while_they_are_read_stay_whole(laptop):
     interrupted(
         laptop,
         FAR + "import os, numpy as np\nlayers = [np.zeros(200_000) for _ in range(4)]\nstep = 0\n"
-        "while not os.path.exists('go'):\n    step += 1\n"
-        "    layers = [np.full(200_000, step + n / 4) for n in range(4)]\n"
+        "while not os.path.exists('go'):\n"
+        "    step, layers = step + 1, [np.full(200_000, step + 1 + n / 4) for n in range(4)]\n"
         "    os.makedirs('runs', exist_ok=True)",
     )
     steps = set()
