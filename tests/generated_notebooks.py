@@ -86,12 +86,16 @@ CHANGES = [
     "np.random.seed(<n> % 99)",
     "print(<n>, np.random.rand())",
 ]
-APPENDS = ["with open(<path>, 'a') as file:\n    print(<n>, file=file)"]
+APPENDS = [
+    "with open(<path>, 'a') as file:\n    print(<n>, file=file)",
+    "Path(f'{<n> % 7}.mark').write_text('x')",
+]
 DELETIONS = ["del <-number>", "del <-list>", "del <-array>", "del <-config>"]
 SAVE = """\
 with open('log.txt', 'a') as log:
     print(result, file=log)
 result += [os.path.exists('best.txt'), Path('log.txt').read_text()]
+result += sorted(map(str, Path().glob('*.mark')))
 Path('best.tmp').write_text(str(result))
 os.replace('best.tmp', 'best.txt')
 Path(f'result-{result[0]}.txt').write_text(str(result))"""

@@ -113,6 +113,39 @@ result = weights, bias, Path('config.txt').read_text(), Path('log.txt').read_tex
 """A notebook in which a sweep of `width` needs both values that are built again and separate files."""
 
 
+LEFTOVERS = [
+    "import os\nfrom pathlib import Path\nn = VALUE\nos.makedirs('shards', exist_ok=True)",
+    "for i in range(5 - n):\n    Path(f'shards/{i}.txt').write_text(str(n))",
+    "os.makedirs(f'runs/{n}', exist_ok=True)",
+    "if not os.path.exists('cache.txt'):\n    Path('cache.txt').write_text(str(n))",
+    "for name in ('old.log', 'new.log'):\n    with open(name, 'a') as file:\n        print(n, file=file)",
+    "if n == 2:\n    print('two', file=open('rare.log', 'a'), flush=True)",
+    """\
+result = [sorted(os.listdir(each)) for each in ('shards', 'runs')]
+result += [Path(each).read_text() for each in ('cache.txt', 'old.log', 'new.log', 'rare.log')]
+""",
+]
+"""A notebook whose own run leaves files and rows that no job of a sweep of `n` may see."""
+
+
+def check_leftovers(kernel, folder, queue):
+    """Sweep `LEFTOVERS`, and check that the notebook's directory loses nothing."""
+    for name in ("old.log", "rare.log"):
+        (folder / name).write_text("old\n")
+    kernel.ok(*typed(LEFTOVERS[:-1], 2))
+    ids = start_sweep(kernel, LEFTOVERS[-1], "n", [4, 3], queue)
+    kernel.ok("%lakeshore wait _lakeshore")
+    for id, n, shards in zip(ids, "43", (["0.txt"], ["0.txt", "1.txt"]), strict=True):
+        kernel.ok(f"%lakeshore load {id}")
+        result = ast.literal_eval(kernel.ok("result"))
+        assert result == [shards, [n], n, f"old\n{n}\n", f"{n}\n", "old\n"], result
+        assert (folder / "cache.txt").read_text() == n
+    assert (folder / "shards/2.txt").read_text() == "2"
+    assert (folder / "runs/2").is_dir()
+    rows = {file.stem: " ".join(sorted(file.read_text().split())) for file in folder.glob("*.log")}
+    assert rows == {"old": "2 3 4 old", "new": "2 3 4", "rare": "old two"}, rows
+
+
 def write_inputs(folder):
     """Write the files that exist before `TRAINING` or a generated notebook runs."""
     (folder / "target.txt").write_text("7")

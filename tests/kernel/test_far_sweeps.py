@@ -3,7 +3,7 @@
 import pytest
 from lab_machine import SYSTEM_PYTHON
 from running import project
-from sweeping import TRAINING, check_jobs, run_all, start_sweep, typed, write_inputs
+from sweeping import TRAINING, check_jobs, check_leftovers, run_all, start_sweep, typed, write_inputs
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -22,6 +22,12 @@ def test_a_sweep_from_an_ordinary_kernel(far_notebook, folder, expected):
     cell = TRAINING[-1] + "assert os.uname().nodename == 'gpubox'"
     ids = start_sweep(nb, cell, "width", [3, 2], "gpu")
     check_jobs(nb, folder, ids, expected)
+
+
+def test_jobs_start_without_what_the_repeated_statements_left(far_notebook, folder):
+    nb = far_notebook(kernel="python3")
+    nb.ok("%load_ext lakeshore", f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")
+    check_leftovers(nb, folder, "gpu")
 
 
 def test_a_sweep_from_a_kernel_that_has_recovered_on_the_host(far_notebook, far_folder, expected):

@@ -5,6 +5,7 @@ import sys
 
 import pytest
 from running import project
+from sweeping import check_leftovers
 from waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -154,6 +155,21 @@ def test_the_rows_of_all_jobs_are_merged_even_if_one_fails(kernel, here):
     kernel.ok("%lakeshore load {ids[1]}")
     found = {file.stem: "".join(file.read_text().split()) for file in here.iterdir()}
     assert found == {"header": "n123", "mode": "n123", "shell": "n123", "whole": "n123", "own": "n2"}
+
+
+def test_jobs_start_without_what_the_repeated_statements_left(tmp_path):
+    with project(tmp_path) as start:
+        kernel = start()
+        check_leftovers(kernel, kernel.folder, "q")
+
+
+def test_a_statement_keeps_all_its_files_if_the_user_has_edited_one(tmp_path):
+    with project(tmp_path) as start:
+        kernel = start()
+        kernel.ok("import glob\nn = 0", "for name in 'ab': open(f'{name}{n}', 'w').close()")
+        (kernel.folder / "a0").write_text("mine")
+        assert "second Run All" in sweep(kernel, "result = sorted(glob.glob('??'))", "[1]")
+        assert results(kernel) == [["a0", "a1", "b0", "b1"]]
 
 
 LIVE = """

@@ -224,7 +224,10 @@ REFUSED = {
     "a credential in a variable": ("token = 'abcd-1234-efgh'|m = len(token) + n", "credential"),
     "a credential in the settings": ("c = dict(api_key='abcd-1234-efgh', k=1)|m = c['k'] + n", "credential"),
     "a failure": ("m = []|for i in (1, 0): m.append(n / i)", "did not run to its end"),
-    "a cache": ("if not os.path.exists('c.npy'): np.save('c.npy', n)|m = np.load('c.npy')", "c.npy"),
+    "a cache": (
+        "if not os.path.exists('c.npy'): np.save('c.npy', n)|os.utime('c.npy', (1, 1))|m = np.load('c.npy')",
+        "c.npy",
+    ),
     "another cell's job": (f"m = [n]|a:{SWEEP} n=[5]\nm[0] += 1|%lakeshore load", "%lakeshore load"),
 }
 

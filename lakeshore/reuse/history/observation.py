@@ -18,6 +18,7 @@ from lakeshore.analysis.syntax import called_name
 from lakeshore.cells.settings import process_settings
 from lakeshore.integrations import libraries
 from lakeshore.integrations.registry import package_of
+from lakeshore.reuse.history.leftovers import Leftovers
 from lakeshore.reuse.history.outlines import checksum_of
 from lakeshore.reuse.history.recorder import History, generator_resource, note_states
 from lakeshore.reuse.history.records import (
@@ -72,6 +73,7 @@ class Observation:
         self._values = values
         self._names = set(values)
         self._folder = str(Path.cwd())
+        self._leftovers = Leftovers(record, self._folder)
         self._intent = Intent(statement.trees, step.reach.trees())
         self._globals = set[str]().union(*map(bytecode.globals_assigned, step.reach.codes))
         self._ids = {name: id(values.get(name)) for name in self._globals}
@@ -102,6 +104,7 @@ class Observation:
         self._record.effect = self._record.effect or effect
 
     def _note_access(self, access: accesses.Access, subject: str) -> None:
+        self._leftovers.on_access(access, subject)
         if access == "setting" and not self._step.reach.words.isdisjoint(
             ("environ", "putenv", "env", "set_env")
         ):
@@ -114,6 +117,7 @@ class Observation:
         self._add_reads()
         self._add_variables(has_failed=has_failed)
         self._add_files(activity)
+        self._leftovers.finish()
         self._add_states()
         if has_failed:
             record.obstacle = FAILED

@@ -55,6 +55,11 @@ class Executed:
         What it did outside the directory, and why it cannot run again. Both complete the word "it".
     folder : str or None
         The working directory, if it has used files.
+    found, left, former_sizes : dict
+        The states before and after it of the paths that it has written, and the sizes of those to which it
+        has only appended. See `lakeshore.reuse.history.leftovers`.
+    keeps_files : bool
+        Whether a job that repeats it must still find those paths.
     looks_for_files : bool
         Whether it has only written its files because they were missing.
     calls_for_effect : bool
@@ -80,6 +85,10 @@ class Executed:
     obstacle: str | None = None
     folder: str | None = None
     seconds: float = 0.0
+    found: dict[str, str] = field(default_factory=dict)
+    left: dict[str, str] = field(default_factory=dict)
+    former_sizes: dict[str, int] = field(default_factory=dict)
+    keeps_files: bool = False
     looks_for_files: bool = False
     calls_for_effect: bool = False
     is_block: bool = False

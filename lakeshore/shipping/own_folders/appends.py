@@ -47,13 +47,13 @@ class Appends:
         self._log.unlink(missing_ok=True)
         discard(self._job.merged)
 
-    def includes(self, name: str, original: Path | None) -> bool:
+    def includes(self, name: str, original: Path | None, first_bytes: int) -> bool:
         """Return whether the job would have kept the rows that other jobs have added to a file."""
         uses = self._uses.get(name, set())
         if any("remove" in self._uses.get(str(each), ()) for each in (name, *PurePosixPath(name).parents)):
             return False
         own = self._job.own / name
-        n_added = own.stat().st_size - (0 if original is None else original.stat().st_size)
+        n_added = own.stat().st_size - first_bytes
         if not 0 <= n_added <= MOST_BYTES:
             return False
         # A job that finds no file often begins one with a header.
@@ -61,7 +61,7 @@ class Appends:
         if original is None:
             return is_added
         is_extended_table = name.endswith(TABLES) and ("write" not in uses or "read" in uses)
-        return (is_added or is_extended_table) and _starts_with(own, original)
+        return (is_added or is_extended_table) and _starts_with(own, original, first_bytes)
 
     def may_collect_results(self, name: str) -> bool:
         """Return whether a file that the job has written is a database, or results that it has updated."""
@@ -107,9 +107,9 @@ class Appends:
         return may_have_one and line.endswith(b"\n") and line[:1] != b"{" and not _NUMBER.search(line)
 
 
-def _starts_with(path: Path, start: Path) -> bool:
+def _starts_with(path: Path, start: Path, size_bytes: int) -> bool:
     with path.open("rb") as whole, start.open("rb") as part:
-        while piece := part.read(_PIECE_BYTES):
+        while piece := part.read(min(_PIECE_BYTES, size_bytes - part.tell())):
             if whole.read(len(piece)) != piece:
                 return False
     return True

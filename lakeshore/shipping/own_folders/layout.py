@@ -64,6 +64,8 @@ class Record:
         By name, as of the end of its last attempt.
     sent : dict
         The fields of an `Entry` for each path that was sent with it, and that the baseline lacks.
+    undone : dict
+        The paths of the baseline that it starts without (None), or with only their first bytes (a size).
     """
 
     project: str
@@ -72,6 +74,7 @@ class Record:
     state: Literal["new", "running", "stopped", "succeeded"] = "new"
     changes: dict[str, Change] = field(default_factory=dict)
     sent: dict[str, Any] = field(default_factory=dict)
+    undone: dict[str, int | None] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
 
 

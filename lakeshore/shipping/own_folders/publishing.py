@@ -96,7 +96,7 @@ def _merge(tree: Tree, name: str, source: Path, placed: dict[str, Placed]) -> No
     job = tree.job
     shared = job.project / name
     entry = tree.entries.get(name)
-    start = 0 if entry is None else entry.size_bytes
+    start = tree.first_size(name)
     with source.open("rb") as file:
         file.seek(start)
         added = file.read()
@@ -116,7 +116,7 @@ def _take_rows_back(tree: Tree, name: str, placed: dict[str, Placed]) -> None:
     """Undo `_merge`, because the job has since replaced or removed the file."""
     shared = tree.job.project / name
     is_intact = name in placed and placed[name].state == state_of(shared)
-    tree.appends.merge(name, b"", is_new=name not in tree.entries)
+    tree.appends.merge(name, b"", is_new=tree.first_size(name) == 0)
     if is_intact:
         placed[name] = placed[name]._replace(state=state_of(shared))
         if name not in tree.entries and shared.stat().st_size == 0:

@@ -36,6 +36,14 @@ _LIVE_SHARE: Final = 0.02
 """The part of a job's time that may go into showing its files while it runs."""
 
 
+class Leftover(TypedDict):
+    """A path, its `state_of`, and its former size, which is None if it did not exist."""
+
+    name: bytes
+    state: str
+    size_bytes: int | None
+
+
 class FolderOption(TypedDict):
     """The ``own_folder`` option of a job.
 
@@ -45,10 +53,13 @@ class FolderOption(TypedDict):
         The area on the kernel's machine, if the kernel has taken the baseline.
     store : str or None
         The prefix of the paths of the plane's store, which may be in the project.
+    leftovers : list
+        What the notebook's own run of the repeated statements has written.
     """
 
     area: str | None
     store: str | None
+    leftovers: list[Leftover]
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,12 +175,41 @@ def tree_for(swept: SweptJob, home: Path, sent: Iterable[str] = ()) -> Tree:
         if job.record.state == "new":
             job.record.sent = _lacking(taken, project, sent)
         tree = Tree(job, taken)
+        if job.record.state == "new":
+            job.record.undone = _undone(swept, tree.entries)
         tree.build()
     # Earlier releases take a report without `found` for that of the written files.
     swept.report(WorkspaceReport(found=[], area=os.fsencode(area.path)))
     for note in taken.notes():
         swept.note(note)
     return tree
+
+
+def _undone(swept: SweptJob, entries: Mapping[str, Entry]) -> dict[str, int | None]:
+    """Return `Record.undone`. The baseline may be later than the kernel's look at the files."""
+    undone = {}
+    changed = []
+    for leftover in swept.option["leftovers"]:
+        name = os.fsdecode(leftover["name"])
+        state, size_bytes = leftover["state"], leftover["size_bytes"]
+        entry = entries.get(name)
+        if entry is None:
+            continue
+        # A host's copy of the same content may have another time.
+        is_copy = not swept.is_beside_kernel and state.startswith(f"{entry.size_bytes} ")
+        is_same = entry.state == state or (entry.is_file and is_copy)
+        if (is_same and entry.is_file) or (size_bytes is None and (is_same or is_vacant(entry.state))):
+            undone[name] = size_bytes
+        else:
+            changed.append(name)
+    hidden = {name for name in undone if undone[name] is None}
+    changed += [name for name in entries.keys() - hidden if name.rpartition("/")[0] in hidden]
+    if changed:
+        swept.note(
+            f"{some(sorted(set(changed)))} differs from the notebook's version, so the job starts with the "
+            "files that its repeated statements wrote in the notebook, as a second Run All would"
+        )
+    return {} if changed else undone
 
 
 def _lacking(taken: Baseline, project: Path, sent: Iterable[str]) -> dict[str, Entry]:

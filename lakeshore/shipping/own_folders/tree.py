@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from lakeshore.file_version import FileVersion
+from lakeshore.file_version import FileVersion, PortableVersion
 from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.own_folders.appends import Appends
 from lakeshore.shipping.own_folders.baseline import Baseline, Entry, is_users_name
@@ -49,6 +49,14 @@ class Tree:
         """Return a path relative to the job's directory, or None if it is outside."""
         return path.removeprefix(self._inside) if path.startswith(self._inside) else None
 
+    def _is_hidden(self, name: str) -> bool:
+        return self.job.record.undone.get(name, 0) is None
+
+    def first_size(self, name: str) -> int:
+        """Return the number of bytes that a file had when the job started."""
+        entry = self.entries.get(name)
+        return 0 if entry is None else self.job.record.undone.get(name, entry.size_bytes) or 0
+
     def build(self) -> None:
         """Create the tree, with the changes of earlier attempts. One that was killed has left its tree."""
         job = self.job
@@ -62,15 +70,22 @@ class Tree:
                     with contextlib.suppress(FileExistsError):  # it leads to the project
                         (own / path.name).symlink_to(path)
         symbolic = job.symbolic.get(self.baseline.path, {})
-        for name, entry in self.entries.items():
-            if name in job.record.changes:
-                continue
-            if name in symbolic:
+        unchanged = {
+            name: entry
+            for name, entry in self.entries.items()
+            if name not in job.record.changes and not self._is_hidden(name)
+        }
+        for name, entry in unchanged.items():
+            if name in job.record.undone:
+                shutil.copy(self.baseline.source_of(entry), job.own / name)
+                os.truncate(job.own / name, self.first_size(name))
+                os.utime(job.own / name, ns=(entry.modified_ns, entry.modified_ns))
+            elif name in symbolic:
                 (job.own / name).symlink_to(self.baseline.source_of(entry))
             else:
                 self._create(self._inside + name, entry)
-        for name, entry in self.entries.items():
-            if entry.kind == "folder" and name not in job.record.changes:  # people look for the latest run
+        for name, entry in unchanged.items():
+            if entry.kind == "folder":  # people look for the latest run
                 os.utime(self._inside + name, ns=(entry.modified_ns, entry.modified_ns))
         for name, change in job.record.changes.items():
             if change.kind == "folder":
@@ -84,7 +99,7 @@ class Tree:
     def repair(self) -> None:
         """Replace the links through which somebody has written between `build` and the start of the guard."""
         for name, entry in self.entries.items() if self._is_untouched else ():
-            if entry.kind != "link" or name in self.job.record.changes:
+            if entry.kind != "link" or name in self.job.record.changes or name in self.job.record.undone:
                 continue
             source = self.baseline.source_of(entry)
             if identity_of(self._inside + name) != identity_of(source) and state_of(source) == entry.state:
@@ -129,6 +144,8 @@ class Tree:
         path = self._inside + name
         entry = self.entries.get(name)
         before = ABSENT if entry is None else entry.state
+        if self._is_hidden(name):  # its absence is not the job's work, so `load` must not delete it
+            entry = None
         try:
             now = Entry.of(path)
         except OSError:
@@ -140,12 +157,15 @@ class Tree:
             copying.detach(Path(path))
             now = Entry.of(path)
         after = self.move.to_submitter(now.state)
-        if now.kind == "shared" or (after == before and not self._is_lookalike(path, entry)):
+        if name in self.job.record.undone:
+            if entry is not None and after == str(PortableVersion(self.first_size(name), entry.modified_ns)):
+                return None
+        elif now.kind == "shared" or (after == before and not self._is_lookalike(path, entry)):
             return None
         if entry is not None and entry.kind == "link" and self._is_original(name, entry):
             return None
         original = Path(source) if entry is not None and entry.is_file else None
-        is_appended = now.is_file and self.appends.includes(name, original)
+        is_appended = now.is_file and self.appends.includes(name, original, self.first_size(name))
         return Change("appended" if is_appended else "written", before, after)
 
     def _is_lookalike(self, path: str, entry: Entry | None) -> bool:
@@ -232,7 +252,7 @@ class Tree:
             real.mkdir(exist_ok=True)
             for entry in own.iterdir():
                 self._put_outside(entry, real / entry.name)
-        elif not own.is_symlink() and self.appends.includes(name, None):
+        elif not own.is_symlink() and self.appends.includes(name, None, 0):
             with self.job.area.placing():
                 self.appends.merge(name, own.read_bytes(), is_new=True)
         else:

@@ -41,7 +41,7 @@ class Sweep:
 
     def run(self, number, work):
         """Run a function as an attempt of a job. Return the job's directory and the function's result."""
-        option = {"area": None, "store": None}
+        option = {"area": None, "store": None, "leftovers": []}
         id = self.members.ids()[number]
         swept = SweptJob(id, option, self.members, False, self.notes.append, repr, bool)
 

@@ -155,7 +155,9 @@ class GridRun:
         ids = dict(zip(points, members.ids(), strict=True))
         seen: dict[str, Point] = {}
         with (
-            baseline(self._plane, self._cell, members, self._notes) as of_folder,
+            baseline(
+                self._plane, self._cell, members, self._grid.upstream.former_sizes, self._notes
+            ) as of_folder,
             self._run.submitter() as submitter,
         ):
             for number, point in points.items():

@@ -17,7 +17,8 @@ from lakeshore.planes.contract import Plane
 from lakeshore.shipping.own_folders.baseline import take
 from lakeshore.shipping.own_folders.layout import Area, discard
 from lakeshore.shipping.own_folders.leases import Guard, Guarded
-from lakeshore.shipping.own_folders.running import FolderOption
+from lakeshore.shipping.own_folders.running import FolderOption, Leftover
+from lakeshore.shipping.returned import state_of
 from lakeshore.tracking.accesses import unobserved
 
 _guards: list[Guard] = []
@@ -26,11 +27,20 @@ _guards: list[Guard] = []
 
 @contextlib.contextmanager
 def baseline(
-    plane: Plane, cell: Prepared, members: Members, notes: list[str]
+    plane: Plane, cell: Prepared, members: Members, former_sizes: dict[str, int | None], notes: list[str]
 ) -> Iterator[dict[str, FolderOption]]:
     """Keep the directory as it is for the jobs that the block submits. Yield their further options."""
     store = capabilities(plane).path
-    option = FolderOption(area=None, store=None if store is None else str(store))
+    leftovers = [
+        Leftover(
+            name=os.fsencode(Path(path).relative_to(Path.cwd()).as_posix()),
+            state=state_of(path),
+            size_bytes=size_bytes,
+        )
+        for path, size_bytes in former_sizes.items()
+        if Path.cwd() in Path(path).parents
+    ]
+    option = FolderOption(area=None, store=None if store is None else str(store), leftovers=leftovers)
     with contextlib.ExitStack() as undo:
         # Otherwise the first job takes the baseline, on its machine and after the jobs that it waits for.
         if store is not None and os.name == "posix" and not (cell.after or cell.after_any):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -46,11 +46,11 @@ def refusal(record: Executed, inputs: dict[str, Any], *, repeats_effects: bool) 
     return None
 
 
-def stale_cache(record: Executed, statements: list[Executed]) -> str | None:
+def stale_cache(record: Executed, statements: list[Executed], undone: Collection[str]) -> str | None:
     """Return a refusal if a statement would skip its work because of a file with a fixed name."""
     files = sorted(Path(name.removeprefix(FILE)) for name in record.assigns if name.startswith(FILE))
     for file in filter(Path.exists, files if record.looks_for_files else ()):
-        if any(_has_fixed_name(each, file) for each in statements):
+        if str(file) not in undone and any(_has_fixed_name(each, file) for each in statements):
             return (
                 f"{title_of(record)} would find {file.name} in each job, which it has written with the "
                 "notebook's value. Put the swept value in the name of that file, or delete the file."

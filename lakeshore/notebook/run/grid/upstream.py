@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import contextlib
 import json
+import os
 import pathlib
 from collections.abc import Collection, Mapping
 from typing import Any, Final
@@ -29,6 +30,7 @@ from lakeshore.notebook.run.session import session_of
 from lakeshore.reuse import reach as statement_reach
 from lakeshore.reuse.history.flow import Flow, Node, Source, Sweep
 from lakeshore.reuse.history.inferred import Completed
+from lakeshore.reuse.history.leftovers import changed_by, undoable
 from lakeshore.reuse.history.order import notebook_above
 from lakeshore.reuse.history.plan import Lost, Plan
 from lakeshore.reuse.history.recorder import labelled
@@ -99,6 +101,7 @@ class Upstream:
         # A function that is built again may read other globals than the kernel's version.
         self._reads |= self._history.globals_of(filter(self._differs, self._reads)) - code.own
         self.plan = self._widest_plan()
+        self.former_sizes = self._undoable(self._needed)
 
     def _sweep(self, values: Mapping[Path, list[Any]]) -> Sweep:
         sites: dict[Executed, frozenset[Path]] = {}
@@ -106,6 +109,16 @@ class Upstream:
             sites[site.record] = sites.get(site.record, frozenset()) | {path}
         switches = frozenset(path for path in values if any(map(_is_switch, values[path])))
         return Sweep(sites, self._uses, switches)
+
+    def _undoable(self, plan: Plan) -> dict[str, int | None]:
+        """Return the former sizes of the paths that the dependent statements of a plan have written."""
+        past = [record for each in self._history.executions for record in each.statements]
+        paths = {path for node in plan.nodes if node.causes for path in node.record.left}
+        repeated = {node.record for node in plan.nodes if node.causes or paths & node.record.left.keys()}
+        sources = {record.source for record in repeated}
+        former_runs = set(past).difference(self._notebook.statements)
+        repeated.update(each for each in former_runs if each.source in sources and each.effect is None)
+        return undoable(past, repeated)
 
     def _differs(self, name: str) -> bool:
         return name in self._flow.final and self._flow.final[name].version != self._flow.present.get(name)
@@ -162,8 +175,8 @@ class Upstream:
             own = (node.record.reads - self._reads) & self._namespace.keys()
             inputs = {name: self._namespace[name] for name in own}
             reason = refusal(node.record, inputs, repeats_effects=self.repeats_effects)
-            if reason is None and node.causes:
-                reason = stale_cache(node.record, self._notebook.statements)
+            if reason is None and node.causes and node.record.looks_for_files:
+                reason = stale_cache(node.record, self._notebook.statements, self._undoable(plan))
             if reason is not None:
                 raise UsageError(f"--grid: {reason}")
         return plan
@@ -268,8 +281,13 @@ class Upstream:
             )
         if self.repeated():
             notes.append(f"before the cell, each job repeats {_titles(self.repeated())}")
-        written = (name for node in self.plan.nodes if node.causes for name in node.record.writes)
-        files = sorted({pathlib.Path(name).name for name in written if name.startswith(FILE)})
+        dependent = [node.record for node in self.plan.nodes if node.causes]
+        written = {
+            name.removeprefix(FILE) for each in dependent for name in each.writes if name.startswith(FILE)
+        }
+        written.update(*map(changed_by, dependent))
+        left = map(pathlib.Path, written - self.former_sizes.keys())
+        files = sorted({path.name for path in left if os.path.lexists(path)})
         if files:
             notes.append(f"the jobs start with the notebook's {listed(files)}, as a second Run All would")
         differing = (node for node in self._flow.nodes if node.causes and node not in self.plan.nodes)
