@@ -132,4 +132,5 @@ def test_a_storage_that_cannot_delete_runs_its_interrupted_trial_again(long):
 @pytest.mark.parametrize("create", ["study = create()\n", IN_DATABASE], ids=["memory", "database"])
 def test_trials_in_threads(long, create):
     cell = create + "study.optimize(objective, 20, n_jobs=2, catch=ValueError)"
-    long(STUDY, cell, check="[trial.state.is_finished() for trial in study.trials]")
+    # The other thread may have been creating a trial. That one stays empty, since it could be anybody's.
+    long(STUDY, cell, check="[trial.state.is_finished() for trial in study.trials if trial.params]")

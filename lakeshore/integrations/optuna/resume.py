@@ -22,6 +22,7 @@ from lakeshore.cells.resume.journal.series import Series
 from lakeshore.cells.resume.loops.base import LOOPS, Loop
 from lakeshore.integrations.base import Needs
 from lakeshore.integrations.optuna import databases
+from lakeshore.locks import RLock
 from lakeshore.patching import Patches, tolerating
 
 _OPTIMIZE: Final = "optuna.study._optimize"
@@ -53,7 +54,7 @@ class Trials(Loop):
             arguments["callbacks"] = [*(arguments.get("callbacks") or ()), last]
             self._study.optimize(**arguments)
             return
-        with _journaled(self._study, arguments["func"]):
+        with _journaled(self._study, arguments["func"]), _asking_in_turn(self._study):
             self._study.optimize(**arguments)
 
     def _remembered_trial(self, session: Session, trial: Any) -> Any:
@@ -76,6 +77,25 @@ def _trials_of(method: Any, /, *args: Any, **kwargs: Any) -> Trials | None:
         return Trials(method.__self__, inspect.signature(method).bind(*args, **kwargs).arguments)
     except TypeError:  # the plain call raises it
         return None
+
+
+@contextlib.contextmanager
+def _asking_in_turn(study: Any) -> Iterator[None]:
+    """Let one thread at a time start a trial. SQLite locks no rows, so two could take one requeued trial."""
+    lock = RLock()
+
+    def ask(original: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
+        with lock:
+            return original(*args, **kwargs)
+
+    patches = Patches()
+    if not databases.is_in_memory(study):
+        intercept(patches, type(study), "ask", ask)
+    try:
+        yield
+    finally:
+        patches.restore()
 
 
 @contextlib.contextmanager
