@@ -9,11 +9,13 @@ import sys
 from pathlib import Path
 
 import pytest
-from released.stores import FIRST, FOURTH, KINDS, SECOND, THIRD, runs_stored_functions, sqlite
+from released.stores import FIFTH, FIRST, FOURTH, KINDS, SECOND, THIRD, runs_stored_functions, sqlite
 
 MAY_GROW = ("row", "errors", "names")
 """The lines that list names: a later release may add to them."""
-each_release = pytest.mark.parametrize("release", [SECOND, THIRD, FOURTH], ids=lambda folder: folder.name)
+each_release = pytest.mark.parametrize(
+    "release", [SECOND, THIRD, FOURTH, FIFTH], ids=lambda folder: folder.name
+)
 
 
 def printed(folder: Path, program: str, *arguments: str | Path) -> list[str]:
@@ -66,7 +68,7 @@ def test_released_workflows_are_finished(release, restore, tmp_path):
 @pytest.mark.slow
 @runs_stored_functions
 @pytest.mark.parametrize("restore", KINDS)
-@pytest.mark.parametrize("release", [THIRD, FOURTH], ids=lambda folder: folder.name)
+@pytest.mark.parametrize("release", [THIRD, FOURTH, FIFTH], ids=lambda folder: folder.name)
 def test_released_cells_are_loaded_and_finished(release, restore, tmp_path):
     today = printed(tmp_path, "cells.py", restore(release, tmp_path))
     assert [line for line in today if line.startswith("> ")] == recorded(release / "cells.txt")
@@ -74,11 +76,12 @@ def test_released_cells_are_loaded_and_finished(release, restore, tmp_path):
 
 @pytest.mark.slow
 @runs_stored_functions
-def test_released_held_variables_and_snapshots_are_loaded_and_resumed(tmp_path):
+@pytest.mark.parametrize("release", [FOURTH, FIFTH], ids=lambda folder: folder.name)
+def test_released_held_variables_and_snapshots_are_loaded_and_resumed(release, tmp_path):
     (tmp_path / "home").mkdir(mode=0o700)
-    sqlite(FOURTH, tmp_path / "home")
+    sqlite(release, tmp_path / "home")
     today = printed(tmp_path, "held.py")
-    assert [line for line in today if line.startswith("> ")] == recorded(FOURTH / "held.txt")
+    assert [line for line in today if line.startswith("> ")] == recorded(release / "held.txt")
 
 
 def test_lists_of_names_may_only_grow():
