@@ -2,6 +2,7 @@
 
     python3 tasks.py demo        run the tutorial's training job and watch it stream
     python3 tasks.py test        run the quick tests, which cover every feature; `test all` runs all tests
+    python3 tasks.py test SUITE  run the slower tests of cells, libraries, hosts, browser or queue
     python3 tasks.py lint        run ruff and mypy --strict
     python3 tasks.py docs        build the guide into build/docs
     python3 tasks.py reference   update the generated text of the guide
@@ -49,6 +50,8 @@ PROGRAMS = {  # each program that some tests use, with its Debian packages
     "/usr/sbin/slurmctld": ["slurm-wlm", "munge"],
     "ip": ["iproute2"],
 }
+SUITES = ("cells", "libraries", "hosts", "browser", "queue", "core")  # tests/suites.py has their files
+NO_TESTS = 5  # the exit code of pytest if it has selected nothing
 TORCH = "2.13.0"
 TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"
 
@@ -288,11 +291,11 @@ def install_torch():
     return False
 
 
-def run_in_parallel(env, markers):
+def run_in_parallel(env, markers, *options):
     """Run the tests and notebooks that `markers` select in one run, so that waiting overlaps computing."""
     processes = min(2 * (os.cpu_count() or 1), 16)
     # Sorting the files by size would undo the order that tests/conftest.py gives them.
-    parallel = ["-n", str(processes), "--dist", "loadfile", "--no-loadscope-reorder"]
+    parallel = ["-n", str(processes), "--dist", "loadfile", "--no-loadscope-reorder", *options]
     return run(
         [PYTHON, "-m", "pytest", "-q", *parallel, *NBVAL, "-m", markers, "tests", "notebooks"], env=env
     )
@@ -305,23 +308,26 @@ def timing_files():
 
 
 def test(arguments):
-    """Run the quick tests, `all` tests, or the `rest` that are not quick. A failed test is never rerun.
+    """Run the quick tests, `all` tests, the `rest` that are not quick, or one suite of that rest.
 
-    Any other arguments are passed to pytest.
+    Any other arguments are passed to pytest. A failed test is never rerun.
     """
     has_torch = install_torch()
     with isolated() as env:
-        if not arguments:
+        if arguments in ([], ["quick"]):
             return run_in_parallel(env, "quick")
-        if arguments not in (["all"], ["rest"]):
+        if len(arguments) > 1 or arguments[0] not in ("all", "rest", *SUITES):
             return run([PYTHON, "-m", "pytest", *arguments], env=env)
         programs([])
         if has_torch:  # otherwise these libraries would install a CUDA build of several GB
             install("test-libraries")
         markers = "not timing" if arguments == ["all"] else "not timing and not quick"
-        code = run_in_parallel(env, markers)
-        timing = [PYTHON, "-m", "pytest", "-q", "-m", "timing", "-p", "no:nbval", *timing_files()]
+        suite = [f"--suite={name}" for name in arguments if name in SUITES]
+        code = run_in_parallel(env, markers, *suite)
+        timing = [PYTHON, "-m", "pytest", "-q", "-m", "timing", "-p", "no:nbval", *suite, *timing_files()]
         timing_code = run(timing, env=env)
+        if suite and timing_code == NO_TESTS:
+            return code
         return code or timing_code
 
 

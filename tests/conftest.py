@@ -14,12 +14,14 @@ import signal
 import socket
 import sys
 import tempfile
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import hypothesis
 import pytest
+import suites
 
 _HOME = Path(tempfile.mkdtemp(prefix="lakeshore-tests-"))
 _FOLDERS = {
@@ -105,11 +107,23 @@ def chromium() -> str | None:
     return os.environ.get("CHROMIUM") or next((path for path in map(shutil.which, names) if path), None)
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--suite", choices=suites.NAMES, help="run only the files of this suite")
+
+
+def _is_in_suite(path: str, config: pytest.Config) -> bool:
+    suite = config.getoption("suite")
+    return suite is None or suites.includes(suite, path)
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Under ``-m quick``, skip the import of files that have no such test. Every process would repeat it."""
-    if config.getoption("markexpr") != "quick" or not collection_path.match("test_*.py"):
+    """Skip the import of files that have no selected test. Every process would repeat it."""
+    if not collection_path.match("test_*.py"):
         return None
-    if collection_path.relative_to(config.rootpath).as_posix().startswith(_UNIT_TESTS):
+    path = collection_path.relative_to(config.rootpath).as_posix()
+    if not _is_in_suite(path, config):
+        return True
+    if config.getoption("markexpr") != "quick" or path.startswith(_UNIT_TESTS):
         return None
     return None if "mark.quick" in collection_path.read_text("utf-8") else True
 
@@ -150,8 +164,9 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects tests by their markers
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Order the tests, mark the quick ones, and skip the browser tests where there is no browser."""
+    items[:] = [item for item in items if _is_in_suite(_path(item), config)]
     items.sort(key=_place)
     for item in filter(_is_quick, items):
         item.add_marker(pytest.mark.quick)
@@ -164,6 +179,20 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("browser"):
             item.add_marker(skip)
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    """Print the duration of each file of a suite, the slowest first."""
+    if config.getoption("suite") is None:
+        return
+    seconds: Counter[str] = Counter()
+    for reports in terminalreporter.stats.values():
+        for report in reports:
+            if isinstance(report, pytest.TestReport):
+                seconds[report.fspath] += report.duration
+    terminalreporter.section("durations of files")
+    for path, total in seconds.most_common():
+        terminalreporter.line(f"{total:7.1f} s  {path}")
 
 
 def pytest_collection_finish() -> None:

@@ -138,6 +138,12 @@ def test_a_failed_stage_fails_the_task_and_is_not_rerun(tasks, stages, codes):
     assert ["-n" in command for command in stages.runs] == [True, False]
 
 
+def test_a_suite_needs_no_timing_tests(tasks, stages):
+    stages.codes += [0, pytest.ExitCode.NO_TESTS_COLLECTED]
+    assert tasks.test(["hosts"]) == 0
+    assert ["--suite=hosts" in command for command in stages.runs] == [True, True]
+
+
 def test_the_quick_tests_install_no_programs_or_large_libraries(tasks, stages):
     assert tasks.test([]) == 0
     assert stages.installed == []
@@ -145,7 +151,7 @@ def test_the_quick_tests_install_no_programs_or_large_libraries(tasks, stages):
     assert stages.installed == ["programs", "test-libraries"]
 
 
-@pytest.mark.parametrize("forms", [[[], ["rest"]], [["all"]]])
+@pytest.mark.parametrize("forms", [[[], ["rest"]], [["all"]], [["quick"], ["hosts"]]])
 @pytest.mark.parametrize("marker", ["quick", "timing", "slow"])
 def test_each_test_runs_once(tasks, stages, forms, marker):
     for arguments in forms:
