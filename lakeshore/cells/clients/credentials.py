@@ -12,7 +12,7 @@ import pickle
 import re
 import sys
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
@@ -24,6 +24,8 @@ from lakeshore.wire.parcel_records import UPDATES
 
 HANDED_OVER: Final = "_CLIENT_CREDENTIAL_"
 """In a job's private file, the name of a credential is this prefix and its digest."""
+KEY: Final = "a key"
+"""The label of a credential that the loading process is expected to have, and that no value keeps."""
 
 
 class Reference(NamedTuple):
@@ -73,6 +75,8 @@ class Hidden:
         contains gains nothing from a reference, and could no longer be loaded on another machine.
     has_requests : bool
         Whether to add the keys in the environment, which a request without a client may have.
+    keys : mapping, optional
+        Further credentials, each with its environment variable or None. See `KEY`.
 
     Attributes
     ----------
@@ -83,10 +87,17 @@ class Hidden:
     """
 
     def __init__(
-        self, clients: list[Any], table: Table, code: Iterable[str] | None, *, has_requests: bool = False
+        self,
+        clients: list[Any],
+        table: Table,
+        code: Iterable[str] | None,
+        *,
+        has_requests: bool = False,
+        keys: Mapping[str, str | None] | None = None,
     ) -> None:
         found = search.credentials_in(each for each in clients if not kinds.has_own_pickle(each))
-        variables = {value: name for name, value in os.environ.items()} | search.private_environment()
+        variables: dict[str, str | None] = {value: name for name, value in os.environ.items()}
+        variables |= search.private_environment()
         if table.shares_files and not table.is_for_save:
             for text in search.private_environment() if has_requests else ():
                 if environment.is_private("", text):
@@ -94,8 +105,12 @@ class Hidden:
             for text, label in search.credentials_in(filter(kinds.has_own_pickle, clients)).items():
                 if code is None or text in variables:
                     found[text] = label
+        self._keys = keys or {}
+        self._requires_keys = memory.code is None  # the results of a job are of use without them
+        variables |= self._keys
         unknown = found.keys() - variables.keys() - memory.received.keys() - memory.stored
-        self._stored = memory.stored & found.keys()
+        self._stored = memory.stored & found.keys() - self._keys.keys()
+        found |= dict.fromkeys(self._keys, KEY)
         if unknown and code is not None:
             texts = [*code, *search.texts_of_variables(table.namespace)]
             self._stored.update(each for each in unknown if any(each in text for text in texts))
@@ -107,24 +122,30 @@ class Hidden:
         }
         self.used: dict[str, set[Reference]] = defaultdict(set)
         for text in found.keys() - self._stored - self.references.keys():
-            digest = environment.slow_digest(HANDED_OVER, text).hex()
+            digest = digest_of(text)
             memory.texts[digest] = text
             self.references[text] = Reference(digest, variables.get(text), found[text])
         self._stored &= memory.stored
-        distinct = sorted((each for each in self.references if len(each) >= DISTINCT_LENGTH), key=len)
+        distinct = sorted(filter(self._is_distinct, self.references), key=len)
         short = self.references.keys() - distinct
         anywhere = [re.escape(each) for each in reversed(distinct)]
         after_scheme = "|".join(f"(?<=^{scheme} )" for scheme in search.SCHEMES)
         anywhere += [f"(?i:{after_scheme}){re.escape(each)}\\Z" for each in short]
         self._pattern = re.compile(f"({'|'.join(anywhere) or '(?!)'})")
 
+    def _is_distinct(self, text: str) -> bool:
+        return len(text) >= DISTINCT_LENGTH or (text in self._keys and search.is_key("password", text))
+
     def __bool__(self) -> bool:
         return bool(self.references or self._stored)
 
-    def replace(self, name: str, value: str | bytes, *, has_client: bool) -> bytearray | None:
+    def replace(
+        self, name: str, value: str | bytes, *, has_client: bool, is_variable: bool = False
+    ) -> bytearray | None:
         """Return the persistent id of a text with a credential, which `resolve` loads, or None.
 
-        A short credential only counts if the value with this `name` has a client.
+        A short credential only counts if the value with this `name` has a client. A text that
+        `is_variable` by itself stays as it is, unless it has one of the `keys`.
         """
         # An update may be that of a client's headers. If it failed to load, all other updates would too.
         is_required = has_client and name != UPDATES
@@ -135,6 +156,10 @@ class Hidden:
         stored = [each for each in self._stored if has_client and text.endswith(each)]
         if len(pieces) == 1 and not stored:
             return None
+        has_key = any(key in text for key in self._keys)
+        if is_variable and not has_key:
+            return None
+        is_required |= has_key and self._requires_keys
         pieces[1::2] = [self.references[each] for each in pieces[1::2]]
         self.used[name].update(pieces[1::2])
         # The pickler would search the strings of any other container again.
@@ -150,6 +175,20 @@ class Hidden:
         """Return the entries with which a job on this machine resolves the references."""
         digests = (each.digest for each in self.references.values() if each.digest in memory.texts)
         return {HANDED_OVER + digest: memory.texts[digest] for digest in digests}
+
+
+def digest_of(text: str) -> str:
+    """Return the digest by which a reference identifies a credential."""
+    return environment.slow_digest(HANDED_OVER, text).hex()
+
+
+def shared_keys(probes: Mapping[str, Any]) -> dict[str, str | None]:
+    """Return the `keys` of `Hidden` between a notebook and a job on the same machine."""
+    keys = search.keys_in(probes)
+    if memory.code is not None:  # the notebook only has those that it has handed over
+        keys.intersection_update(memory.texts.values())
+    variables = search.private_environment() if keys else {}
+    return {text: variables.get(text) for text in keys}
 
 
 def resolve(replacement: bytearray) -> str | bytes:
@@ -179,9 +218,10 @@ def _marker(reference: Reference) -> str:
 
 
 def _lack_of(reference: Reference) -> str:
-    problem = f"{reference.label} of a client is a credential, which is never stored"
+    subject = "a part of the value" if reference.label == KEY else f"{reference.label} of a client"
+    problem = f"{subject} is a credential, which is never stored"
     if reference.variable is None:
-        return f"{problem}, and it did not come from an environment variable"
+        return f"{problem}, and no environment variable or key file has it here"
     return f"{problem}, and the environment variable {reference.variable} is not set here"
 
 

@@ -1,4 +1,4 @@
-"""Find the credentials in a client."""
+"""Find the credentials in clients and configurations."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import contextlib
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
@@ -35,6 +36,9 @@ _PLACEHOLDER: Final = re.compile(
 """What people pass to a server that needs no key, because the client insists on one."""
 _SCHEME: Final = re.compile(f"(?i)^({'|'.join(SCHEMES)}) ")
 _IN_URL: Final = re.compile(r"://[^/@\s:]*:[^/@\s]+@|(?i:(^|[?&])\w*(key|token|secret|password|sig)=[^&])")
+_ONE_WORD: Final = re.compile(r"(?![/~.])\S{8,}")
+_LONGEST_KEY: Final = 4096
+_MOST_HOLDERS: Final = 20
 _MOST_ITEMS: Final = 200
 _MOST_LEVELS: Final = 10
 _OWNER_LEVELS: Final = 3
@@ -73,6 +77,32 @@ def credentials_in(clients: Iterable[Any]) -> dict[str, str]:
             if password or user:  # a key may be given as the user
                 found[password or user] = "password"
     return found
+
+
+def is_key(name: str, text: str) -> bool:
+    """Return whether both the name and the form of a text outside any client are those of a credential."""
+    if not _ONE_WORD.fullmatch(text):
+        return False
+    if "passw" in name.lower():
+        return not text.isalpha() and not text.isdigit()
+    is_named = _NAME.search(name) or (name.endswith(("KEY", "TOKEN")) and "/" not in text)
+    return bool(is_named) and environment.is_private("", text)
+
+
+def keys_in(probes: Mapping[str, Any]) -> set[str]:
+    """Return the credentials in the environment, and in variables such as a dict of headers."""
+    named: list[tuple[Any, Any]] = list(os.environ.items())
+    for name, probe in probes.items():
+        named.append((name, probe.root))
+        for _, obj in islice(probe.seen.values(), _MOST_HOLDERS):
+            if _is_configuration(obj):
+                entries = obj if issubclass(type(obj), dict) else dict(libraries.attributes_of(obj))
+                named += list(islice(dict.items(entries), _MOST_ITEMS))
+    texts = (
+        (name, text) for name, text in named if type(name) is type(text) is str and len(text) < _LONGEST_KEY
+    )
+    words = ((name, _SCHEME.sub("", text).strip()) for name, text in texts)
+    return {word for name, word in words if is_key(name, word)}
 
 
 def basic_login(header: str) -> tuple[str, str] | None:

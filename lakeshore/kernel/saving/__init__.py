@@ -8,6 +8,7 @@ A save runs in the kernel's main thread, in short steps. A forked child could no
 `attempt`        Lets a save give way, and keeps it from disturbing the kernel.
 `image`          Turns the process into a parcel and back.
 `packing`        Pickles the values, without `secrets` and without those that crash the process.
+`key_files`      Finds the files from which the next process can read those secrets again.
 `features`       Has what integrations add. `leftovers` rebuilds pools that have ended.
 `store`, `head`  The files.
 `process_state`  The environment and the imports. `shell_state` is IPython's own state.

@@ -238,7 +238,7 @@ class Image:
     def load(self, parcel: Parcel, aspects: Sequence[Aspect]) -> tuple[dict[str, Any], Losses]:
         """Restore the state in a parcel as far as possible. Return its values, and what has failed."""
         facts = facts_of(parcel)
-        losses = Losses(others=self.process.write(facts.process))
+        losses = Losses(self.process.recover_keys(facts.process), others=self.process.write(facts.process))
         for aspect in aspects:
             if name_of(aspect) in facts.aspects:
                 with losses.noting(name_of(aspect)):

@@ -7,11 +7,12 @@ import os
 import sys
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.settings import environment, process_settings
+from lakeshore.kernel.saving.key_files import Origin
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.shipping.job_imports import importing_saved
 from lakeshore.tracking import accesses
@@ -26,6 +27,8 @@ class ProcessFacts(TypedDict):
         `sys.path` now, and when the process started.
     sources : dict
         The file and the imported source of each of the user's modules.
+    keys, private
+        The origins of the credentials in variables, and of those in the environment by name.
     """
 
     environment: environment.Changes
@@ -35,6 +38,8 @@ class ProcessFacts(TypedDict):
     argv: list[str] | None
     modules: list[str]
     sources: dict[str, tuple[str, bytes]]
+    keys: NotRequired[list[Origin]]
+    private: NotRequired[dict[str, Origin]]
 
 
 class ProcessState:
@@ -50,9 +55,16 @@ class ProcessState:
         self._modules = set(sys.modules)
 
     def private(self) -> list[str]:
-        """Return the changed environment variables that are not stored."""
+        """Return the changed environment variables that are neither stored nor found in a file."""
+        return [name for name, origin in self._unstored().items() if origin is None]
+
+    def _unstored(self) -> dict[str, Origin | None]:
         self._secrets.read_environment()
-        return [name for name, value in self._changes().items() if value and self._is_private(name, value)]
+        return {
+            name: self._secrets.files.origin_of(value)
+            for name, value in self._changes().items()
+            if value and self._is_private(name, value)
+        }
 
     def _is_private(self, name: str, value: str) -> bool:
         if self._secrets.redacted(value) != value or environment.is_private(name, "-"):
@@ -67,7 +79,7 @@ class ProcessState:
 
     def read(self) -> ProcessFacts:
         """Return the present state."""
-        private = self.private()
+        private = self._unstored()
         folder = self._folder
         with contextlib.suppress(OSError):  # it has been deleted
             folder = Path.cwd()
@@ -86,7 +98,23 @@ class ProcessState:
                 and origin.file.endswith(".py")
                 and not self._secrets.are_in([memoryview(origin.source)])
             },
+            keys=list(self._secrets.origins.values()),
+            private={name: origin for name, origin in private.items() if origin is not None},
         )
+
+    def recover_keys(self, facts: ProcessFacts) -> dict[str, str]:
+        """Read the credentials from their files, and return the environment variables that are lost."""
+        for origin in facts.get("keys", ()):
+            self._secrets.recover(origin)
+        missing = {}
+        for name, origin in facts.get("private", {}).items():
+            text = self._secrets.recover(origin)
+            environment.apply({name: text})
+            if text is None:
+                missing[f"os.environ[{name!r}]"] = (
+                    f"it may be a credential, and {origin['path']} no longer has it"
+                )
+        return missing
 
     def write(self, facts: ProcessFacts) -> dict[str, str]:
         """Restore the state, and return what could not be restored."""
@@ -105,8 +133,12 @@ class ProcessState:
             os.chdir(facts["folder"] or self._folder)
         except OSError as error:
             missing[f"the working directory {facts['folder']}"] = str(error.strerror)
+        chosen = self._changes()
         with importing_saved(facts["sources"]):
             process_settings.import_all(facts["modules"])
-        environment.apply(facts["environment"])  # an import may have overwritten the user's later choice
+        chosen |= facts["environment"]
+        environment.apply(chosen)  # an import may have overwritten the user's later choice
+        # The same imports will set the other variables in the next process too.
+        self._environ |= {name: text for name, text in environment.current().items() if name not in chosen}
         module_origins.record_new()
         return missing

@@ -90,6 +90,7 @@ class Saver:
         shell.transform_ast = functools.partial(self._transform, shell.transform_ast)
         shell._get_exc_info = functools.partial(without_wrappers, shell._get_exc_info)
         shell.kernel.getpass = self._image.secrets.recording(shell.kernel.getpass)
+        shell.events.register("pre_execute", self._image.secrets.files.begin_cell)
         shell.events.register("post_execute", self._note_change)  # a widget's message triggers it too
 
     def progress(self) -> SavingReport | None:

@@ -6,11 +6,13 @@ import functools
 import os
 import pickle
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
+from lakeshore.cells.clients import credentials, search
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.settings import environment
+from lakeshore.kernel.saving.key_files import KeyFiles, Origin
 
 _DISTINCT_LENGTH: Final = 6
 """A shorter text occurs by chance, so it only counts as a whole string."""
@@ -19,11 +21,19 @@ _URL_WITH_PASSWORD: Final = re.compile(r"://[^/@\s]*:[^/@\s]+@")
 
 
 class Secrets:
-    """The replies to ``getpass``, and the credentials that have been seen in the environment."""
+    """The replies to ``getpass``, and the credentials that have been seen in the environment or in files.
+
+    Attributes
+    ----------
+    origins : dict
+        The origin of each credential that `recoverable` has found in a file.
+    """
 
     def __init__(self) -> None:
         self._inherited = dict(os.environ)
         self._texts: set[str] = set()
+        self.files = KeyFiles()
+        self.origins: dict[str, Origin] = {}
 
     def recording(self, getpass: Callable[..., str]) -> Callable[..., str]:
         """Return a replacement for the kernel's ``getpass``."""
@@ -36,6 +46,7 @@ class Secrets:
 
     def read_environment(self) -> None:
         """Add the credentials. This is stricter than `is_private`, since a mistake costs a variable."""
+        self._texts |= self.files.certain
         for name, value in environment.changes({}, ()).items():
             if not value or len(value) < _DISTINCT_LENGTH or value.startswith(("/", "~", ".")):
                 continue
@@ -45,6 +56,24 @@ class Secrets:
                 is_named and (is_chosen or environment.is_private("", value))
             ):
                 self._texts.add(value)
+
+    def recoverable(self, clients: list[Any], probes: Mapping[str, Any]) -> dict[str, str | None]:
+        """Return the credentials that the next process finds, each with its variable or None for a file."""
+        inherited = {text: name for name, text in self._inherited.items() if self.is_inherited(name)}
+        of_clients = [
+            text for text, label in search.credentials_in(clients).items() if label != search.COOKIE
+        ]
+        texts = self._texts.union(self.files.likely, self.origins, of_clients, search.keys_in(probes))
+        origins = {text: self.files.origin_of(text) for text in texts - inherited.keys()}
+        self.origins = {text: origin for text, origin in origins.items() if origin is not None}
+        return {text: inherited.get(text) for text in (*self.origins, *self._texts.intersection(inherited))}
+
+    def recover(self, origin: Origin) -> str | None:
+        """Read a credential again, so that the values which refer to it can be loaded, and return it."""
+        text = credentials.memory.texts.get(origin["digest"]) or self.files.read_again(origin)
+        if text is not None:
+            credentials.memory.texts[origin["digest"]] = text
+        return text
 
     def is_inherited(self, name: str | None) -> bool:
         """Return whether an environment variable still has the value that the next process gets too."""

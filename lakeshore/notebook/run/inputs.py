@@ -194,6 +194,7 @@ def collect(
         _check_far_clients(packer, collector.firm.intersection(names), required, options)
     lending.lend(table.numbers)
 
+    in_code = list(texts)
     values = [namespace[name] for name in names]
     texts += [str(value) for value in values if issubclass(type(value), (str, PurePath))]
     # The code itself shows how it uses its strings. Open files and the code that stays with a worker remain.
@@ -221,8 +222,8 @@ def collect(
         firm=sorted((packer.probes.keys() if collector.reads_any else collector.firm) - bases),
         assigned_here=lineage.variables.assigned_here(collector.firm),
         deletes=sorted(code.deletes & namespace.keys()),
-        sources=_sources(shell, {file, *(each.co_filename for each in collector.codes)}, packer, texts),
-        texts=_lines_of(texts),
+        sources=_sources(shell, {file, *(each.co_filename for each in collector.codes)}, packer, in_code),
+        texts=[packer.hidden.redacted(line, ()) if packer.hidden else line for line in _lines_of(texts)],
         imports=imports,
         modules=modules,
         unsent_modules=[label_of(name) for name in packer.refused if Kind.MODULE.includes(name)],
