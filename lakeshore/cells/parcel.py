@@ -167,15 +167,15 @@ class _PartsPickler(VariablePickler):
 
 
 class _HidingPickler(_PartsPickler):
-    """Also replaces credentials. A variable that is only a string is the user's own, and stays as it is."""
+    """Also replaces credentials."""
 
-    def __init__(self, replace: Callable[[str | bytes], object], *arguments: Any) -> None:
+    def __init__(self, replace: Callable[..., object], *arguments: Any) -> None:
         super().__init__(*arguments)
         self._replace = replace
 
     def persistent_id(self, obj: Any) -> object:
-        if type(obj) in (str, bytes) and len(obj) < LONG_TEXT and obj is not self.root:
-            return self._replace(obj)
+        if type(obj) in (str, bytes) and len(obj) < LONG_TEXT:
+            return self._replace(obj, is_variable=obj is self.root)
         return super().persistent_id(obj)
 
 
@@ -329,8 +329,6 @@ class Packer:
 
     def _find_credentials(self) -> credentials.Hidden | None:
         has_requests = any(probe.has_requests for probe in self.probes.values())
-        if not (has_requests or kinds.known or credentials.memory.received):
-            return None
         names = list(filter(self.clients_in, self.probes))
         for name in names:
             search.remember_owners(obj for index, obj in self.probes[name].seen.values() if index)
@@ -339,7 +337,14 @@ class Packer:
         if code is None:
             clients = [client for client in clients if id(client) in self._table.numbers]
             clients += [client for name in names for client in self.clients_in(name)]
-        return credentials.Hidden(clients, self._table, code, has_requests=has_requests)
+        keys = self._keys(clients)
+        if not (keys or has_requests or kinds.known or credentials.memory.received):
+            return None
+        return credentials.Hidden(clients, self._table, code, has_requests=has_requests, keys=keys)
+
+    def _keys(self, clients: list[Any]) -> Mapping[str, str | None]:
+        """Return the `keys` of `Hidden`."""
+        return credentials.shared_keys(self.probes) if self._table.shares_files else {}
 
     def _pickler_for(self, name: str) -> Callable[..., _PartsPickler]:
         if not self.hidden:

@@ -12,6 +12,7 @@ from types import FunctionType
 from typing import Any, Final
 
 from lakeshore.cells import arrays
+from lakeshore.cells.clients.credentials import KEY
 from lakeshore.cells.clients.search import COOKIE
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.pickling import passes
@@ -159,10 +160,15 @@ class WholePacker(Packer):
     def _stored_code(self) -> Iterable[str]:
         return self._code
 
+    def _keys(self, clients: list[Any]) -> Mapping[str, str | None]:
+        return self._secrets.recoverable(clients, self.probes)
+
     def _would_lack_credential(self, name: str) -> bool:
         """Return whether a value refers to a credential that the next process cannot find."""
         used = self.hidden.used[name] if self.hidden else ()
-        return any(each.label != COOKIE and not self._secrets.is_inherited(each.variable) for each in used)
+        return any(
+            each.label not in (COOKIE, KEY) and not self._secrets.is_inherited(each.variable) for each in used
+        )
 
     def _rank(self, name: str) -> int:
         # A value precedes those that contain it, so it loads even if they do not.
