@@ -36,11 +36,14 @@ class InferredInputs:
         The hosts of the URLs in the cell's own code and variables, which C code may read.
     uses_times : bool
         Whether the code asks for the times or sizes of files.
+    texts : set of str
+        The strings and paths in the variables.
     """
 
     places: Places
     hosts: set[str] = field(default_factory=set)
     uses_times: bool = False
+    texts: set[str] = field(default_factory=set)
 
 
 def infer_inputs(cell: Cell, namespace: dict[str, Any]) -> InferredInputs:
@@ -52,7 +55,7 @@ def infer_inputs(cell: Cell, namespace: dict[str, Any]) -> InferredInputs:
     if _SCRIPT.search(cell["code"]):  # its shell gets it on standard input
         inferred.hosts |= network.hosts_of_script(cell["texts"])
     inferred.uses_times = bool(_TIMES.search(cell["code"]))
-    texts = {os.pardir} if _PARENT.search(cell["code"]) else set()
+    texts = inferred.texts = {os.pardir} if _PARENT.search(cell["code"]) else set()
     variables = variables_in(namespace)
     variables.pop("_dh", None)  # IPython's history of directories, which would add the project's parent
     for value in islice(reachable(variables.values()), _MOST_OBJECTS):

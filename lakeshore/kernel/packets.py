@@ -111,11 +111,16 @@ class Answer(NamedTuple):
 
 
 class Start(NamedTuple):
-    """How the kernel's process should start. `saves` is a directory, which may not exist yet."""
+    """How the kernel's process should start. `saves` is a directory, which may not exist yet.
+
+    `repeated` has the number and the code of an interrupted cell that would have to start again.
+    """
 
     saves: str
     restores: bool
     execution_count: int
+    repeated: tuple[int, str] | None = None
+    has_crashed: bool = False
 
 
 class Plan(NamedTuple):

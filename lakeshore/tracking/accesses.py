@@ -14,7 +14,7 @@ import re
 import site
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
@@ -94,8 +94,8 @@ class _Pause:
     is_over: bool = False
 
 
-_listeners: list[Listener] = []
-_event_listeners: list[EventListener] = []
+_listeners: dict[Listener, Container[str]] = {}
+_event_listeners: dict[EventListener, Container[str]] = {}
 _wanting_reads: list[Listener | EventListener] = []
 _set_by_imports: dict[str, str] = {}
 """The environment variables that still have the value which an import gave them."""
@@ -113,24 +113,26 @@ def _install() -> None:
 
 def watching(listener: Listener) -> contextlib.AbstractContextManager[None]:
     """Call `listener` before each access to one of the user's files, in any thread."""
-    return _listed(listener, _listeners)
+    return _listed(listener, _listeners, _ALL_EVENTS)
 
 
-def watching_events(listener: EventListener) -> contextlib.AbstractContextManager[None]:
-    """Call `listener` with each event about any file or command, before the listeners of `watching`."""
-    return _listed(listener, _event_listeners)
+def watching_events(
+    listener: EventListener, events: Container[str] = _ALL_EVENTS
+) -> contextlib.AbstractContextManager[None]:
+    """Call `listener` with these events about any file or command, before the listeners of `watching`."""
+    return _listed(listener, _event_listeners, events)
 
 
 @contextlib.contextmanager
-def _listed(listener: Any, listeners: list[Any]) -> Iterator[None]:
+def _listed(listener: Any, listeners: dict[Any, Container[str]], events: Container[str]) -> Iterator[None]:
     _install()
-    _wanting_reads.append(listener)
-    listeners.append(listener)
+    if "open" in events:
+        _wanting_reads.append(listener)
+    listeners[listener] = events
     try:
         yield
     finally:
-        with contextlib.suppress(ValueError):  # in a forked process
-            listeners.remove(listener)
+        listeners.pop(listener, None)  # a forked process has none
         skip_reads(listener)
 
 
@@ -194,9 +196,12 @@ def audit(event: str, arguments: tuple[Any, ...], events: frozenset[str] = _ALL_
         caller = sys._getframe(1)
         if is_tracking_itself(caller) or not is_watched():
             return
-        for listener in tuple(_event_listeners):
-            with contextlib.suppress(Exception):  # the other listeners still need the event
-                listener(event, arguments)
+        for listener, wanted in _event_listeners.copy().items():
+            try:
+                if event in wanted:
+                    listener(event, arguments)
+            except Exception:  # noqa: BLE001, S112 - the other listeners still need the event
+                continue
         if event in _UNREPORTED:
             return
         if event == "os.putenv":

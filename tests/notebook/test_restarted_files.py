@@ -125,3 +125,17 @@ reached(0, 0)
     assert {name: (out / name).read_text() for name in edits} == edits
     assert all(f"`out/{name}`" in seen.text for name in edits)
     assert not (out / "own").exists()
+
+
+def test_rows_and_unobserved_changes_that_may_be_doubled_are_named(k):
+    cell = """
+import sqlite3
+db = sqlite3.connect("out/rows.db")
+db.executescript("create table if not exists t (n); insert into t values (1)")
+db.close()
+os.system("cd out; echo 1 >> unseen")
+reached(0, 0)
+"""
+    k.ok(CRASH, START)
+    (note,) = {line for line in k.run(RETRIED + cell).text.splitlines() if "twice" in line}
+    assert "`out/rows.db`" in note and "`out/unseen`" in note

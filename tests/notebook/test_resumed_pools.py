@@ -91,3 +91,12 @@ result += tuple(using(ProcessPoolExecutor(2), lambda pool: [repr(pool.submit(int
 del task
 """
     assert "never awaited" not in long(START, cell, crash=False).text
+
+
+@pytest.mark.parametrize("clear", ["shutil.rmtree('out', True)", "os.system('rm -rf out')"])
+def test_calls_whose_native_files_are_gone_run_again(long, clear):
+    pytest.importorskip("pyarrow")
+    save = "import pyarrow\ndef save(n):\n    pyarrow.create_memory_map(f'out/{work(n)}', 1).close()"
+    cell = f"{clear}, os.mkdir('out'), using(ThreadPoolExecutor(2), lambda pool: pool.map(save, items))"
+    outcome = long(START + save, cell, check="sorted(os.listdir('out'))", crash=[8, 16], resumes=False)
+    assert "is gone" in outcome.text

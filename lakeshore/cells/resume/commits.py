@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from lakeshore.cells.clients import cursors, sqlite
 from lakeshore.cells.resume.files.paths import size_of, target_of, version_of
+from lakeshore.cells.resume.files.set_aside import SetAside
 from lakeshore.patching import Patches
 from lakeshore.tracking import accesses
 
@@ -134,23 +135,24 @@ class Commits:
 
 
 @accesses.unobserved()
-def undo(folder: Path) -> None:
+def undo(folder: Path, aside: SetAside) -> None:
     """Restore the files that only the cell has changed, with their times, and delete all copies."""
     for record in folder.glob("*.json"):
         with contextlib.suppress(*_FAILURES, ValueError):  # the file then still counts as changed
             path, before_ns = json.loads(record.read_bytes())
             copy = record.with_suffix(".db")
             if copy.exists() and modified_ns(str(copy)) == modified_ns(path) != before_ns:
-                _restore(copy, path)
+                _transfer(path, aside.place_for(path))
+                _transfer(copy, path)
                 os.utime(path, ns=(before_ns, before_ns))
     shutil.rmtree(folder, ignore_errors=True)
 
 
-def _restore(copy: Path, path: str) -> None:
-    """Write a copy back in one transaction, so that open connections notice it."""
+def _transfer(source: Path | str, target: Path | str) -> None:
+    """Copy a database in one transaction, so that open connections notice it."""
     with (
-        contextlib.closing(sqlite3.Connection(copy)) as old,
-        contextlib.closing(sqlite3.Connection(path)) as db,
+        contextlib.closing(sqlite3.Connection(source)) as old,
+        contextlib.closing(sqlite3.Connection(target)) as db,
     ):
         old.backup(db, progress=_stop_if_locked)
         sqlite.checkpoint(db)

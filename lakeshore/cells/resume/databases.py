@@ -13,6 +13,7 @@ from lakeshore.cells.resume import commits
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.files import backups
 from lakeshore.cells.resume.files.paths import shown, target_of
+from lakeshore.cells.resume.files.set_aside import SetAside
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 
 _AT_START: Final = "databases"
@@ -118,7 +119,8 @@ class Databases(Aspect):
 
     def _undo(self, facts: _Facts) -> list[str]:
         """Return the files that still differ afterwards."""
-        commits.undo(Path(facts["folder"]))
+        with SetAside(self.session) as aside:
+            commits.undo(Path(facts["folder"]), aside)
         return [path for path, before_ns in facts["times"].items() if commits.modified_ns(path) != before_ns]
 
     def _name(self, changed: list[str], facts: _Facts) -> None:

@@ -310,7 +310,7 @@ class Flow:
         """Return a copy of a user's function that has save points, or else the same object."""
         site = self._sites[key]
         plain = function.__func__ if type(function) is MethodType else function
-        body = self._body_for(site, plain) if type(plain) is FunctionType else None
+        body = self._body_for(site, plain) if type(plain) is FunctionType and not _is_profiled() else None
         if body is None:
             wrapper = self._libraries.callee(site.point, function) if self._libraries else function
             if wrapper is function:
@@ -448,6 +448,12 @@ def _compiles(tree: ast.Module) -> bool:
     except SyntaxError:
         return False
     return True
+
+
+def _is_profiled() -> bool:
+    """Return whether a profiler is running. Of a function and its copies, `cProfile` would report only one."""
+    monitoring = getattr(sys, "monitoring", None)  # since Python 3.12
+    return sys.getprofile() is not None or bool(monitoring and monitoring.get_tool(monitoring.PROFILER_ID))
 
 
 def _is_recursive(site: Site | None, code: CodeType) -> bool:

@@ -14,6 +14,7 @@ from lakeshore.cells.request import Cell
 from lakeshore.cells.resident.group_parcels import read_parcel
 from lakeshore.cells.resident.job_variables import JobVariables
 from lakeshore.cells.resume import position, snapshots, variables
+from lakeshore.cells.resume.files import set_aside
 from lakeshore.cells.resume.flow import Point, line_in_cell
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.pace import Pace
@@ -97,6 +98,7 @@ class JobSession(Session):
             else:
                 for aspect in self._aspects:
                     aspect.start()
+            self._review_lost_work()
             self._set_flags()
             self._report.send()
             stack.enter_context(watch.alerting(self._set_flags))
@@ -154,7 +156,11 @@ class JobSession(Session):
     def start_again(self, reason: str) -> NoReturn:
         """End this process, and let the next attempt start at the first line."""
         outlook = "This job takes no more snapshots, and keeps the files that it had written"
-        self._report.notes = [f"the cell started again from its first line, because {reason}. {outlook}"]
+        lasting = [note for note in self._report.notes if note.startswith(set_aside.NOTE)]
+        self._report.notes = [
+            f"the cell started again from its first line, because {reason}. {outlook}",
+            *lasting,
+        ]
         self.checkpoint = None
         with contextlib.suppress(Obstacle):  # the next attempt then gets here too
             self._writer.commit(self._snapshot(None))

@@ -34,7 +34,7 @@ from lakeshore.cells.resume.reducers import Reducers
 from lakeshore.cells.resume.report import Report
 from lakeshore.cells.set_up.recorder import record_unseen
 from lakeshore.cells.settings.shown_warnings import keeping_shown
-from lakeshore.errors import ClaimLost
+from lakeshore.errors import ClaimLost, DispatchError
 from lakeshore.patching import tolerating
 from lakeshore.text import first_line
 from lakeshore.tracking import accesses
@@ -70,6 +70,8 @@ _LASTING: Final = {
     Activity: "the alarms and signal handlers",
     LossyPickles: "the proxies",
 }
+BEGAN: Final = "began at"
+"""The key under which a cell remembers the Unix time of its first attempt."""
 _TICK_SECONDS: Final = 0.1
 _OVERDUE_SECONDS: Final = 15.0
 """How long a cell may fail to reach a save point before the user is told."""
@@ -110,6 +112,18 @@ class Session(abc.ABC):
         frameworks = next(aspect for aspect in aspects if isinstance(aspect, Frameworks))
         self._journal = next(aspect for aspect in aspects if isinstance(aspect, Journal))
         self.flow = Flow(self.namespace, file, self._on_point, self.start_again, frameworks)
+
+    def _review_lost_work(self) -> None:
+        """Name what earlier attempts have left in files, after all that can be undone has been undone."""
+        with tolerating("look for the files of an earlier attempt"):
+            starts = (each[BEGAN] for each in self.sink.remembered() if type(each) is dict and BEGAN in each)
+            since = self._report.saved_at or next(starts, None)
+            if since is None:
+                with contextlib.suppress(DispatchError):  # a full disk must not disturb the cell
+                    self.sink.remember({BEGAN: time.time()})
+                return
+            files = next(aspect for aspect in self._aspects if isinstance(aspect, FileContents))
+            self._journal.depend_on(files.name_unrestored(since), since)
 
     @abc.abstractmethod
     def start_again(self, reason: str) -> NoReturn:

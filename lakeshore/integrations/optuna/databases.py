@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import importlib
+import json
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
+from urllib.parse import quote
 
 from lakeshore.cells.resume.aspects import Session
+from lakeshore.cells.resume.files.set_aside import SetAside
 from lakeshore.cells.resume.journal.aspect import current_session, saved_counts
 from lakeshore.cells.resume.pace import INTERVAL_SECONDS
 from lakeshore.integrations import libraries
 from lakeshore.integrations.base import Needs
+from lakeshore.tracking import accesses
 
 _TAG: Final = "optuna_trial"
 _STORAGE: Final = "optuna.storages._rdb.storage"
 _TO_REMOVE: Final = Needs("remove trials", [f"{_STORAGE}:_create_scoped_session", f"{_STORAGE}:models"])
 _PARTS: Final = ("params", "values", "intermediate_values")
+_SET_ASIDE: Final = ("number", "datetime_start", "user_attrs", *_PARTS)
 
 
 class Started(NamedTuple):
@@ -110,10 +115,12 @@ def settle(session: Session, study: Any, arguments: dict[str, Any], *, is_restor
     # The numbers of a study must have no gaps.
     are_last = new == set(range(len(trials) - len(new), len(trials)))
     if is_sequential and is_little and are_last and _has_tables(storage):
+        _set_aside(session, study.study_name, list(own.values()))
         _take_back(storage, list(own.values()), deleted=new)
         return 0
 
     interrupted = [trial for trial in own.values() if not trial.state.is_finished()]
+    _set_aside(session, study.study_name, interrupted)
     _take_back(storage, interrupted, deleted=set())
     saved_counts()[_counter_of(study.study_name)] = last.ordinal + 1
     if is_sequential:
@@ -125,6 +132,15 @@ def settle(session: Session, study: Any, arguments: dict[str, Any], *, is_restor
     if len(interrupted) < len(own):
         session.note("what the kept trials of the study had changed in variables and files was not repeated")
     return len(own) - len(interrupted)
+
+
+@accesses.unobserved()
+def _set_aside(session: Session, study: str, trials: list[Any]) -> None:
+    if trials:
+        rows = [{name: getattr(trial, name) for name in _SET_ASIDE} for trial in trials]
+        with SetAside(session) as aside:
+            place = aside.place_for(f"trials-of-{quote(study, safe='')[:100]}.json")
+            place.write_text(json.dumps(rows, default=str), encoding="ascii")
 
 
 def _has_tables(storage: Any) -> bool:

@@ -155,15 +155,20 @@ class Keeper:
         self._traffic.resumed = cell if resumes else None
         self._facts.cause = _WORKER_LOST
         self._ledger.commit(*filter(None, [cell]))
+        repeated = None
+        if cell is not None and cell.request is not None and continues and not resumes:
+            repeated = cell.number, cell.request.message.content["code"]
         start = Start(
             saves=str(self._saves),
             restores=not resumes,
             execution_count=self._facts.execution_count - continues,
+            repeated=repeated,
+            has_crashed=death.cause is not None,
         )
         process = KernelProcess(self._options, self._private / "calls", self._traffic.on_message)
         return Life(process, start, death, continues=continues)
 
-    async def _on_ready(self, life: Life, restored: list[Any] | None) -> None:
+    async def _on_ready(self, life: Life, restored: list[Any] | None, objections: list[str]) -> None:
         """Report what the new process has got, and let it run the cells."""
         await life.process.greet()
         if not life.process.is_ready or life.is_replaced:
@@ -174,17 +179,18 @@ class Keeper:
             life.replace(0.0, after=life.earlier)
             return
         save = latest(self._saves) if self._traffic.resumed else restored and Save(*restored)
-        self._report_recovery(life, save or None)
+        self._report_recovery(life, save or None, objections)
         self._traffic.connect(life.process)
         self._idleness.note_work()
         self.has_started.set()
 
-    def _report_recovery(self, life: Life, save: Save | None) -> None:
+    def _report_recovery(self, life: Life, save: Save | None, objections: list[str]) -> None:
         cell = self._ledger.running()
         has_cells = bool(self._ledger.unfinished())
         lost = recovery.unsaved(self._ledger, save)
         text = recovery.account(self._ledger, life.earlier.cause, save)
-        if cell is not None and (lost or not life.continues):
+        text += recovery.refusal(objections)
+        if cell is not None and (lost or objections or not life.continues):
             self._traffic.fail_cells(LOSS, text)
         elif lost:
             self._facts.loss = "\n".join(filter(None, [self._facts.loss, text]))
@@ -210,7 +216,7 @@ class Keeper:
     def _verbs(self, life: Life) -> dict[str, Callable[..., Any]]:
         return {
             "start": lambda: [asdict(self._options), life.start],
-            "ready": lambda restored: life.tasks.append(asyncio.create_task(self._on_ready(life, restored))),
+            "ready": lambda *found: life.tasks.append(asyncio.create_task(self._on_ready(life, *found))),
             "begin": self._traffic.begin,
             "end": self._traffic.end,
             "saved": lambda *fields: self._on_saved(life, Save(*fields)),

@@ -62,5 +62,15 @@ def account(ledger: Ledger, cause: str | None, save: Save | None) -> str:
     return text + _listed("The effects of these cells were not saved. Run them again if you need them", cells)
 
 
+def refusal(objections: list[str]) -> str:
+    """Say why the interrupted cell has not started again, if there are objections, and what to do."""
+    advice = (
+        "Nothing was undone. Check what the cell has already done, and then run it again, or only the rest."
+    )
+    return _listed(
+        "This cell has no snapshot, and was not started again", objections and [*objections, advice]
+    )
+
+
 def _listed(heading: str, items: list[str]) -> str:
     return "\n  ".join([f"\n{heading}:", *items]) if items else ""

@@ -46,7 +46,13 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         self.shell.execution_count = start.execution_count
         restored = self._saver.restore() if start.restores else None
         asyncio.get_event_loop().add_reader(keeper.stop_descriptor, self._on_stop)
-        keeper.call("ready", restored)
+        objections = []
+        if start.repeated is not None:
+            number, code = start.repeated
+            python = self.shell.transform_cell(code)
+            objections = self._saver.objections_to(number, python, restored, has_crashed=start.has_crashed)
+            self.shell.execution_count += bool(objections)  # the failed cell keeps its count
+        keeper.call("ready", restored, objections)
 
     async def execute_request(self, stream: Any, ident: Any, parent: Any) -> None:
         """Run a cell. Code that a front end runs for its own purposes is not recorded."""

@@ -36,6 +36,7 @@ from lakeshore.kernel.saving.budget import chosen_interval
 from lakeshore.kernel.saving.features import GRADIENT_MODES
 from lakeshore.kernel.saving.head import SUFFIX, Save, heads
 from lakeshore.kernel.saving.image import Image, Losses, facts_of, subject_of
+from lakeshore.kernel.saving.repeating import TRAINING, KernelFiles
 from lakeshore.kernel.saving.shell_state import RESULT
 from lakeshore.kernel.saving.store import CHECKPOINT, Damaged
 from lakeshore.operations.stored import SavingReport
@@ -47,9 +48,7 @@ from lakeshore.worker.sigterm_effects import watch
 
 _FIRST_SECONDS: Final = 20.0
 """When the first snapshot is due if earlier cells are not saved."""
-_MOST_ACCESSES: Final = 500
 _SAVED: Final = "saved at"
-_CHECKPOINT: Final = "checkpoint"
 _BATCH: Final = ".calls"
 
 
@@ -70,18 +69,19 @@ class StoredPosition(NamedTuple):
     had_gradients: bool
 
 
-class _Runner:
+class CellRunner:
     """Keeps what the attempts at a cell remember in a directory, which most cells never create."""
 
     has_own_checkpoints = False
 
-    def __init__(self, folder: Path, keeper: KeeperLink) -> None:
-        self.folder = folder
+    def __init__(self, saves: Path, number: int, keeper: KeeperLink) -> None:
+        self.folder = saves / "cells" / str(number)
         self.process = process_token()
         self._keeper = keeper
 
     @accesses.unobserved()
     def remember(self, value: Any) -> None:
+        """Store a small value for later attempts."""
         try:
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             with (self.folder / "remembered").open("ab") as file:
@@ -91,6 +91,7 @@ class _Runner:
 
     @accesses.unobserved()
     def remembered(self) -> list[Any]:
+        """Return the values of all attempts."""
         with contextlib.suppress(OSError, ValueError), (self.folder / "remembered").open("rb") as file:
             return list(packets.unpacker(file))
         return []
@@ -102,28 +103,8 @@ class _Runner:
         )
 
     def leave(self) -> NoReturn:
+        """End this process."""
         self._keeper.leave()
-
-
-class _Files(FileContents):
-    """Keeps its backups with the kernel's saves."""
-
-    _n_accesses = 0
-
-    @property
-    def _attempt(self) -> int:
-        return self._started_ns
-
-    @property
-    def _backups(self) -> Path:
-        return cast("_Runner", self.session.sink).folder / "backups"
-
-    def _on_early_access(self, access: accesses.Access, path: str) -> None:
-        super()._on_early_access(access, path)
-        self._n_accesses += 1
-        # Following each read would make a cell that loads a data set several times as slow.
-        if self._n_accesses > _MOST_ACCESSES and not self._undecided:
-            self._early.close()
 
 
 @functools.cache
@@ -135,10 +116,10 @@ def _unused_reads() -> Reads:
 class CellSession(Session):
     """One attempt at a cell. `progress` is what the status line says about it, or None."""
 
-    sink: _Runner
+    sink: CellRunner
 
     def __init__(self, source: Source, image: Image, keeper: KeeperLink) -> None:
-        runner = _Runner(image.store.folder / "cells" / str(source.number), keeper)
+        runner = CellRunner(image.store.folder, source.number, keeper)
         report = Report(runner, functools.partial(setattr, self, "progress"))
         super().__init__(runner, image.namespace, report, Pace(chosen_interval(), keeper.is_stopping))
         constants = [node.value for node in ast.walk(source.tree) if isinstance(node, ast.Constant)]
@@ -159,7 +140,7 @@ class CellSession(Session):
         self._interrupts = Interrupts()
         self._had_gradients = all(mode.read() for mode in GRADIENT_MODES.active())
         chosen: dict[type, aspects.Aspect] = {type(each): each for each in image.aspects}
-        chosen[FileContents] = _Files(self)
+        chosen[FileContents] = KernelFiles(self, runner.folder)
         kinds = [kind for kind in all_aspects() if kind not in (Surroundings, FileRecords)]
         self._use([image.shell_state, *(chosen.get(kind) or kind(self) for kind in kinds)], source.file)
 
@@ -174,12 +155,13 @@ class CellSession(Session):
             for aspect in own:
                 stack.enter_context(aspect.watching())
             self.is_resumed = resumes
-            self.checkpoint = self.sink.last(_CHECKPOINT)
+            self.checkpoint = self.sink.last(TRAINING)
             if resumes:
                 self._resume()
             elif self.checkpoint is None:
                 for aspect in own:
                     aspect.start()
+            self._review_lost_work()
             self._lacks_earlier_cells = lacks_earlier_cells
             if lacks_earlier_cells:
                 self._pace.hurry(_FIRST_SECONDS)
@@ -265,7 +247,7 @@ class CellSession(Session):
         self._report.line = save.line
         for aspect in self._aspects:
             aspect.stored()
-        self.sink.remember({_SAVED: save.saved_at, _CHECKPOINT: None})
+        self.sink.remember({_SAVED: save.saved_at, TRAINING: None})
         self._keeper.report_save(save)
         return True
 
@@ -332,7 +314,7 @@ class CellSession(Session):
 
         def put() -> tuple[Save, str]:
             packer = self._image.packer(())
-            parcel = packer.pack_all({_CHECKPOINT: value})
+            parcel = packer.pack_all({TRAINING: value})
             for why in packer.refused.values():
                 raise Obstacle(f"the training's checkpoint cannot be saved: {why}")
             return Save(self._number, number, time.time(), {}), self._store.put(parcel)
@@ -340,7 +322,7 @@ class CellSession(Session):
         if self._store_with(put, CHECKPOINT) is None:
             return False
         self.checkpoint = Checkpoint(number=number, fingerprint=fingerprint, index="", contents=[])
-        self.sink.remember({_CHECKPOINT: self.checkpoint})
+        self.sink.remember({TRAINING: self.checkpoint})
         return True
 
     def load_checkpoint(self) -> Any:

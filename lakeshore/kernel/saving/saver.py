@@ -28,10 +28,11 @@ from lakeshore.cells.set_up.recorder import recording
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import Budget, chosen_interval
-from lakeshore.kernel.saving.cell_session import CellSession, Source
+from lakeshore.kernel.saving.cell_session import CellRunner, CellSession, Source
 from lakeshore.kernel.saving.features import GRADIENT_MODES
 from lakeshore.kernel.saving.head import Head, Save, heads
 from lakeshore.kernel.saving.image import Image, check_gpu, facts_of
+from lakeshore.kernel.saving.repeating import objections
 from lakeshore.kernel.saving.store import Damaged, Store
 from lakeshore.operations.stored import SavingReport
 from lakeshore.patching import tolerating
@@ -80,8 +81,7 @@ class Saver:
     def _watch(self, shell: Any) -> None:
         for watch in (recording(shell, is_kernel=True), reporting_looks(), native.reporting()):
             self._watches.enter_context(watch)
-        self._watches.enter_context(accesses.watching_events(_ignore))  # for `set_by_imports`
-        accesses.skip_reads(_ignore)
+        self._watches.enter_context(accesses.watching_events(_ignore, ()))  # for `set_by_imports`
         for aspect in self._image.aspects:
             self._watches.enter_context(aspect.watching())
         # These are no `Patches`, since unloading the extension would remove those together with its own.
@@ -129,6 +129,13 @@ class Saver:
                     return head, parcel, damaged
                 del parcel  # two of them may not fit into the memory
         return None
+
+    def objections_to(self, number: int, code: str, save: Save | None, *, has_crashed: bool) -> list[str]:
+        """Return the reasons not to start an interrupted cell again on the result of `restore`."""
+        with tolerating("examine the interrupted cell"), accesses.unobserved():
+            remembered = CellRunner(self._store.folder, number, self._keeper).remembered()
+            return list(objections(code, self._image.namespace, save, remembered, has_crashed=has_crashed))
+        return ["Its effects could not be examined."]
 
     # Cells
 

@@ -16,11 +16,16 @@ _ABANDONED_SECONDS: Final = 7 * 24 * 3600
 """The age at which the backups of a job that was cancelled or killed for good are deleted."""
 
 
-def folder_of(job: str) -> Path:
-    """Return the directory of the running job. It is not in the project, where the cell might list it."""
+def root() -> Path:
+    """Return the place for copies of the user's files. It is not in the project, where a cell may list it."""
     if settings.allocation() is None:
-        return settings.read().home / "backups" / job
-    return run.root / STATE / "backups" / job  # the next attempt may run on another node
+        return settings.read().home
+    return run.root / STATE  # the next attempt may run on another node
+
+
+def folder_of(job: str) -> Path:
+    """Return the directory of the running job."""
+    return root() / "backups" / job
 
 
 def discard(job: str) -> None:

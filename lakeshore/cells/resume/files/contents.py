@@ -20,9 +20,11 @@ from lakeshore.cells.resume.files.events import Observer
 from lakeshore.cells.resume.files.first_log import FirstLog, LostAttempt
 from lakeshore.cells.resume.files.log_handlers import file_handlers
 from lakeshore.cells.resume.files.memory_maps import MemoryMaps
+from lakeshore.cells.resume.files.recent import changed_since
 from lakeshore.cells.resume.files.remains import Remains, StoredRemains
 from lakeshore.cells.resume.files.restart import Restart
 from lakeshore.cells.resume.files.rollback import Output, Rollback
+from lakeshore.cells.resume.files.set_aside import SetAside
 from lakeshore.cells.resume.files.undo_log import Change, UndoLog
 from lakeshore.cells.resume.obstacles import CannotResume
 from lakeshore.context import run
@@ -70,7 +72,6 @@ class FileContents(Aspect):
         self._remains = Remains(session)
         self._observer = Observer(self._remains)
         self._exits = contextlib.ExitStack()
-        self._early = self._exits.enter_context(contextlib.ExitStack())
         self._started_ns = time.time_ns()
         self._n_tags = 0
         self._tag = ""
@@ -78,6 +79,8 @@ class FileContents(Aspect):
         self._maps = MemoryMaps(self._started_ns)
         self._mapped: list[str] = []
         self._undecided: set[str] = set()
+        self._kept: set[str] = set()  # the recorded changes that a restart has not undone
+        self._settled: set[str] = set()  # the files that a rollback has dealt with
 
     @property
     def _attempt(self) -> int:
@@ -93,6 +96,7 @@ class FileContents(Aspect):
         """Follow the cell's changes to files."""
         observer = self._observer
         with self._exits, accesses.watching_events(observer.on_event):
+            accesses.skip_reads(observer.on_event)
             try:
                 yield
             finally:
@@ -111,7 +115,7 @@ class FileContents(Aspect):
             folder = self._backups / f"{self._attempt}-first"
             observer.writers.adopt_open(each.stream for found in file_handlers().values() for each in found)
         observer.log = FirstLog(folder, functools.partial(self._announce, folder), self.session.reads)
-        self._early.enter_context(accesses.watching(self._on_early_access))
+        self._exits.enter_context(accesses.watching(self._on_early_access))
         self._allow_leftovers()
 
     def _announce(self, folder: Path) -> None:
@@ -122,16 +126,26 @@ class FileContents(Aspect):
         logs = [each for each in self.session.sink.remembered() if type(each) is dict and _FIRST_LOG in each]
         if not logs:
             return
-        restart = Restart(
-            [LostAttempt(Path(os.fsdecode(log[_FIRST_LOG])), log["started_ns"]) for log in logs]
-        )
-        restart.run()
+        attempts = [LostAttempt(Path(os.fsdecode(log[_FIRST_LOG])), log["started_ns"]) for log in logs]
+        with SetAside(self.session) as aside:
+            restart = Restart(attempts, aside)
+            restart.run()
+        self._kept = restart.kept()
         self._undecided = restart.undecided
         self._remains.leftovers |= restart.leftovers()
         for note in restart.notes:
             self.session.note(note)
-        for remark in restart.remarks:
-            self.session.remark(remark)
+
+    def name_unrestored(self, since: float) -> set[str]:
+        """Warn of the changes after a Unix time that are still there. Return those that have no record."""
+        session = self.session
+        unrecorded = changed_since(since, session.cell, session.namespace) - self._settled - self._kept
+        if unrecorded or self._kept:
+            session.note(
+                f"the interrupted attempt may have changed {paths.shown(unrecorded | self._kept)}. That was "
+                "not undone, so the lines, rows and other changes that the cell repeats may be there twice"
+            )
+        return unrecorded
 
     def _on_early_access(self, access: accesses.Access, path: str) -> None:
         log = self._observer.log
@@ -219,10 +233,12 @@ class FileContents(Aspect):
         self._tag = saved["tag"]
         outputs = {path: Output(*fields) for path, fields in saved["outputs"].items()}
         self._remains.inherit(saved["remains"])
-        rollback = Rollback(self._remains)
-        with accesses.unobserved():
-            rollback.undo(self._lost_changes())
+        changes = self._lost_changes()
+        with accesses.unobserved(), SetAside(self.session) as aside:
+            rollback = Rollback(self._remains, aside)
+            rollback.undo(changes)
             rollback.check(outputs)
+        self._settled = {*outputs, *(change.path for change in changes)}
         spoiled = self._remains.spoiled.intersection(saved["mapped"])
         if spoiled:
             raise CannotResume(f"it had mapped {paths.shown(spoiled)}, which has changed since")
@@ -254,6 +270,7 @@ class FileContents(Aspect):
         """Follow the files that have been opened again, and what the cell does with the remains."""
         observer = self._observer
         self.stored()
+        self._settled |= open_databases() | self._remains.leftovers
         observer.writers.search()
         if self._remains:
             self._exits.enter_context(accesses.watching(observer.on_access))

@@ -31,11 +31,14 @@ class Observer:
         For each file and directory that the job has written, whether it was appended to.
     log : UndoLog or None
         None while a snapshot is being restored, and if no later attempt could undo the changes.
+    before_change : callable
+        Receives each path that may be about to change, whether or not there is a log.
     """
 
     def __init__(self, remains: Remains) -> None:
         self.written: dict[str, bool] = {}
         self.log: UndoLog | None = None
+        self.before_change: Callable[[str], object] = lambda path: None
         self.writers = Writers(self._before_write, self._before_escape, self._after_write)
         self.lock = RLock()
         self._remains = remains
@@ -164,6 +167,7 @@ class Observer:
             self.log.stop_counting(path)
 
     def _add_written(self, path: str, *, is_appended: bool) -> None:
+        self.before_change(path)
         if len(self.written) < MOST_FILES or path in self.written:
             self.written[path] = is_appended
 
@@ -174,6 +178,7 @@ class Observer:
             self._unlink(path)
 
     def _unlink(self, path: str) -> None:
+        self.before_change(path)
         if self.log is not None and paths.version_of(path) is not None:
             self.log.before_replace(path, "unlink")
 
@@ -237,7 +242,12 @@ class Observer:
             return
         if paths.version_of(path) is None:
             self._create(path)
-        elif self.log is not None:  # other jobs may have committed too, so a database is never restored
+        else:  # other jobs may have committed too, so a database is never restored
+            self._expose(path)
+
+    def _expose(self, path: str) -> None:
+        self.before_change(path)
+        if self.log is not None:
             self.log.before_exposure(path)
 
     def _command(self, command: Any) -> None:
@@ -257,9 +267,8 @@ class Observer:
                 self._remains.forget(path)
                 self._modify(path)
             self._stop_counting(path)
-        if self.log is not None:
-            for path in accesses.named_in(texts):
-                self.log.before_exposure(paths.target_of(path))
+        for path in accesses.named_in(texts):
+            self._expose(paths.target_of(path))
 
     def _end_command(self) -> None:
         while self._redirected:

@@ -93,7 +93,9 @@ def _open_raw(saved: _Raw) -> io.FileIO:
         raise CannotResume(f"it was reading {name}, which has changed since")
     file = io.FileIO(saved.path, saved.mode, opener=lambda path, flags: os.open(path, flags & ~_CREATING))
     file.name = saved.name
-    if "a" not in saved.mode or file.readable():
+    if not file.readable() and ("a" in saved.mode or saved.position == saved.size_bytes):
+        file.seek(0, os.SEEK_END)  # what a lost cell has written since must not be overwritten
+    else:
         file.seek(saved.position)
     return file
 
@@ -107,7 +109,8 @@ def _reduce_buffered(file: Any) -> Rebuild:
 
 def _open_buffered(kind: Callable[[Any], Any], raw: Any, position: int) -> Any:
     file = kind(raw)
-    file.seek(position)
+    if file.readable():  # a writer was flushed, so it has the position of its raw file
+        file.seek(position)
     return file
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import stat
 import sys
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -12,6 +13,10 @@ from typing import Any, Final
 from lakeshore.file_version import FileVersion, PortableVersion
 from lakeshore.text import some
 
+CLOCK_NS: Final = 10**7
+"""How far the time of a file may lag behind the clock."""
+_MOST_SIMILAR: Final = 5
+_MOST_NAMES: Final = 12
 _PATH_BYTES: Final = 1024
 """The size of the buffer for ``F_GETPATH``, which is ``MAXPATHLEN`` on macOS."""
 
@@ -87,7 +92,19 @@ def entries_under(folder: str) -> Iterator[str]:
             yield str(Path(parent, name))
 
 
+def relative(path: str) -> str:
+    """Return a path relative to the working directory if it is in that, and otherwise unchanged."""
+    return path.removeprefix(os.path.realpath(os.curdir) + os.sep)
+
+
 def shown(paths: Iterable[str]) -> str:
-    """Format paths for a message, relative to the working directory if they are in it."""
-    here = os.path.realpath(os.curdir) + os.sep
-    return some([f"`{path.removeprefix(here)}`" for path in sorted(paths)])
+    """Format paths for a message. Many similar files become a pattern, so that they do not hide others."""
+    groups = defaultdict[str, list[str]](list)
+    for path in map(Path, sorted(paths)):
+        groups[f"{path.parent}{os.sep}*{path.suffix}"].append(str(path))
+    names = [
+        name
+        for pattern, group in groups.items()
+        for name in (group if len(group) <= _MOST_SIMILAR else [pattern])
+    ]
+    return some([f"`{relative(name)}`" for name in names], _MOST_NAMES)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,6 +13,7 @@ from lakeshore.analysis.bytecode import identifiers
 from lakeshore.analysis.modules import is_fixed_path, is_standard_or_ours
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.files.paths import entries_under, is_folder, shown, size_of, version_of
+from lakeshore.cells.resume.files.set_aside import SetAside
 
 
 class StoredRemains(TypedDict):
@@ -132,13 +132,10 @@ class Remains:
 
     def make_room(self, path: str) -> None:
         """Remove a leftover that is in the way of a call which creates it again."""
-        if not self.may_create(path):
-            return
-        if is_folder(path):
+        if self.may_create(path) and version_of(path) is not None:
             self.leftovers.difference_update(entries_under(path))
-            shutil.rmtree(path)
-        else:
-            Path(path).unlink(missing_ok=True)
+            with SetAside(self._session) as aside:
+                aside.remove(path)
 
     def missing_header(self, path: str, data: bytes) -> bytes:
         """Return what the first write to an emptied file lacks, because the cell saw that the file exists."""

@@ -14,14 +14,13 @@ from typing import Final
 import psutil
 
 from lakeshore.cells.resume.files.first_log import STAMPS, WRITING, LostAttempt
-from lakeshore.cells.resume.files.paths import entries_under, is_folder, shown, version_of
+from lakeshore.cells.resume.files.paths import CLOCK_NS, entries_under, is_folder, shown, version_of
 from lakeshore.cells.resume.files.rollback import put_back, version_before
+from lakeshore.cells.resume.files.set_aside import SetAside
 from lakeshore.cells.resume.files.undo_log import ANY_SIZE, MOST_FILES, Change, read_limit, read_number
 
 _LONG_NS: Final = 60 * 10**9
 """After this much work, any file that the cell has used before changing it counts as its checkpoint."""
-_CLOCK_NS: Final = 10**7
-"""How far the time of a file may lag behind the clock."""
 
 
 class Restart:
@@ -32,45 +31,40 @@ class Restart:
     undecided : set of str
         The files that the cell has checked for and appended to. It either resumes from them or only decides
         whether to write a header, and this attempt shows which.
-    notes, remarks : list of str
-        What the user must know, and what needs no attention.
+    notes : list of str
+        What the user must know.
     """
 
-    def __init__(self, attempts: list[LostAttempt]) -> None:
+    def __init__(self, attempts: list[LostAttempt], aside: SetAside) -> None:
         self.undecided: set[str] = set()
         self.notes: list[str] = []
-        self.remarks: list[str] = []
         self._attempts = attempts
+        self._aside = aside
         self._undone: set[str] = set()
-        self._kept: set[str] = set()
         self._markers: set[str] = set()
 
     def run(self) -> None:
         """Undo the changes, or say why they are kept."""
         why = self._reason_to_keep()
         if why is not None:
-            appended = {path for attempt in self._attempts for path in attempt.paths_of("extended")}
-            note = f"the files of its earlier attempt were kept, because {why}"
-            if appended:
-                note += f". If the cell repeats work, lines appear twice in {shown(appended)}"
-            self.notes.append(note)
+            self.notes.append(f"the files of its earlier attempt were kept, because {why}")
             return
         in_use = _open_files()
         for attempt in reversed(self._attempts):
             self._undo(attempt, in_use)
             attempt.forget()
-        if self._undone:
-            self.remarks.append(f"the changes of its earlier attempt to {shown(self._undone)} were undone")
         if self._undone and self._markers:
             self.notes.append(
                 f"the cell checks for {shown(self._markers)}, which its earlier attempt has created. If it "
                 "skips work for that reason, the files of that work are missing"
             )
-        if self._kept:
-            self.notes.append(
-                f"the changes of its earlier attempt to {shown(self._kept)} were kept, because another "
-                "process may have written there too, or there is no backup. Appended lines may appear twice"
-            )
+
+    def kept(self) -> set[str]:
+        """Return the files that still have changes which the lost attempts have recorded."""
+        first = {
+            path: changes[0] for each in reversed(self._attempts) for path, changes in each.changes.items()
+        }
+        return {path for path, change in first.items() if not (_is_as_before(change) or is_folder(path))}
 
     def leftovers(self) -> set[str]:
         """Return the new directories and links that still exist, which the cell may create again."""
@@ -95,16 +89,10 @@ class Restart:
     def _undo(self, attempt: LostAttempt, in_use: set[str]) -> None:
         folders = _folders_to_remove(attempt)
         for path, changes in sorted(attempt.changes.items()):  # a directory before its files
-            if _is_as_before(changes[0]) or is_folder(path):
+            if _is_as_before(changes[0]) or is_folder(path) or not _can_undo(changes):
                 continue
-            if not _can_undo(changes):
-                self._kept.add(path)
-                continue
-            try:
-                _undo_file(changes, is_in_use=path in in_use)
-            except OSError:
-                self._kept.add(path)
-            else:
+            with contextlib.suppress(OSError):  # it is then among the `kept` files
+                _undo_file(changes, self._aside, is_in_use=path in in_use)
                 self._undone.add(path)
         for path in sorted(folders, reverse=True):
             with contextlib.suppress(OSError):  # it still has something
@@ -129,7 +117,7 @@ def _checkpoints_of(attempt: LostAttempt) -> Iterator[str]:
     in_new_folders = {entry for folder in listed & attempt.paths_of("created") for entry in _entries(folder)}
     sought = (uses["missed"] | listed | in_new_folders) - attempt.paths_of("extended")
     for path in sought | uses["loaded"]:
-        if not is_folder(path) and _modified_ns(path) > attempt.started_ns - _CLOCK_NS:
+        if not is_folder(path) and _modified_ns(path) > attempt.started_ns - CLOCK_NS:
             yield path
     is_long = any(_modified_ns(path) > attempt.started_ns + _LONG_NS for path in attempt.changes)
     for path, changes in attempt.changes.items():
@@ -175,21 +163,21 @@ def _can_undo(changes: list[Change]) -> bool:
     return stamp in (now.modified_ns, WRITING) and (limit == ANY_SIZE or now.size_bytes <= limit)
 
 
-def _undo_file(changes: list[Change], *, is_in_use: bool) -> None:
-    path = Path(changes[0].path)
+def _undo_file(changes: list[Change], aside: SetAside, *, is_in_use: bool) -> None:
+    path = changes[0].path
     if changes[0].kind == "created":
         if is_in_use:  # another job is about to write to it
-            os.truncate(path, 0)
+            aside.truncate(path, 0)
         else:
-            path.unlink()
+            aside.remove(path)
         return
     for change in reversed(changes):
         if change.kind == "removed folder":
-            path.mkdir(parents=True, exist_ok=True)
+            Path(path).mkdir(parents=True, exist_ok=True)
         elif change.kind == "replaced":
-            put_back(change)
+            put_back(change, aside)
         elif change.kind == "extended":
-            os.truncate(path, change.size_bytes)
+            aside.truncate(path, change.size_bytes)
             os.utime(path, ns=(change.modified_ns, change.modified_ns))
 
 

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from lakeshore.cells.resume.files.paths import Version, shown, version_of
 from lakeshore.cells.resume.files.remains import Remains
+from lakeshore.cells.resume.files.set_aside import SetAside
 from lakeshore.cells.resume.files.undo_log import ANY_SIZE, MOST_FILES, Change, read_limit, write_limit
 from lakeshore.cells.resume.obstacles import CannotResume
 
@@ -30,7 +31,8 @@ class Output(NamedTuple):
 class Rollback:
     """Returns the files to their state at a snapshot, and adds what it cannot undo to `remains`."""
 
-    def __init__(self, remains: Remains) -> None:
+    def __init__(self, remains: Remains, aside: SetAside) -> None:
+        self._aside = aside
         self._remains = remains
         self._changed: set[str] = set()
         self._shared: set[str] = set()
@@ -75,7 +77,7 @@ class Rollback:
             elif change.kind == "replaced":
                 has_backup = version_of(change.backup) == version_before(change)
                 if has_backup and is_only_ours:
-                    put_back(change)
+                    put_back(change, self._aside)
                 elif has_backup and not is_unchanged:
                     self._shared.add(path)
                     return
@@ -99,7 +101,7 @@ class Rollback:
             with Path(path).open("rb") as file:
                 lines = [file.readline(_LINE_BYTES).decode("latin-1") for _ in range(2)]
             self._remains.first_lines[path] = lines
-        os.truncate(path, change.size_bytes)
+        self._aside.truncate(path, change.size_bytes)
         if not is_new:
             os.utime(path, ns=(change.modified_ns, change.modified_ns))
 
@@ -164,12 +166,14 @@ def _is_scratch(path: str) -> bool:
     return any(Path(path).is_relative_to(os.path.realpath(folder)) for folder in folders)
 
 
-def put_back(change: Change) -> None:
+def put_back(change: Change, aside: SetAside) -> None:
     """Copy a backup to its place. A hard link would not do, as a renamed file has its new name too."""
     path = Path(change.path)
     backup = change.backup
     if os.path.lexists(path) and os.path.samestat(path.lstat(), backup.lstat()):  # it was not removed
         return
+    if version_of(path) != version_before(change):
+        aside.copy(change.path)
     if _is_own_file(path) and not backup.is_symlink():
         # The notebook and the cell's inputs may have the file open or mapped, so it keeps its identity.
         with backup.open("rb") as source, path.open("r+b") as target:

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 import sys
 import threading
 import time
 import weakref
 from collections import Counter
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Collection, Iterator
+from typing import Any, Final
 
 from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.journal import elsewhere
 from lakeshore.cells.resume.journal.entries import Ledger, SeriesId
 from lakeshore.cells.resume.journal.pools import Pools
@@ -28,6 +30,7 @@ from lakeshore.worker.os_process import process_token
 
 SITES: Final = Feature[Patch]("resume")
 """The patches of the functions that make many calls. They last for one cell, and use `open_series`."""
+_EVENTS: Final = ("socket.connect", "os.remove")
 _COLLECTING_SECONDS: Final = 2.0
 _RECENT_SECONDS: Final = 600.0
 
@@ -88,6 +91,7 @@ class Journal(Aspect):
         super().__init__(session)
         self.thread = threading.get_ident()
         self._ledger = Ledger(session)
+        self._lost_period = range(0)  # in nanoseconds
         self.counts: Counter[str] = Counter()
         self._series: weakref.WeakValueDictionary[SeriesId, Series] = weakref.WeakValueDictionary()
 
@@ -99,16 +103,30 @@ class Journal(Aspect):
         tasks = Tasks(open_concurrent, is_cells_call)
         _watching.append(self)
         try:
-            with patched(SITES, pools.sites(), tasks.sites()), accesses.watching_events(self._on_event):
-                accesses.skip_reads(self._on_event)
+            with (
+                patched(SITES, pools.sites(), tasks.sites()),
+                accesses.watching_events(self._on_event, _EVENTS),
+            ):
                 yield
         finally:
             _watching.remove(self)
             self._close_series()
 
-    def _on_event(self, event: str, arguments: tuple[object, ...]) -> None:
-        if event == "socket.connect" and threading.get_ident() == self.thread and not is_inside.get():
+    def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if threading.get_ident() != self.thread or is_inside.get():
+            return
+        if event == "socket.connect":
             self._ledger.has_reconnected |= type(arguments[1]) is tuple
+        elif self._lost_period:
+            path = paths.entry_of(*arguments)  # it may be in a place that was not searched
+            if os.lstat(path).st_mtime_ns in self._lost_period and accesses.is_users_file(path):
+                self._ledger.depend_on([path])
+                self._lost_period = range(0)
+
+    def depend_on(self, files: Collection[str], since: float) -> None:
+        """Learn which files have changed unobserved since a Unix time. Finished calls may have written them."""
+        self._lost_period = range(int(since * 1e9), time.time_ns() - paths.CLOCK_NS)
+        self._ledger.depend_on(files)
 
     def open(self, name: str, shared: object, *, is_concurrent: bool) -> Series:
         """Begin the next series of this name."""

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
+import json
 import pickle
 import time
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells.resume.aspects import Session
+from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.journal.effects import Observer
 from lakeshore.cells.resume.obstacles import NotKept
 from lakeshore.cells.resume.pace import SHARE
@@ -27,6 +30,8 @@ _MOST_BYTES: Final = 4 << 30
 """The size of all results between two snapshots."""
 _BATCH_SECONDS: Final = 5.0
 """The work that a crash may cost, unless snapshots are even closer together."""
+_FILES: Final = "files of the journal"
+_MOST_FILES: Final = 1000
 _FREE_SECONDS: Final = 1.0
 """What the journal may take before its share limits it, since concurrent calls may all start at once."""
 
@@ -89,6 +94,7 @@ class Ledger:
         self.has_reconnected = False
         self.observer = Observer()
         self._taken: dict[SeriesId, Earlier] = {}
+        self._files: dict[str, tuple[int, int]] = {}
         self._lock = RLock()
         self._started_at = time.monotonic()
         self._credit = _FREE_SECONDS
@@ -157,9 +163,29 @@ class Ledger:
         self._batch_seconds = 0.0
         self._batch_bytes = 0
 
+    def depend_on(self, files: Collection[str]) -> None:
+        """Use the earlier entries only while these files remain, in this attempt and in later ones."""
+        with self.working():
+            if files and self.load():
+                sample = itertools.islice(files, _MOST_FILES)
+                versions = {path: paths.version_of(path) or (0, 0) for path in sample}
+                self._files = versions | self._files
+                self.session.sink.remember({_FILES: json.dumps(self._files)})
+
+    def pop_earlier(self, series: SeriesId) -> Earlier:
+        """Return the earlier entries of a series, unless the repeated code has reset the files of calls."""
+        earlier = self.load().pop(series, None) or Earlier()
+        for path, (size_bytes, modified_ns) in self._files.items() if earlier.entries else ():
+            # One that has grown is another program's log.
+            if paths.size_of(path) <= size_bytes and paths.version_of(path) != (size_bytes, modified_ns):
+                return Earlier(
+                    reason=f"they may have written {paths.shown([path])}, which is gone or has changed"
+                )
+        return earlier
+
     def take_earlier(self, series: SeriesId) -> Earlier:
         """Return what earlier attempts have left of a series. The time that it saves pays for the digests."""
-        earlier = self.load().pop(series, None) or Earlier()
+        earlier = self.pop_earlier(series)
         self._credit += sum(entry.seconds for equal in earlier.entries.values() for entry in equal) / 2
         if earlier.entries:
             self._taken[series] = earlier
@@ -193,10 +219,14 @@ class Ledger:
         return self._earlier
 
     def _stored(self) -> Iterator[Any]:
+        has_batches = False  # the files of replaced batches no longer matter
         for value in self.session.sink.remembered():
+            if type(value) is dict and _FILES in value and has_batches:
+                self._files = json.loads(value[_FILES])
             if type(value) is dict and "journal" in value:
                 with contextlib.suppress(DispatchError, OSError):  # a later snapshot has replaced it
                     yield from pickle.loads(self.session.get_calls(value["journal"]))  # noqa: S301 - ours
+                    has_batches = True
 
     def follow_snapshot(self, counts: Counter[str]) -> None:
         """Forget the series that a snapshot has passed, and free their batches unless others are ahead."""

@@ -45,7 +45,7 @@ def sharing(name: str, n_processes: int) -> Iterator[list[Share]]:
     saved_counts()[name] += n_processes
     ids = [SeriesId(name, first + n) for n in range(n_processes)]
     with ledger.working():
-        shares = [Share(id, ledger.load().pop(id, Earlier())) for id in ids]
+        shares = [Share(id, ledger.pop_earlier(id)) for id in ids]
         ledger.observer.add(ids[0])
     try:
         yield shares

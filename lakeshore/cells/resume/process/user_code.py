@@ -99,12 +99,12 @@ class UserCode:
     @classmethod
     def of_cell(cls, session: Session) -> UserCode:
         """Return the code that the cell of a session may run."""
-        return cls([Code(code, session.namespace) for code in _codes_of_cell(session.cell["code"])])
+        return cls([Code(code, session.namespace) for code in codes_of_cell(session.cell["code"])])
 
     @classmethod
     def of_value(cls, value: object) -> UserCode:
         """Return the code that a value leads to."""
-        return cls([Code(code, {"value": value}) for code in _codes_of_cell("value")])
+        return cls([Code(code, {"value": value}) for code in codes_of_cell("value")])
 
     def reaches(self, obj: object) -> bool:
         """Return whether an object was found in the variables of the code."""
@@ -171,13 +171,13 @@ def _first_parts(obj: Any) -> Iterable[Any]:
     return Search(_MOST_WORDS).parts_of(type(obj), [obj])
 
 
-def _codes_of_cell(text: str) -> Iterator[CodeType]:
+def codes_of_cell(text: str) -> Iterator[CodeType]:
     """Yield the code of a cell, and that within its magics, such as ``%%time``."""
     for code in parsing.compile_cell(text):
         yield code
         if not _MAGICS.isdisjoint(bytecode.identifiers(code)):
             for literal in bytecode.string_literals(code):
-                yield from _codes_of_cell(literal)
+                yield from codes_of_cell(literal)
 
 
 def _wrapped_by(value: Any) -> Any:

@@ -15,7 +15,7 @@ from types import SimpleNamespace
 import pytest
 
 from lakeshore import wire
-from lakeshore.cells.resume.files import backups, undo_log
+from lakeshore.cells.resume.files import backups, set_aside, undo_log
 from lakeshore.cells.resume.files.contents import FileContents
 from lakeshore.cells.resume.files.handles import OpenFiles
 from lakeshore.cells.resume.files.records import FileRecords
@@ -43,8 +43,7 @@ class Job:
         self.cell = {"texts": [], "may_retry": False}
         self.inputs = []
         self.notes = []
-        self.note = self.notes.append
-        self.remark = [].append
+        self.set_aside = []
         self.values = []
         self.sink = SimpleNamespace(
             remember=lambda value: self.values.append(wire.pack(value)),
@@ -54,6 +53,13 @@ class Job:
         )
         self._fence = 0
         self._saved = None
+
+    def note(self, text):
+        if text.startswith(set_aside.NOTE):
+            folder = Path(text.rpartition(" in ")[2])
+            self.set_aside += [(path.name, path.read_bytes()) for path in folder.rglob("*") if path.is_file()]
+        else:
+            self.notes.append(text)
 
     def start_again(self, reason):
         raise StartedAgain(reason)
@@ -118,6 +124,30 @@ def test_the_changes_before_the_first_snapshot_cost_one_commit(job):
     assert len(job.values) == 1
     with job.attempt():
         assert files() == {}
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_whatever_is_undone_is_set_aside(job, has_snapshot):
+    for name in ("log", "table"):
+        Path(name).write_text("old")
+    with job.attempt():
+        if has_snapshot:
+            job.save()
+        append("log", "tail")
+        Path("table").write_text("replaced")
+        Path("new").write_text("created")
+    with job.attempt():
+        Path("new").touch(exist_ok=False)
+    assert files() == {"log": b"old", "table": b"old", "new": b""}
+    assert sorted(job.set_aside) == [("log", b"tail"), ("new", b"created"), ("table", b"replaced")]
+
+
+def test_what_cannot_be_set_aside_stays(job):
+    with job.attempt():
+        append("log", "paid")
+    (backups.root() / "set-aside").touch()
+    with job.attempt():
+        assert files() == {"log": b"paid"}
 
 
 def test_a_restart_without_the_records_keeps_the_files_and_says_so(job):
