@@ -91,7 +91,7 @@ def _list(json: Json = False) -> None:
 
     def show(_: object) -> None:
         output.print_table([row.cells() for row in rows], if_empty=commands.NO_KERNELS)
-        typer.echo(commands.specs_text())
+        typer.echo(commands.footer(rows))
 
     output.answer([asdict(row) for row in rows], show, json=json)
 
@@ -102,6 +102,19 @@ def _stop(kernel: Kernel, json: Json = False) -> None:
 
     record = commands.find(kernel)
     output.answer({"stopped": record.id}, commands.stop(record), json=json)
+
+
+@kernel_app.command("keep", help=_HELP["keep"])
+def _keep(
+    kernel: Kernel,
+    all: Annotated[bool, Option("--all", help=_HELP["all"])] = False,
+    undo: Annotated[bool, Option("--undo", help=_HELP["undo"])] = False,
+    json: Json = False,
+) -> None:
+    from lakeshore.kernel.client import commands
+
+    text = commands.keep(commands.find(kernel), is_for_all=all, undoes=undo)
+    output.answer({"kept": not undo}, text, json=json)
 
 
 @kernel_app.command("remove", help=_HELP["remove"])

@@ -109,6 +109,8 @@ class Integration(NamedTuple):
         The environment variables with the address of a program that ends with this process.
     public_variables : collection of str
         The environment variables whose long values are no credentials, unless a URL has a user or a query.
+    helper_programs : str
+        A regular expression for the command lines of the idle processes that it starts again on demand.
     """
 
     traits: Collection[Trait] = ()
@@ -126,6 +128,7 @@ class Integration(NamedTuple):
     default_paths: Mapping[str, str] = {}
     service_variables: Collection[str] = ()
     public_variables: Collection[str] = ()
+    helper_programs: str = _NOTHING
 
 
 class Needs(NamedTuple):

@@ -24,7 +24,7 @@ _LIBRARIES: Final = (
     "lightgbm", "lightning", "mlflow", "nltk", "numba", "plotly", "pyarrow", "rich", "safetensors", "scipy",
     "seaborn", "tensorflow", "threadpoolctl", "torchinfo", "torchvision", "tqdm", "transformers", "wandb",
     "xarray", "xgboost", "comet_ml", "joblib", "optuna",
-    "boto3", "httpx", "openai", "requests", "sqlalchemy", "truststore",
+    "boto3", "httpx", "openai", "requests", "sqlalchemy", "truststore", "networkx",
 )  # fmt: skip
 _OTHER_PACKAGES: Final = {
     "PIL": "pillow",

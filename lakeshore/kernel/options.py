@@ -7,7 +7,9 @@ from pathlib import Path
 from typing import Final
 
 KEPT_SECONDS: Final = 30 * 86400.0
-"""A kernel that has not run for this long is deleted."""
+"""A kernel that has not run for this long is deleted. See `lakeshore.kernel.host.expiry`."""
+KEPT_PREFIX: Final = "kept-"
+"""The start of the name of a save that could not be restored whole."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +64,14 @@ class KernelFolder:
     def generations(self) -> list[int]:
         """Return the generations that have a directory."""
         return [int(path.name.removeprefix("saves-")) for path in self.path.glob("saves-*")]
+
+    def kept(self, saved_at: int) -> Path:
+        """Return the directory of a save that could not be restored whole."""
+        return self.path / f"{KEPT_PREFIX}{saved_at}"
+
+    def kept_times(self) -> list[int]:
+        """Return the times of those saves, the oldest first."""
+        return sorted(int(path.name.removeprefix(KEPT_PREFIX)) for path in self.path.glob(f"{KEPT_PREFIX}*"))
 
     def create(self) -> None:
         """Create the directory if it is missing."""

@@ -121,6 +121,7 @@ class Start(NamedTuple):
     execution_count: int
     repeated: tuple[int, str] | None = None
     has_crashed: bool = False
+    is_trial: bool = False
 
 
 class Plan(NamedTuple):

@@ -292,11 +292,13 @@ def _kernel(p: Parser) -> None:
     _connect(parsers["add"], texts)
     parsers["add"].add_argument("--name", metavar="NAME", help=texts["name"])
     parsers["remove"].add_argument("target", metavar="KERNEL|HOST", help=texts["target"])
-    for name in ("stop", "output", "export", "restore"):
+    for name in ("stop", "keep", "output", "export", "restore"):
         own = "this notebook's, when its cells have finished" if name == "stop" else "this notebook's"
         parsers[name].add_argument(
             "kernel", nargs="?", metavar="KERNEL", help=f"{texts['kernel']} (default: {own})"
         )
+    for flag in ("all", "undo"):
+        parsers["keep"].add_argument(f"--{flag}", action="store_true", help=texts[flag])
     parsers["output"].add_argument("--last", type=positive_integer, metavar="N", help=texts["last"])
     parsers["fetch"].add_argument("paths", nargs="+", metavar="PATH", help=texts["paths"])
     parsers["export"].add_argument("--to", metavar="FILE", help=texts["to"])

@@ -13,6 +13,8 @@ from typing import Any
 from lakeshore.cells.resume.aspects import Rebuild
 
 _is_resuming: ContextVar[bool] = ContextVar("lakeshore_resuming", default=False)
+is_trial: ContextVar[bool] = ContextVar("lakeshore_trial", default=False)
+"""Whether the objects are only loaded as a test, while the process that has saved them is still running."""
 
 
 class LeftInJob:

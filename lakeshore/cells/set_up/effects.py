@@ -24,7 +24,7 @@ _IGNORED: Final = re.compile(
     r"|sys\.(path|setrecursionlimit)|os\.environ"
 )
 _IGNORED_CALLS: Final = re.compile(
-    r"(builtins|functools|os|posix|asyncio|nest_asyncio|random|warnings|dotenv)\."
+    r"(builtins|functools|os|posix|asyncio|nest_asyncio|random|warnings|dotenv|psutil)\."
     r"|logging\.(basicConfig|getLogger|root|config)|.*\.set_verbosity"
 )
 """Functions whose effects travel with the other settings, or are no set-up."""

@@ -146,6 +146,14 @@ class Record:
                 self.omissions[label] = omission
                 self.missing[label] = omission.package
 
+    def take_missing(self) -> list[str]:
+        """Return what this process lacks, and forget it. A restored kernel names all its losses at once."""
+        labels = list(self.missing)
+        for label in labels:
+            self.omissions.pop(label, None)
+        self.missing.clear()
+        return labels
+
     def read(self) -> tuple[list[Call], list[Assignment]]:
         """Return the setting with the changes that can be copied. Raise `KeyError` if there are none."""
         assignments = list(filter(None, map(self._assignment_of, sorted(self.originals, key=str))))

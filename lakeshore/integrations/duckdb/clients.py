@@ -79,6 +79,8 @@ def _default_settings() -> frozenset[tuple[str, str]]:
 
 def connect(path: SentPath, is_read_only: bool, settings: tuple[tuple[str, str], ...]) -> Any:
     """Return a new connection."""
+    if live.is_trial.get() and not is_read_only:  # the running kernel still has the file's lock
+        return importlib.import_module("duckdb").connect()
     place = Place.of(path)
     db = importlib.import_module("duckdb").connect(place.path, read_only=is_read_only)
     present = set(db.sql(_SETTINGS).fetchall())

@@ -27,6 +27,7 @@ INTEGRATION = Integration(
     },
     tensor_getters=("parameters", "named_parameters", "detach"),
     attribute_tables=("_parameters", "_buffers", "_modules"),
+    helper_programs=r"_inductor/compile_worker|torch_shm_manager",
     default_paths={  # see ``torch/_inductor/runtime/cache_dir_utils.py``
         "TORCHINDUCTOR_CACHE_DIR": "{temp}/torchinductor_{user}",
         "TRITON_CACHE_DIR": "{temp}/torchinductor_{user}/triton/*",

@@ -7,6 +7,7 @@ import os
 import shutil
 import time
 from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -18,20 +19,29 @@ from lakeshore.kernel.client.records import KernelRecord, all_records, forget_un
 from lakeshore.kernel.client.sites import Host, Site, site_of
 from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.client.transcript import CellRun
+from lakeshore.kernel.host.idleness import stay_text
 from lakeshore.kernel.options import KEPT_SECONDS
 from lakeshore.planes.ssh.address import LOCAL, SshAddress
 from lakeshore.states import State
-from lakeshore.text import age, first_line, nearest, plural, size, some
+from lakeshore.text import age, first_line, nearest, plural, size, some, timestamp
 
 COLUMNS: Final = ("id", "notebook", "host", "state", "saved", "disk")
 NO_KERNELS: Final = "no notebook has a kernel yet"
 _STOP_SECONDS: Final = 600.0
-_FROM_SURVEY: Final = ("n_cells", "n_unsaved", "saved_at", "missing", "size_bytes")
+_FROM_SURVEY: Final = ("n_cells", "n_unsaved", "saved_at", "missing", "size_bytes", "stays_for", "deleted_at")
 
 
 @dataclass(frozen=True, slots=True)
 class KernelSummary:
-    """A row of ``kernel list``. `missing` has the variables that cannot be saved, with the reasons."""
+    """A row of ``kernel list``.
+
+    Attributes
+    ----------
+    missing, stays_for : dict
+        What cannot be saved, and what keeps the idle kernel from ending, with the reasons.
+    deleted_at : float or None
+        The time from which the unused kernel may be deleted, once that is near.
+    """
 
     id: str
     notebook: str | None
@@ -43,6 +53,18 @@ class KernelSummary:
     saved_at: float | None = None
     missing: dict[str, str] = field(default_factory=dict)
     size_bytes: int | None = None
+    stays_for: dict[str, str] = field(default_factory=dict)
+    deleted_at: float | None = None
+
+    def notes(self) -> Iterator[str]:
+        """Yield what the user may need to do about the kernel."""
+        if self.stays_for and self.state == "idle":
+            yield stay_text(self.id, self.stays_for)
+        if self.deleted_at is not None:
+            yield (
+                f"kernel {self.id} is unused, and may be deleted after {timestamp(self.deleted_at)}. To "
+                f"prevent this, run `lakeshore kernel keep {self.id}`."
+            )
 
     def cells(self) -> dict[str, str]:
         """Return the text of each of the `COLUMNS`."""
@@ -87,9 +109,10 @@ def added_text(spec: Spec) -> str:
     return f'added the kernelspec {spec.name}. Reload JupyterLab, and choose the kernel "{spec.display_name}"'
 
 
-def specs_text() -> str:
-    """Return a line that lists the kernelspecs."""
-    return f"kernelspecs: {', '.join([specs.LOCAL, *(spec.name for spec in specs.installed())])}"
+def footer(rows: list[KernelSummary]) -> str:
+    """Return the lines below the table of kernels: their notes, and the kernelspecs."""
+    names = ", ".join([specs.LOCAL, *(spec.name for spec in specs.installed())])
+    return "\n".join([*(note for row in rows for note in row.notes()), f"kernelspecs: {names}"])
 
 
 def _site_of(record: KernelRecord) -> Site:
@@ -169,6 +192,14 @@ def stop(record: KernelRecord) -> str:
     if survey.n_unsaved:
         text += f". The effects of {survey.n_unsaved} {plural(survey.n_unsaved, 'cell')} were not saved"
     return text
+
+
+def keep(record: KernelRecord, *, is_for_all: bool, undoes: bool) -> str:
+    """Set whether a kernel, or all on its machine, are deleted when unused. Return a sentence about it."""
+    with _site_of(record) as site:
+        site.visit("expire" if undoes else "keep", "." if is_for_all else record.id)
+    subject = f"all kernels on {record.host or 'this machine'}" if is_for_all else f"kernel {record.id}"
+    return f"withdrew the request to keep {subject}" if undoes else f"{subject} will be kept until removed"
 
 
 def remove(target: str) -> str:

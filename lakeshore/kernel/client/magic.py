@@ -27,16 +27,18 @@ def outputs_of(options: argparse.Namespace, own: KernelRecord | None) -> Iterato
         chosen = {name: value for name, value in vars(options).items() if name in HELP}
         yield printed(f"lakeshore: {commands.added_text(commands.add(name=options.name, **chosen))}")
     elif action in (None, "list"):
-        table = Table(
-            (row.cells() for row in commands.summaries()), commands.COLUMNS, empty=commands.NO_KERNELS
-        )
+        rows = commands.summaries()
+        table = Table((row.cells() for row in rows), commands.COLUMNS, empty=commands.NO_KERNELS)
         data = {"text/plain": repr(table), "text/html": table._repr_html_()}
         yield {"output_type": "display_data", "data": data, "metadata": {}}
-        yield printed(commands.specs_text())
+        yield printed(commands.footer(rows))
     elif action == "remove":
         yield printed(f"lakeshore: {commands.remove(options.target)}")
     elif action == "stop":
         yield printed(f"lakeshore: {commands.stop(_chosen(options, own))}")
+    elif action == "keep":
+        text = commands.keep(_chosen(options, own), is_for_all=options.all, undoes=options.undo)
+        yield printed(f"lakeshore: {text}")
     elif action == "export":
         yield printed(
             f"lakeshore: wrote {os.path.relpath(commands.export(_chosen(options, own), options.to))}"

@@ -14,6 +14,8 @@ from lakeshore.kernel.client.errands import errand
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.records import KernelRecord
 from lakeshore.kernel.messages import Message
+from lakeshore.kernel.options import KEPT_PREFIX
+from lakeshore.text import timestamp
 
 _COMMAND: Final = re.compile(r"%lakeshore\s+(kernel\b.*)")
 _IGNORED: Final = re.compile(r"|#.*|%load_ext\s+lakeshore")
@@ -73,7 +75,8 @@ class OwnCells:
         own = binding.record
         if self._front.first_cell() is not cell:
             raise ValueError("other cells are still running. Wait for them or interrupt them, and try again.")
-        other = own if ref is None else find(ref)
+        kept = re.fullmatch(rf"{KEPT_PREFIX}(\d+)", ref or "")
+        other = own if ref is None or kept else find(ref)
         if other.id != own.id:
             if other.is_attached:
                 raise ValueError(f"kernel {other.id} is in use. Shut it down in its notebook, and try again.")
@@ -88,7 +91,18 @@ class OwnCells:
         is_restart_pending = own.generation > survey.generation and survey.saved_at is not None
         if survey.n_cells and not is_restart_pending:
             raise ValueError("other cells are still running. Wait for them or interrupt them, and try again.")
-        if not (survey.has_earlier or is_restart_pending):
+        has_earlier = survey.has_earlier or is_restart_pending
+        if kept or (survey.kept_times and not has_earlier):
+            saved_at = int(kept[1]) if kept else survey.kept_times[0]
+            if saved_at not in survey.kept_times:
+                names = ", ".join(f"{KEPT_PREFIX}{each}" for each in survey.kept_times)
+                raise ValueError(f"this kernel has no save {ref}. Its kept saves are: {names or 'none'}.")
+            binding.line.order("restore", saved_at)
+            return (
+                f"the next cell gets the variables that were saved at {timestamp(saved_at)}. To undo this, "
+                "run `%lakeshore kernel restore`"
+            )
+        if not has_earlier:
             raise ValueError(
                 "this kernel has no variables from before a restart. To use another kernel, pass its id from "
                 "`%lakeshore kernel list`."

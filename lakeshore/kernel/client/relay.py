@@ -168,13 +168,18 @@ class Relay:
                 self._front.send(*exchange.ending(status="ok"))
             elif message.kind == "shutdown_request":
                 await self._shut_down(exchange)
-            elif message.kind == "usage_request" and not self.binding.line.has_keeper:
+            elif self._is_optional(message) and not self.binding.line.has_keeper:
                 self._front.send(*exchange.ending(status="aborted"))
             elif channel == "shell":
                 exchange.is_cell = self._is_cell(message)
                 self._shell.put_nowait((exchange, (self._front.first_cell() or exchange).number))
             else:
                 self.binding.line.send(Request(message, exchange.number))
+
+    def _is_optional(self, message: Message) -> bool:
+        """Return whether a request is no reason to start the kernel. Tab must not submit a SLURM job."""
+        is_help = message.kind in ("complete_request", "inspect_request")
+        return message.kind == "usage_request" or (is_help and self._site.spec.slurm is not None)
 
     def _is_cell(self, message: Message) -> bool:
         """Return whether a message has the user's code. Variable viewers keep theirs out of the history."""

@@ -67,7 +67,7 @@ class Site(ABC):
 
     def surveys(self, *ids: str) -> list[Survey]:
         """Return the state of the directory of each kernel."""
-        return list(map(Survey._make, self.visit("survey", *ids)))
+        return [Survey(*fields) for fields in self.visit("survey", *ids)]
 
     def queue_of(self, id: str) -> str:
         """Return the queue of a kernel."""

@@ -11,12 +11,22 @@ from lakeshore.kernel.host.kernel_process import KernelProcess
 from lakeshore.kernel.options import KernelOptions
 
 IDLE_SECONDS: Final = 3600.0
-_SLURM_SECONDS: Final = 300.0
+_SLURM_SECONDS: Final = 1200.0
 _UNNAMED_SECONDS: Final = 15.0
 """The limit for a detached kernel without a notebook, whose program has probably exited."""
 _SAMPLE_SECONDS: Final = 10.0
 _WORKING_SHARE: Final = 0.2
 """A thread or a program that a cell has left behind is at work if it uses this much of a core."""
+
+
+def stay_text(id: str, losses: dict[str, str]) -> str:
+    """Say why an idle kernel has not ended, and how to end it."""
+    lines = "".join(f"\n  {name}: {why}" for name, why in losses.items())
+    return (
+        f"kernel {id} has kept its memory and any GPU while it was idle, because these might not come back:"
+        f"{lines}\nTo release it anyway, run `%lakeshore kernel stop` in its notebook, or "
+        f"`lakeshore kernel stop {id}`."
+    )
 
 
 class Idleness:

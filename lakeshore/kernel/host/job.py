@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shutil
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -14,8 +13,9 @@ from typing import Any, Final
 
 from lakeshore import posix
 from lakeshore.context import run
+from lakeshore.kernel.host import expiry
 from lakeshore.kernel.host.keeper import Keeper
-from lakeshore.kernel.options import KEPT_SECONDS, KernelFolder, KernelOptions
+from lakeshore.kernel.options import KernelFolder, KernelOptions
 from lakeshore.worker.sigterm_effects import watch
 
 _POLL_SECONDS: Final = 0.1
@@ -55,6 +55,4 @@ def _tidy(folder: KernelFolder, private: Path) -> None:
     with contextlib.suppress(OSError):
         for path in (folder.path, private, *private.rglob("*")):
             os.utime(path)
-        for other in folder.path.parent.glob("*/inbox"):
-            if max(other.stat().st_mtime, other.parent.stat().st_mtime) < time.time() - KEPT_SECONDS:
-                shutil.rmtree(other.parent, ignore_errors=True)
+        expiry.delete_expired(folder.path.parent)

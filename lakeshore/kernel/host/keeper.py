@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from lakeshore.errors import DispatchError
-from lakeshore.kernel.host import inbox, recovery
+from lakeshore.kernel.host import expiry, inbox, recovery, trial
 from lakeshore.kernel.host.address import Address
 from lakeshore.kernel.host.attachment import Attachment
-from lakeshore.kernel.host.idleness import Idleness
+from lakeshore.kernel.host.idleness import Idleness, stay_text
 from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.kernel_process import KernelProcess
 from lakeshore.kernel.host.ledger import Ledger
@@ -28,6 +28,7 @@ from lakeshore.kernel.host.recovery import Death
 from lakeshore.kernel.host.traffic import LOSS, Traffic
 from lakeshore.kernel.options import KernelFolder, KernelOptions
 from lakeshore.kernel.packets import ORDERS, Request, Start, Status, packed, values
+from lakeshore.kernel.saving import kept, scratch
 from lakeshore.kernel.saving.head import Save, latest
 
 _TICK_SECONDS: Final = 0.2
@@ -73,7 +74,8 @@ class Keeper:
         self._address: Address | None = None
         self._is_discarded = False
         self._is_deposed = False
-        self._has_failed_to_save = False
+        self._save_failure: str | None = None
+        self._has_had_cell = False
 
     async def run(self) -> bool:
         """Serve the kernel. Return whether it has cells left for another attempt."""
@@ -120,7 +122,9 @@ class Keeper:
         while not (self._is_discarded or self._is_deposed):
             life = self._life = self._start_process(death)
             code = await life.process.wait()
+            life.cancel_review()
             self._life = None
+            self._facts.stays_for = {}
             self._traffic.disconnect()
             death = life.death(code)
             n_failed_starts = 0 if life.was_ready or life.is_replaced else n_failed_starts + 1
@@ -132,7 +136,7 @@ class Keeper:
                     "run %lakeshore kernel restore."
                 )
                 self._use_variables(time.time_ns())
-            elif code == 0 and life.was_ready and not (life.is_replaced or self._ledger.running()):
+            elif code == 0 and life.was_ready and not (life.is_exiting or self._ledger.running()):
                 # The user has called exit(). The cells that were queued behind that one are aborted.
                 self._facts.failed = max((cell.number for cell in self._ledger.finished()), default=0)
                 self._use_variables(time.time_ns())
@@ -146,8 +150,8 @@ class Keeper:
                 return
 
     def _start_process(self, death: Death) -> Life:
-        kept = {self._facts.variables, self._facts.earlier_variables}
-        for generation in set(self._folder.generations()) - kept:
+        in_use = {self._facts.variables, self._facts.earlier_variables}
+        for generation in set(self._folder.generations()) - in_use:
             shutil.rmtree(self._folder.saves(generation), ignore_errors=True)
         cell = self._ledger.running()
         continues = cell is not None and recovery.may_continue(cell, death)
@@ -179,6 +183,8 @@ class Keeper:
             life.replace(0.0, after=life.earlier)
             return
         save = latest(self._saves) if self._traffic.resumed else restored and Save(*restored)
+        if save:
+            save = save._replace(missing=scratch.without_present(save.missing))
         self._report_recovery(life, save or None, objections)
         self._traffic.connect(life.process)
         self._idleness.note_work()
@@ -224,10 +230,11 @@ class Keeper:
             "note": self._traffic.warn,
             "ask_relay": self._relay.ask,
             "leaving": life.on_leaving,
+            "last_save": life.on_last_save,
         }
 
     def _on_saved(self, life: Life, save: Save) -> None:
-        self._has_failed_to_save = False
+        self._save_failure = None
         cell = self._ledger.running()
         if cell is not None and cell.stalls and recovery.is_within(save, cell):
             life.n_snapshots += 1
@@ -236,11 +243,11 @@ class Keeper:
                 self._ledger.commit(cell)
 
     def _on_not_saved(self, reason: str) -> None:
-        if not self._has_failed_to_save:
+        if self._save_failure is None:
             self._traffic.warn(
                 f"the kernel keeps running, but it is not being saved: {reason.removesuffix('.')}."
             )
-        self._has_failed_to_save = True
+        self._save_failure = reason
 
     # The relay
 
@@ -269,9 +276,22 @@ class Keeper:
         if request.is_cell:
             facts.is_closing = False
             facts.unseen = None
+            self._warn_in_cell()
         if request.is_cell or message.kind in ("comm_msg", "complete_request"):
             self._idleness.note_work()
+            if self._life is not None:
+                self._life.cancel_review()
         self._traffic.accept(request)
+
+    def _warn_in_cell(self) -> None:
+        """Show the warnings that need a user, who has just sent a cell."""
+        if self._facts.stays_for:
+            self._traffic.warn(stay_text(self._options.id, self._facts.stays_for))
+            self._facts.stays_for = {}
+        is_first = self._options.notebook is not None and not self._has_had_cell
+        self._has_had_cell = True
+        if is_first and (text := expiry.warning(self._folder.path.parent)):
+            self._traffic.warn(text)
 
     def _obey(self, order: str, number: int) -> None:
         facts = self._facts
@@ -296,6 +316,8 @@ class Keeper:
             self._traffic.abort_queued()
             self._traffic.interrupt(before=math.inf)
             life.stopped_cell_ends_at = time.monotonic() + _INTERRUPT_SECONDS
+        elif order == "restore" and number:
+            self._restore_kept(number)
         elif order == "restore" and facts.earlier_variables is not None:
             self._restart(facts.earlier_variables)
         elif order == "discard":
@@ -304,13 +326,27 @@ class Keeper:
     def _restart(self, variables: int) -> None:
         """Continue in a new process with other saves. Unless they exist already, the kernel is empty."""
         self._traffic.hold()
-        if self._life is not None:
-            self._life.replace(0.0 if self._ledger.running() else _LAST_SECONDS, after=Death(None))
+        if self._life is not None and self._ledger.running():
+            self._life.replace(0.0, after=Death(None))
+            self._life.exit()
+        elif self._life is not None:
+            self._life.replace(_LAST_SECONDS, after=Death(None))
         self._traffic.fail_cells("KernelRestarted", "the kernel was restarted.")
         self._use_variables(variables)
         self._facts.loss = self._facts.unseen = None
         self._facts.notes = []
         self._ledger.commit()
+
+    def _restore_kept(self, saved_at: int) -> None:
+        variables = time.time_ns()
+        count = self._facts.execution_count
+        try:
+            kept.copy(self._folder.kept(saved_at), self._folder.saves(variables))
+        except OSError:
+            self._facts.loss = "the kept save could not be copied. Free some disk space, and try again."
+            return
+        self._restart(variables)
+        self._facts.execution_count = count
 
     def _use_variables(self, variables: int) -> None:
         facts = self._facts
@@ -323,10 +359,8 @@ class Keeper:
         facts.execution_count = 1 + max((cell.count or 0 for cell in self._ledger.finished()), default=0)
 
     def _discard(self) -> None:
-        if self._life is not None and not self._is_discarded:
-            self._traffic.interrupt(before=math.inf)
-            self._life.process.shut_down()
-            self._life.ends_at = time.monotonic() + _LAST_SECONDS
+        if self._life is not None:
+            self._life.exit()
         self._is_discarded = True
 
     # The clock
@@ -351,26 +385,49 @@ class Keeper:
             self._discard()  # no notebook could ever find it again
         elif cells and cells[0].is_interrupted and time.monotonic() > life.stopped_cell_ends_at:
             life.end(0.0, Death("the kernel was stopped, and the cell ignored its interrupt", is_fatal=True))
-        elif life.was_ready and not life.is_retiring and self._is_unwanted(life, is_busy=bool(cells)):
-            if cells:  # nobody answers its prompt
-                self._obey("stop", 0)
-            else:
-                life.is_retiring = True
-                self._traffic.hold()
-                life.process.ask_to_leave()
-        if time.monotonic() >= life.ends_at:
+        elif life.was_ready and not (life.is_retiring or life.is_replaced):
+            is_reviewed = life.review is not None and not life.review.done()
+            if self._facts.is_closing and not cells:
+                self._retire(life)
+            elif not is_reviewed and self._idleness.is_over(
+                life.process, is_attached=self._relay.is_attached
+            ):
+                life.review = asyncio.create_task(self._review(life))
+        if time.monotonic() < life.ends_at:
+            return
+        # A cell that will continue elsewhere must not run its clean-up, nor may two keepers run any code.
+        if life.is_exiting or self._is_deposed or self._ledger.running():
             life.process.signal(signal.SIGKILL)
+        else:
+            life.exit()
 
-    def _is_unwanted(self, life: Life, *, is_busy: bool) -> bool:
-        if self._facts.is_closing and not is_busy:
-            return True
-        is_attached = self._relay.is_attached
-        if not self._idleness.is_over(life.process, is_attached=is_attached):
-            return False
-        if not is_attached:
-            return True
+    def _retire(self, life: Life) -> None:
+        life.is_retiring = not life.is_replaced
+        self._traffic.hold()
+        life.process.ask_to_leave()
+
+    async def _review(self, life: Life) -> None:
+        """End an idle process if everything can come back. Otherwise record why it stays."""
+        if self._facts.is_closing:  # the user has shut it down, so nobody will answer its prompt
+            self._obey("stop", 0)
+            return
+        losses = self._known_losses()
+        if not losses and latest(self._saves) is not None:
+            losses = await trial.failures(self._options, life.start, self._private / "trial")
+            losses |= self._known_losses()
+        self._facts.stays_for = losses
+        self._ledger.commit()
+        self._idleness.note_work()
+        if not losses:
+            self._retire(life)
+
+    def _known_losses(self) -> dict[str, str]:
         save = latest(self._saves)
-        return not (is_busy or recovery.unsaved(self._ledger, save) or (save and save.missing))
+        if self._ledger.unfinished():
+            return {"the running cell": "it is waiting for input"}
+        if self._save_failure or recovery.unsaved(self._ledger, save):
+            return {"the latest changes": self._save_failure or "they were not saved yet"}
+        return {} if save is None else save.missing
 
     async def _maintain_files(self) -> None:
         while True:

@@ -137,8 +137,10 @@ class KernelProcess:
             os.write(self._stop, b".")
 
     def shut_down(self) -> None:
-        """Make the kernel exit as usual, without a save."""
-        self._send_own(Message.new("control", "shutdown_request", restart=False))
+        """Make the kernel exit as usual, without a save. Its open requests are left to the next process."""
+        self._on_message = lambda message: None
+        self.is_ready = False
+        self.send(Message.new("control", "shutdown_request", restart=False))
 
     def signal(self, number: int) -> None:
         """Signal the kernel and the programs that it has started."""
@@ -169,7 +171,8 @@ class KernelProcess:
             await self.settle()
             return code
         finally:
-            self.signal(signal.SIGKILL)
+            if self._process.returncode != 0:  # a program under ``nohup`` outlives a plain kernel's exit too
+                self.signal(signal.SIGKILL)
             for listener in self._listeners:
                 listener.cancel()
             self._files.close()

@@ -71,6 +71,8 @@ class Facts:
         The report of a loss that only a queued cell has shown. A reopened notebook gets it again.
     is_closing : bool
         Whether the kernel ends as soon as it has no cells.
+    stays_for : dict
+        What has kept the idle kernel from ending since its last cell, with the reasons.
     """
 
     received: int = 0
@@ -84,6 +86,7 @@ class Facts:
     notes: list[str] = field(default_factory=list)
     unseen: str | None = None
     is_closing: bool = False
+    stays_for: dict[str, str] = field(default_factory=dict)
 
 
 class Ledger:

@@ -6,11 +6,15 @@ import asyncio
 import math
 import signal
 import time
+from typing import Final
 
 from lakeshore.kernel.host.kernel_process import KernelProcess
 from lakeshore.kernel.host.recovery import Death
 from lakeshore.kernel.packets import Start
 from lakeshore.worker.outcome import how_ended
+
+_EXIT_SECONDS: Final = 10.0
+"""The time for exit handlers and for closing files. jupyter_client gives a plain kernel five seconds."""
 
 
 class Life:
@@ -24,8 +28,12 @@ class Life:
         Whether the cell that was running then gets another try.
     is_replaced, is_retiring : bool
         Whether it was asked to end for the sake of other variables, or because it has no work.
+    is_exiting : bool
+        Whether it has been told to exit as a plain kernel does.
+    review : Task or None
+        The check of whether the idle process may end.
     ends_at, stopped_cell_ends_at : float
-        The monotonic times at which it is killed in any case, and if its interrupted cell still runs.
+        The monotonic times at which it is ended in any case, and if its interrupted cell still runs.
     """
 
     def __init__(self, process: KernelProcess, start: Start, earlier: Death, *, continues: bool) -> None:
@@ -39,15 +47,38 @@ class Life:
         self.was_ready = False
         self.is_replaced = False
         self.is_retiring = False
+        self.is_exiting = False
+        self.review: asyncio.Task[None] | None = None
         self.ends_at = math.inf
         self.stopped_cell_ends_at = math.inf
         self._expected: Death | None = None
 
     def end(self, seconds: float, death: Death) -> None:
-        """Ask the process to save itself and leave, and have it killed after some seconds."""
+        """Ask the process to save itself and leave, and have it ended after some seconds."""
         self._expected = self._expected or death
-        self.ends_at = min(self.ends_at, time.monotonic() + (seconds if self.was_ready else 0.0))
-        self.process.ask_to_leave()
+        if not self.is_exiting:
+            self.ends_at = min(self.ends_at, time.monotonic() + (seconds if self.was_ready else 0.0))
+        if seconds:
+            self.process.ask_to_leave()
+
+    def exit(self) -> None:
+        """Interrupt the process and shut it down, as Jupyter does, and have it killed if it lingers."""
+        if not self.is_exiting:
+            self.is_exiting = True
+            self.ends_at = time.monotonic() + (_EXIT_SECONDS if self.was_ready else 0.0)
+            self.process.signal(signal.SIGINT)
+            self.process.shut_down()
+
+    async def on_last_save(self) -> bool:
+        """Shut down a process that has saved itself. Return whether the next one gets its variables."""
+        await self.on_leaving(None)
+        self.exit()
+        return not self.is_replaced
+
+    def cancel_review(self) -> None:
+        """Stop checking whether the process may end."""
+        if self.review is not None:
+            self.review.cancel()
 
     def replace(self, seconds: float, *, after: Death) -> None:
         """End the process, so that another one starts."""
@@ -56,7 +87,7 @@ class Life:
         self.end(seconds, after)
 
     async def on_leaving(self, cannot_resume: str | None) -> None:
-        """Note that the process is about to kill itself, and wait for its last output."""
+        """Note that the process is about to end, and wait for its last output."""
         if cannot_resume is not None:
             cause = self.earlier.cause or "the kernel was stopped"
             self._expected = Death(f"{cause}. The cell cannot resume, because {cannot_resume}", is_fatal=True)

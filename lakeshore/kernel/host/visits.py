@@ -7,12 +7,12 @@ import shutil
 import socket
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from lakeshore.kernel.files.pruning import bytes_in, sent_bytes
-from lakeshore.kernel.host import inbox, recovery
+from lakeshore.kernel.host import expiry, inbox, recovery
 from lakeshore.kernel.host.address import Address
 from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.ledger import Ledger
@@ -32,6 +32,9 @@ class Survey(NamedTuple):
     missing: dict[str, str]
     has_earlier: bool
     generation: int
+    kept_times: Sequence[int] = ()
+    stays_for: Mapping[str, str] = {}
+    deleted_at: float | None = None
 
 
 def _survey(folder: KernelFolder) -> Survey:
@@ -45,6 +48,9 @@ def _survey(folder: KernelFolder) -> Survey:
         missing={} if save is None else save.missing,
         has_earlier=ledger.facts.earlier_variables is not None,
         generation=ledger.facts.generation,
+        kept_times=folder.kept_times(),
+        stays_for=ledger.facts.stays_for,
+        deleted_at=expiry.deleted_at(folder),
     )
 
 
@@ -77,6 +83,8 @@ VISITS: Final[dict[str, Callable[[KernelFolder], Any]]] = {
     "output": lambda folder: [output.message for output in Journal(folder.journal).after(0)],
     "stop": _stop,
     "remove": _remove,
+    "keep": lambda folder: expiry.set_kept(folder.path, is_kept=True),
+    "expire": lambda folder: expiry.set_kept(folder.path, is_kept=False),
 }
 
 

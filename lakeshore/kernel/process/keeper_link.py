@@ -64,7 +64,7 @@ class KeeperLink:
             os.read(self._bell, 1 << 16)
 
     def is_stopping(self) -> bool:
-        """Return whether the kernel should be saved as soon as possible, and then `leave`."""
+        """Return whether the kernel should be saved as soon as possible, and then end."""
         return _is_readable(self.stop_descriptor)
 
     def report_save(self, save: Save) -> None:
@@ -80,7 +80,10 @@ class KeeperLink:
         self.call("note", text)
 
     def leave(self, *, cannot_resume: str | None = None) -> NoReturn:
-        """End this process at once. With `cannot_resume`, the running cell fails for that reason."""
+        """End this process at once, so that its cell continues in the next one without having cleaned up.
+
+        With `cannot_resume`, the cell fails for that reason.
+        """
         try:
             sys.stdout.flush()
             sys.stderr.flush()

@@ -13,8 +13,10 @@ from typing import Any
 
 from ipykernel.ipkernel import IPythonKernel
 
+from lakeshore.cells.resume.files import temporary
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.packets import Plan, Start
+from lakeshore.kernel.process import trial
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.process.long_cells import LongCells
 from lakeshore.kernel.process.termination import leave_if_affected, outlast_termination
@@ -31,6 +33,7 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         self._pid = os.getpid()
         self._plan: Plan | None = None  # from the start of a cell's request until its code runs
         self._is_in_cell = False
+        self._is_leaving = False
         self._has_variables = start.restores
         self.shell.magics_manager.register_lazy("lakeshore", "lakeshore")
         install_for_kernel()
@@ -44,6 +47,10 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         if options.notebook is not None:  # a program such as nbval compares the outputs
             self._long_cells = LongCells(self, options.host, self._saver.progress)
         self.shell.execution_count = start.execution_count
+        if start.is_trial:
+            trial.restrain()
+            keeper.call("tried", self._saver.try_to_load())
+            keeper.leave()
         restored = self._saver.restore() if start.restores else None
         asyncio.get_event_loop().add_reader(keeper.stop_descriptor, self._on_stop)
         objections = []
@@ -68,6 +75,8 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             await execute(stream, ident, parent)
             return
         self._leave_if_stopping()
+        if self._is_leaving:  # the next process gets this request
+            return
         planned = self._keeper.call("begin", parent["header"]["msg_id"], self.shell.execution_count)
         if planned is None:
             await execute(stream, ident, parent)
@@ -132,9 +141,13 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         self._leave_if_stopping()
 
     def _leave_if_stopping(self) -> None:
-        if self._keeper.is_stopping() and not self._is_in_cell:
-            self._saver.save_now()
-            self._keeper.leave()
+        """Save the variables, and have the keeper shut this process down as Jupyter would."""
+        if self._keeper.is_stopping() and not (self._is_in_cell or self._is_leaving):
+            self._is_leaving = True
+            signal.signal(signal.SIGINT, signal.SIG_IGN)  # the keeper interrupts the kernel's programs
+            self._saver.save_last(gives_way=lambda: self.shell.exit_now)
+            if self._keeper.call("last_save"):
+                temporary.disown()
 
 
 def _is_subshell() -> bool:

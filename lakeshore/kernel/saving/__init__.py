@@ -12,6 +12,8 @@ A save runs in the kernel's main thread, in short steps. A forked child could no
 `features`       Has what integrations add. `leftovers` rebuilds pools that have ended.
 `store`, `head`  The files.
 `process_state`  The environment and the imports. `shell_state` is IPython's own state.
-`background`     The threads and widgets, which no save has.
+`background`     The threads and widgets, which no save has. `programs` and `scratch` find the rest.
+`versions`       The packages with which a save was made.
+`kept`           Keeps a save that did not load whole. `unloaded` carries the failed variables forward.
 ===============  ====================================================================================
 """

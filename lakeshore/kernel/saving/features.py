@@ -27,3 +27,5 @@ SINGLETONS: Final = Feature[bool]("saving")
 """The classes of immutable objects that unrelated values share."""
 DISPLAY_CLASSES: Final = Feature[Callable[[], type]]("saving")
 """Returns a class whose display methods its library replaces. A save has those of only the first class."""
+UNSAVED: Final = Feature[Callable[[], dict[str, str]]]("saving")
+"""Returns the entries of `Save.missing` for the data that a library holds outside of all variables."""

@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import functools
 import pickle
+import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any, Final, NamedTuple, cast
 
 from lakeshore.analysis.primitives import ATOMS
@@ -22,6 +24,7 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resident.job_variables import defining
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.files import temporary
 from lakeshore.cells.resume.files.memory_maps import MemoryMaps
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process.activity import Activity
@@ -29,21 +32,26 @@ from lakeshore.cells.resume.process.attributes import Attributes
 from lakeshore.cells.resume.process.omissions import check_pickles, has_graph
 from lakeshore.cells.resume.session import described, lasting_aspects
 from lakeshore.cells.resume.variables import name_of
+from lakeshore.cells.set_up.record import current as set_up
 from lakeshore.cells.settings import early_settings
 from lakeshore.cells.shell import apply_settings, read_settings
 from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_workers
-from lakeshore.kernel.saving import background
+from lakeshore.kernel.saving import background, kept, programs, scratch, unloaded, versions
+from lakeshore.kernel.saving.features import UNSAVED
+from lakeshore.kernel.saving.head import heads
 from lakeshore.kernel.saving.leftovers import Leftovers
 from lakeshore.kernel.saving.packing import Crashes, WholePacker, WholeTable
 from lakeshore.kernel.saving.process_state import ProcessFacts, ProcessState
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.kernel.saving.shell_state import RESULT, ShellState
 from lakeshore.kernel.saving.store import Damaged, Store
+from lakeshore.kernel.saving.unloaded import UNLOADED, Unloaded
 from lakeshore.wire.parcel_records import SHELL, Kind, Record, label_of
 from lakeshore.worker.children import gpu_use
 
 FACTS: Final = Kind.CELL.name_for("facts")
 _FORMAT: Final = 1
+_SET_UP_AGAIN: Final = "it is in the library's own state, so run its statement again if you need it"
 
 
 @functools.cache
@@ -60,6 +68,7 @@ class Facts(NamedTuple):
     process: ProcessFacts
     aspects: dict[str, Any]
     position: Any
+    versions: Mapping[str, str] = {}
 
 
 @dataclass(slots=True)
@@ -72,11 +81,14 @@ class Losses:
         The values that are absent, and those that are incomplete, by their names in a parcel.
     others : dict
         Any other state, by what a message calls it.
+    packages : list of str
+        The packages whose versions differ from those of the save.
     """
 
     values: dict[str, str] = field(default_factory=dict)
     parts: dict[str, str] = field(default_factory=dict)
     others: dict[str, str] = field(default_factory=dict)
+    packages: list[str] = field(default_factory=list)
 
     @contextlib.contextmanager
     def noting(self, name: str) -> Iterator[None]:
@@ -137,6 +149,8 @@ class Image:
         self.activity = next(each for each in self.aspects if isinstance(each, Activity))
         self._reducers: list[Any] = [MemoryMaps(0), Attributes(session), Leftovers(session)]
         self._shell = shell
+        self._refusal: str | None = None
+        self._unloaded: list[Unloaded] = []
         self._crashes = Crashes(store.folder / "crashes")
 
     def is_changing(self) -> bool:
@@ -144,9 +158,17 @@ class Image:
         running = self.activity.running()
         return any(isinstance(each, threading.Thread) for each in running) or bool(background.frames(running))
 
+    def running(self) -> dict[str, str]:
+        """Return the losses that go away by themselves: the threads, tasks and programs."""
+        running = self.activity.running()
+        own = [what for each, what in running.items() if not isinstance(each, subprocess.Popen)]
+        return dict.fromkeys(own, programs.STILL_RUNNING) | programs.running()
+
     def packer(self, aspects: Sequence[Aspect]) -> WholePacker:
         """Return a packer for one save."""
         check_gpu()
+        if self._refusal is not None:
+            raise Obstacle(self._refusal)
         self.secrets.read_environment()
         code = self._shell.history_manager.input_hist_raw
         return WholePacker(self._table(aspects), self._crashes, self.secrets, code)
@@ -193,7 +215,13 @@ class Image:
             losses.others[f"the autograd graph of {computed}"] = "only the values of tensors are saved"
         for name in self.process.private():
             losses.others[f"os.environ[{name!r}]"] = "it may be a credential, which is never stored"
-        losses.others |= dict.fromkeys(self.activity.running().values(), "it was still running")
+        losses.others |= self.running()
+        cells = self._shell.history_manager.input_hist_raw
+        losses.others |= scratch.files(self.store.folder, packer.originals.values(), cells)
+        losses.others |= dict.fromkeys(sorted(set_up.omissions.keys() - set_up.missing), _SET_UP_AGAIN)
+        for unsaved in UNSAVED.active():
+            with losses.noting("the data in a library"):
+                losses.others |= unsaved()
         losses.others |= lost_workers()
         if background.has_widget_callbacks():
             losses.others["the widgets"] = "they work again when you run their cells"
@@ -214,13 +242,16 @@ class Image:
     def put(self, packed: Packed, aspects: Sequence[Aspect], position: object = None) -> str:
         """Write the content of a save, and return the name of its index. This may add to its losses."""
         check_gpu()  # another thread may have broken it meanwhile
-        facts = Facts(_FORMAT, sys.version_info[:2], self.process.read(), {}, position)
+        process = self.process.read()
+        facts = Facts(_FORMAT, sys.version_info[:2], process, {}, position, versions.read(process["modules"]))
         for aspect in aspects:
             with packed.losses.noting(name_of(aspect)):
                 facts.aspects[name_of(aspect)] = aspect.facts()
         data = memoryview(pickle.dumps(facts))
         record = Record(FACTS, [len(data)], [], b"")
-        index_name = self.store.put(Parcel([*packed.parcel.records, record], [*packed.parcel.parts, data]))
+        carried = unloaded.packed(self._still_unloaded())
+        records = [*packed.parcel.records, *carried.records, record]
+        index_name = self.store.put(Parcel(records, [*packed.parcel.parts, *carried.parts, data]))
         if packed.digests:
             # What is equal before and after the save had that value when the namespace was copied.
             values = packed.packer.originals
@@ -238,6 +269,8 @@ class Image:
     def load(self, parcel: Parcel, aspects: Sequence[Aspect]) -> tuple[dict[str, Any], Losses]:
         """Restore the state in a parcel as far as possible. Return its values, and what has failed."""
         facts = facts_of(parcel)
+        if live.is_trial.get():  # the running kernel needs the memory of its GPUs
+            facts.process["environment"]["CUDA_VISIBLE_DEVICES"] = ""
         losses = Losses(self.process.recover_keys(facts.process), others=self.process.write(facts.process))
         for aspect in aspects:
             if name_of(aspect) in facts.aspects:
@@ -258,11 +291,58 @@ class Image:
                 with losses.noting(name_of(aspect)):
                     aspect.restore(values[name_of(aspect)])
         problems = apply_settings(self._shell, values)  # again, since restoring may draw random numbers
+        losses.packages = versions.changes(facts.versions)
+        if live.is_trial.get():  # it lacks the devices, and with them their settings
+            return values, losses
+        failed = set(filter(Kind.VARIABLE.includes, losses.values))
+        if failed or losses.packages:
+            self.keep_save(losses.packages)
+        self._unloaded = values.get(UNLOADED, [])
+        self._retry_unloaded(losses)
+        self._unloaded += [unloaded.extracted(parcel, failed)] if failed else []
+        losses.values |= dict.fromkeys(set_up.take_missing(), _SET_UP_AGAIN)
         if problems:
             losses.others["some settings"] = "; ".join(problems)
         if any(library.lacks_devices() for library in gpu_use.GPU_LIBRARIES.active()):
             losses.others["the devices of some tensors"] = "this machine lacks them"
         return values, losses
+
+    def keep_save(self, packages: Sequence[str] = ()) -> None:
+        """Keep the newest save from being replaced by the worse ones of this process, and say so."""
+        if packages:
+            self.note(
+                f"the variables were saved with {', '.join(packages)}. Objects of these packages may fail or "
+                "behave differently."
+            )
+        for head in islice(heads(self.store.folder), 1):
+            try:
+                commands = kept.keep(self.store.folder, head.save.saved_at)
+            except OSError:
+                self._refusal = (
+                    "its last save did not load whole, and there was no room to keep a copy of it. Free some "
+                    "disk space, and run `%lakeshore kernel stop`"
+                )
+            else:
+                self.note(f"the whole save is kept. To return to it once the cause is fixed, run:{commands}")
+
+    def _still_unloaded(self) -> list[Unloaded]:
+        """Forget the unloaded variables that the user has assigned again, and return the others."""
+        for each in self._unloaded:
+            each.names.difference_update(self.namespace)
+        self._unloaded = [each for each in self._unloaded if each.names]
+        return self._unloaded
+
+    def _retry_unloaded(self, losses: Losses) -> None:
+        for names, parcel in self._unloaded:
+            with live.resuming():
+                loaded = list(unpack(parcel, Table(self.namespace)))
+            temporary.disown()  # the copies of other variables are about to be dropped
+            for name, _, error in defining((each for each in loaded if each.name in names), self.namespace):
+                if error is None:
+                    names.remove(name)
+                    self.note(f"{name} has loaded this time, but shares no objects with other variables.")
+                else:
+                    losses.values[name] = _reason(error)
 
 
 def check_gpu() -> None:

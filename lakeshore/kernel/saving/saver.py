@@ -32,6 +32,7 @@ from lakeshore.kernel.saving.cell_session import CellRunner, CellSession, Source
 from lakeshore.kernel.saving.features import GRADIENT_MODES
 from lakeshore.kernel.saving.head import Head, Save, heads
 from lakeshore.kernel.saving.image import Image, check_gpu, facts_of
+from lakeshore.kernel.saving.programs import STILL_RUNNING
 from lakeshore.kernel.saving.repeating import objections
 from lakeshore.kernel.saving.store import Damaged, Store
 from lakeshore.operations.stored import SavingReport
@@ -74,6 +75,7 @@ class Saver:
         self._saved_number = 0
         self._is_changed = False
         self._has_failed = False
+        self._running: dict[str, str] = {}  # at the last save
         self._again_at = -math.inf
         self._watches = contextlib.ExitStack()  # they last as long as the process
         self._watch(shell)
@@ -105,6 +107,7 @@ class Saver:
         with transient_pass(), silenced():
             found = self._read(is_strict=True) or self._read(is_strict=False)
             if found is None:
+                self._image.keep_save()  # another version of Python may be able to load it
                 return None
             head, parcel, damaged = found
             for newer in heads(self._store.folder):
@@ -119,6 +122,14 @@ class Saver:
         losses.values |= dict.fromkeys(damaged, "its file is damaged")
         self._number = self._saved_number = head.save.cell
         return head.save._replace(missing=head.save.missing | losses.missing())
+
+    def try_to_load(self) -> dict[str, str]:
+        """Load the newest save as a test, and return what does not come back as it was."""
+        with transient_pass(), silenced():
+            parcel, _ = self._store.read(next(heads(self._store.folder)))
+            _, losses = self._image.load(parcel, self._image.aspects)
+        changed = {f"the objects of {each}": "another version is installed" for each in losses.packages}
+        return self._image.missing(losses) | changed
 
     def _read(self, *, is_strict: bool) -> tuple[Head, Parcel, list[str]] | None:
         for head in heads(self._store.folder):
@@ -222,7 +233,7 @@ class Saver:
             self._timer.cancel()
         self._keeper.clear_wanted()
         # A process that has neither restored nor run a cell may be about to resume one.
-        if self._is_changed and self._number:
+        if (self._is_changed or self._running) and self._number:
             delay = _IDLE_SECONDS
             if self._has_failed or self._number == self._saved_number:
                 delay = max(delay, self._again_at - time.monotonic())
@@ -230,15 +241,21 @@ class Saver:
 
     def _on_idle(self) -> None:
         if self._cell is None:  # the event loop also runs while a cell awaits
-            if not self._keeper.is_wanted():
+            if not self._is_changed:  # a program that has ended is no longer a loss
+                with accesses.unobserved():
+                    self._is_changed = self._image.running() != self._running
+                self._again_at = time.monotonic() + _AGAIN_SECONDS
+            if self._is_changed and not self._keeper.is_wanted():
                 self._save(self._keeper.is_wanted)
             self._plan()
 
-    def save_now(self) -> None:
-        """Save the variables, and wait until that has succeeded or failed."""
+    def save_last(self, gives_way: Callable[[], bool]) -> None:
+        """Save the variables before the process ends, and wait until that has succeeded or failed."""
         if self._number and (self._is_changed or self._context is not None):
             context = contextvars.copy_context() if self._context is None else self._context.copy()
-            context.run(self._save, lambda: False)
+            context.run(self._save, gives_way)
+        self._number = 0  # no save may follow, since the shutdown ends the kernel's programs
+        self._plan()
 
     def _save(self, gives_way: Callable[[], bool]) -> None:
         began = time.monotonic()
@@ -264,6 +281,7 @@ class Saver:
         saved_at = time.time()
         image.activity.tolerate_running()
         packed = image.pack(image.aspects, {})
+        self._running = {name: why for name, why in packed.losses.others.items() if why == STILL_RUNNING}
         for library in trackers.connected():
             packed.losses.others[f"the connection of {library}"] = "it ends with its process"
         index_name = image.put(packed, image.aspects)

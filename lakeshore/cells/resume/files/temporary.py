@@ -14,14 +14,27 @@ from typing import Any
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.obstacles import CannotResume
 
+_saved: weakref.WeakSet[Any] = weakref.WeakSet()
+
 
 def reduce(obj: Any) -> Rebuild | None:
     """Return how to rebuild a temporary file or directory that is in use, or None for any other object."""
     if type(obj) is tempfile.TemporaryDirectory:
+        _saved.add(obj)
         return _reduce_folder(obj)
     if type(obj) is tempfile._TemporaryFileWrapper:
+        _saved.add(obj)
         return Rebuild(_file, (obj.file, obj.name, dict(vars(obj._closer))))
     return None
+
+
+def disown() -> None:
+    """Keep the objects that were saved or loaded from deleting their data, which a copy still needs."""
+    for obj in _saved:
+        if type(obj) is tempfile.TemporaryDirectory:
+            obj._finalizer.detach()  # type: ignore[attr-defined]
+        else:
+            obj._closer.delete = False
 
 
 def _reduce_folder(folder: Any) -> Rebuild | None:
@@ -39,10 +52,12 @@ def _folder(attributes: dict[str, Any], arguments: tuple[Any, ...], options: dic
     folder: Any = object.__new__(tempfile.TemporaryDirectory)
     vars(folder).update(attributes)
     folder._finalizer = weakref.finalize(folder, folder._cleanup, *arguments, **options)
+    _saved.add(folder)
     return folder
 
 
 def _file(inner: Any, name: str, of_closer: dict[str, Any]) -> Any:
     file: Any = tempfile._TemporaryFileWrapper(inner, name, of_closer["delete"])
     vars(file._closer).update(of_closer)  # whether it has been closed, and when to delete it
+    _saved.add(file)
     return file

@@ -1,0 +1,48 @@
+"""Find the programs that a kernel's cells have left running. No save can bring them back."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from pathlib import Path
+from typing import Final
+
+import psutil
+
+from lakeshore.integrations import registry
+
+STILL_RUNNING: Final = "it was still running"
+_MARK: Final = "JPY_PARENT_PID"
+"""Programs inherit this variable, so it identifies one that has left the kernel's session with ``setsid``."""
+_HELPERS: Final = (
+    r"\blakeshore(\.(agent|daemon|kernel|worker)\b|-ssh\b)|IFS= read -r line",  # also a fork of the kernel
+    r"\bmultiprocessing\.(forkserver|resource_tracker|spawn)\b|\bdebugpy\b",
+)
+"""The command lines of processes that are started again on demand. `Activity` has the user's own pools."""
+
+
+def running() -> dict[str, str]:
+    """Return the entries of `Save.missing` for the programs, without those that these have started."""
+    of_libraries = (registry.facts_of(package).helper_programs for package in registry.imported())
+    helpers = "|".join([*_HELPERS, *of_libraries])
+    pids = set(filter(_is_of_kernel, psutil.pids())) - {os.getpid()}
+    missing = {}
+    for pid in sorted(pids):
+        with contextlib.suppress(psutil.Error):  # it has just ended
+            process = psutil.Process(pid)
+            words = process.cmdline()
+            if words and process.ppid() not in pids and not re.search(helpers, " ".join(words)):
+                # The other arguments may contain a secret.
+                scripts = (Path(word).name for word in words if re.fullmatch(r"\S+\.(py|sh)", word))
+                name = next(scripts, process.name())
+                missing[f"the program {name} (process {pid})"] = STILL_RUNNING
+    return missing
+
+
+def _is_of_kernel(pid: int) -> bool:
+    with contextlib.suppress(OSError, psutil.Error):
+        session = os.getsid(pid)  # the many threads of the operating system have none
+        if pid and session:
+            return session == os.getpid() or psutil.Process(pid).environ().get(_MARK) == str(os.getppid())
+    return False

@@ -1,0 +1,61 @@
+"""Carry the pickles of variables that have failed to load into later saves, since the cause may pass."""
+
+from __future__ import annotations
+
+import io
+import itertools
+import pickle
+import pickletools
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from lakeshore.cells.parcel import Parcel
+from lakeshore.wire.parcel_records import Kind, Record
+
+UNLOADED: Final = Kind.CELL.name_for("unloaded")
+"""The name of the list of `Unloaded` in a save."""
+
+
+class Unloaded(NamedTuple):
+    """Some variables of an earlier save. Its parcel also has the values with which they share objects."""
+
+    names: set[str]
+    parcel: Parcel
+
+
+def extracted(parcel: Parcel, names: set[str]) -> Unloaded:
+    """Return the part of a parcel that some values need. The other records stay, to keep the numbering."""
+    found = Unloaded(set(), Parcel())
+    numbers: set[int] = set()
+    end = 1 + sum(record.n_objects for record in parcel.records)  # the namespace has the first number
+    for record, parts in reversed(list(parcel.by_record())):
+        start = end - record.n_objects
+        is_needed = record.name in names or not numbers.isdisjoint(range(start, end))
+        if is_needed and parts[0]:  # a damaged pickle is empty
+            found.names.update({record.name} & names)
+            numbers.update(_references_in(parts[0]))
+        else:
+            parts = [b""]
+        found.parcel.records.insert(0, record._replace(sizes=list(map(len, parts))))
+        found.parcel.parts[:0] = parts
+        end = start
+    return found
+
+
+def _references_in(data: Any) -> Iterator[int]:
+    instructions = (each for each in pickletools.genops(io.BytesIO(data)) if each[0].name != "FRAME")
+    for (_, argument, _), (opcode, _, _) in itertools.pairwise(instructions):
+        if opcode.name == "BINPERSID" and type(argument) is int:
+            yield argument
+
+
+def packed(unloaded: list[Unloaded]) -> Parcel:
+    """Return a parcel with the one value `UNLOADED`, without copying the data."""
+    buffers: list[pickle.PickleBuffer] = []
+    value = [
+        Unloaded(names, Parcel(parcel.records, list(map(pickle.PickleBuffer, parcel.parts))))
+        for names, parcel in unloaded
+    ]
+    data = pickle.dumps(value, 5, buffer_callback=buffers.append)
+    parts = [memoryview(data), *(buffer.raw() for buffer in buffers)]
+    return Parcel([Record(UNLOADED, list(map(len, parts)), [], b"")], parts)

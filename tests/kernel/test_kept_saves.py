@@ -1,0 +1,110 @@
+"""A worse save never replaces a better one, and no kernel is deleted without a warning."""
+
+import os
+import re
+import shutil
+import time
+
+import pytest
+from waiting import wait_until
+
+from lakeshore.cli import app
+from lakeshore.kernel.host import expiry
+from lakeshore.kernel.options import KernelFolder
+
+OLD = "class Loss: pass\nclass Table: pass"
+NEW = "class NewTable: pass\nTable = NewTable"
+NEEDS_FILE = """
+import numpy as np, tempfile
+class Model:
+    def __setstate__(self, state): vars(self).update(state, labels=open('labels.txt').read())
+rows, scratch = [{'id': n} for n in range(5000)], tempfile.TemporaryDirectory(dir='.')
+model, replaced = Model(), Model()
+model.weights, model.row, model.scratch, replaced.x = np.arange(300_000), rows[77], scratch, 1
+"""
+
+
+@pytest.fixture
+def install(tmp_path, monkeypatch):
+    """Replace the package `py-boosting` as pip would."""
+    packages = tmp_path / "site-packages"
+    monkeypatch.setenv("PYTHONPATH", str(packages), prepend=os.pathsep)
+
+    def install(version, source):
+        shutil.rmtree(packages, ignore_errors=True)
+        info = packages / f"py_boosting-{version}.dist-info"
+        info.mkdir(parents=True)
+        (info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: py-boosting\nVersion: {version}\n")
+        (info / "RECORD").write_text("boosting.py,,\n")
+        (packages / "boosting.py").write_text(f"__version__ = {version!r}\n{source}\n")
+
+    return install
+
+
+def test_everything_is_back_after_an_upgrade_and_a_downgrade(notebook, install):
+    install("1.8", OLD)
+    nb = notebook()
+    nb.ok("import boosting\ntable = boosting.Table()\nmodel = {'loss': boosting.Loss(), 'table': table}")
+    install("1.9", NEW)
+    nb.kill()
+    text = nb.run("later = 1").text
+    assert "model" in text
+    assert "py-boosting 1.8 (now py-boosting 1.9)" in text
+    (command,) = re.findall(r"%lakeshore kernel restore kept-\d+", text)
+    for _ in range(2):
+        nb.wait_until_saved()
+        nb.ok("later += 1")
+    install("1.8", OLD)
+    nb.kill()
+    assert nb.ok("len(model), later, 'table' in dir()") == "(2, 3, False)"
+    assert nb.run("%lakeshore kernel restore kept-1").error == "UsageError"
+    assert nb.ok("%lakeshore kernel restore", "model['table'] is table, 'later' in dir()") == "(True, False)"
+    nb.restart()
+    assert nb.ok(command, "model['table'] is table") == "True"
+
+
+def test_a_variable_that_fails_to_load_returns_when_the_cause_has_passed(notebook, folder):
+    nb = notebook()
+    nb.ok(NEEDS_FILE)
+    for _ in range(2):
+        nb.kill()
+        assert "model: FileNotFoundError" in nb.run("replaced = 2").text
+    (folder / "labels.txt").write_text("cat")
+    nb.kill()
+    assert nb.ok("int(model.weights[-1]), model.row, replaced") == "(299999, {'id': 77}, 2)"
+    assert nb.ok("import os\nos.path.isdir(scratch.name)") == "True"
+
+
+def age(days, *paths):
+    for path in paths:
+        os.utime(path, (time.time() - days * 86400,) * 2)
+
+
+def test_an_unused_kernel_is_only_deleted_well_after_a_warning(notebook, home, capsys):
+    old = notebook("old.ipynb")
+    old.ok("model = 1")
+    id = old.record.id
+    old.close()
+    assert app.run(["kernel", "stop", id]) == 0
+    folder = KernelFolder(home / "kernels" / id)
+    wait_until(lambda: not folder.address.exists())
+    nb = notebook()
+    age(90, folder.path, folder.inbox)
+
+    def survives():
+        age(90, folder.path)
+        expiry.delete_expired(folder.path.parent)
+        return folder.path.exists()
+
+    assert survives()
+    assert id in nb.run("1").text
+    assert f"kernel keep {id}" in nb.run("%lakeshore kernel list").text
+    age(13, folder.path / "warned")
+    assert survives()
+    assert app.run(["kernel", "keep", id]) == 0
+    age(15, folder.path / "warned")
+    assert survives()
+    nb.ok("%lakeshore kernel keep --all", f"%lakeshore kernel keep {id} --undo")
+    assert survives()
+    assert app.run(["kernel", "keep", id, "--all", "--undo"]) == 0
+    assert not survives()
