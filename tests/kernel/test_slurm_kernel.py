@@ -3,6 +3,7 @@
 import contextlib
 import pickle
 import shutil
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -71,6 +72,19 @@ def test_run_all_waits_for_the_allocation_which_ends_when_the_kernel_is_idle(lab
     until(lambda: not lab.jobs())
     until(lambda: not list(lab.agent.glob(f"logs/slurm-{allocation}[.-]*")))
     assert nb.ok(f"first, {ALLOCATION} > first") == f"({allocation}, True)"
+
+
+def test_files_on_the_node_keep_the_allocation_and_tab_requests_none(lab, on_cluster):
+    nb = on_cluster("--gres=gpu:1", idle=2)
+    data = nb.ok("import tempfile\ndata = tempfile.mkdtemp()\nopen(f'{data}/a.txt', 'w').close()\ndata")[1:-1]
+    (reason,) = until(lambda: [each for each in nb.survey().stays_for if data in each])
+    assert list(nb.survey().missing) == [reason]
+    nb.ok("data", "%lakeshore kernel stop")
+    until(lambda: not lab.jobs())
+    shutil.rmtree(data)
+    assert nb.client.complete("da", reply=True, timeout=SECONDS)["content"]["status"] == "aborted"
+    assert not lab.jobs()
+    assert reason in nb.run("pass").text
 
 
 def test_a_kernel_keeps_its_allocation_and_only_admits_the_token(lab, on_cluster):

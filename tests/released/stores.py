@@ -22,9 +22,6 @@ THIRD = FIRST / "49769ae"
 FOURTH = FIRST / "fa3eebf8"
 FIFTH = FIRST / "43802ecd"
 _COPY = re.compile(r"^(COPY [^\n]* FROM stdin;)\n(.*?)^\\\.\n", re.MULTILINE | re.DOTALL)
-_BOOK_FOLDER = b"/opt/released/t"
-_EXISTING_FOLDER = b"/tmp/./././././"
-"""The queued notebook of 43802ecd needs its directory. A copy gets one that exists, with the same length."""
 
 runs_stored_functions = pytest.mark.skipif(
     sys.version_info[:2] != (3, 11), reason="functions by value run in the Python they are from"
@@ -34,8 +31,7 @@ runs_stored_functions = pytest.mark.skipif(
 def sqlite(release: Path, folder: Path) -> str:
     """Return the path of a copy of the release's file in `folder`."""
     path = folder / "dispatch.sqlite"
-    data = gzip.decompress((release / "store.sqlite.gz").read_bytes())
-    path.write_bytes(re.sub(_BOOK_FOLDER + b"(?!/tmp)", _EXISTING_FOLDER, data))
+    path.write_bytes(gzip.decompress((release / "store.sqlite.gz").read_bytes()))
     if (release / "content.tar.gz").exists():
         content = folder / "dispatch.sqlite-content"
         content.mkdir()
@@ -51,7 +47,6 @@ def postgres(release: Path, folder: Path) -> str:
     from lakeshore.planes.postgres.migrate import migrate
 
     rest = gzip.decompress((release / "store.sql.gz").read_bytes()).decode()
-    rest = re.sub(f"{_BOOK_FOLDER.hex()}(?!{b'/tmp'.hex()})", _EXISTING_FOLDER.hex(), rest)
     with psycopg.connect(dsn, autocommit=True) as raw:
         while found := _COPY.search(rest):
             raw.execute(_without_commands_of_psql(rest[: found.start()]))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import contextlib
 import os
 import subprocess
 import sys
@@ -56,11 +57,25 @@ def test_it_prints_the_same_of_a_released_store(release, restore, tmp_path):
     assert today == recorded(release / "says.txt")
 
 
+@pytest.fixture
+def notebook_folder(release):
+    """A queued notebook needs the directory from which it was submitted. The earlier releases used /tmp."""
+    folder = Path("/opt/released/t" if release == FIFTH else "/tmp")
+    with contextlib.ExitStack() as stack:
+        for each in (*reversed(folder.parents), folder):
+            if not each.exists():
+                if not os.access(each.parent, os.W_OK):
+                    pytest.skip(f"needs the directory {folder}")
+                each.mkdir()
+                stack.callback(each.rmdir)
+        yield
+
+
 @pytest.mark.slow
 @runs_stored_functions
 @pytest.mark.parametrize("restore", KINDS)
 @each_release
-def test_released_workflows_are_finished(release, restore, tmp_path):
+def test_released_workflows_are_finished(release, restore, tmp_path, notebook_folder):
     today = printed(tmp_path, "workflows.py", "read", restore(release, tmp_path))
     assert [line for line in today if line.startswith("> ")] == recorded(release / "workflows.txt")
 

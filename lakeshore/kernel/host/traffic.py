@@ -217,7 +217,8 @@ class Traffic:
         self._ledger.commit(*cells)
 
     def fail_cells(self, name: str, text: str, before: float = float("inf")) -> None:
-        """Fail the first unfinished cell, and abort the others."""
+        """Fail the first unfinished cell of each page, and abort the others. A page only shows its own."""
+        told = set()
         cells = [cell for cell in self._ledger.unfinished() if cell.number < before]
         for cell in cells:
             assert cell.request is not None
@@ -225,7 +226,9 @@ class Traffic:
             self._ledger.facts.failed = cell.number
             if exchange.is_sent:
                 self._withdrawn.add(exchange.request.id)
-            is_first = cell is cells[0]
+            page = exchange.request.read("header").get("session")
+            is_first = page not in told
+            told.add(page)
             self._emit(
                 exchange.failure(name, text, cell.count) if is_first else exchange.ending(status="aborted")
             )
