@@ -18,9 +18,10 @@ FOLDER: Final = "/"
 UNLISTED: Final = "(not sent by lakeshore yet)"
 """The name of the placeholder that stands for the entries of a directory."""
 
-Kind = Literal["listed", "sent", "job's", "returned", "user's", "differs"]
+Kind = Literal["listed", "sent", "job's", "returned", "user's", "differs", "in use"]
 """What the host has: a placeholder, a copy, a copy that came with a job, the original of a downloaded file,
-a file in the directory of ``--cd`` that must stay, or a version that the user's machine lacks."""
+a file in the directory of ``--cd`` that must stay, a version that the user's machine lacks, or a file that
+was being written when the user's version was offered."""
 
 
 class Pair(NamedTuple):

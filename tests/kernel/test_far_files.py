@@ -1,5 +1,6 @@
 """The files of a kernel on a lab machine. `back` spells a path so that the cell's text does not name it."""
 
+import contextlib
 import os
 import signal
 
@@ -58,6 +59,34 @@ def test_cells_use_the_present_files(far_notebook, folder, far_folder):
     (far_folder / ".lakeshore-draft").rename(far_folder / "model.bin")
     nb.read_until(last, lambda seen: "including model.bin" in seen.text)
     assert "model.bin" not in nb.run("1").text
+
+
+def test_an_edit_does_not_replace_what_a_cell_is_writing(far_notebook, folder, far_folder):
+    nb = far_notebook()
+    nb.ok(
+        "import os, subprocess, time\n"
+        "program = subprocess.Popen('cat > piped', shell=True, stdin=-1, bufsize=0)"
+    )
+    cell = nb.send(
+        "def add(line):\n    program.stdin.write(line)\n"
+        "    with open('reopened', 'ab') as file: file.write(line)\n"
+        "add(b'1')\nwhile not os.path.exists('go'): time.sleep(0.1)\nadd(b'2')\nprogram.communicate()"
+    )
+    names = ["piped", "reopened"]
+
+    def have_arrived(text):
+        with contextlib.suppress(FileNotFoundError):
+            return all((folder / name).read_text() == text for name in names)
+
+    wait_until(lambda: have_arrived("1"), timeout=120)
+    write(folder, dict.fromkeys(names, "mine"))
+    nb.read_until(cell, lambda seen: all(name in seen.text for name in names))
+    write(folder, {"go": ""})
+    nb.wait(cell)
+    wait_until(lambda: have_arrived("12"), timeout=120)
+    assert [(folder / f".changed-{name}").read_text() for name in names] == ["mine", "mine"]
+    write(folder, {"reopened": "edited"})
+    assert nb.ok("open('reopened').read()") == "'edited'"
 
 
 def test_c_code_finds_files_at_computed_paths(far_notebook, folder, far_folder):

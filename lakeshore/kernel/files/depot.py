@@ -15,7 +15,19 @@ from typing import Any, Final
 from lakeshore.ids import new_id
 from lakeshore.kernel.files.chunks import Drafts, Part, read_chunk
 from lakeshore.kernel.files.pruning import prune_host, read_index, without_pruning
-from lakeshore.kernel.files.records import READY, Change, Chunk, Demand, Offer, is_file, size_in, time_in
+from lakeshore.kernel.files.records import (
+    IN_USE,
+    READY,
+    UNSEEN,
+    Change,
+    Chunk,
+    Demand,
+    Offer,
+    is_file,
+    size_in,
+    time_in,
+)
+from lakeshore.kernel.files.writers import Writers, main_file_of
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.packets import packed, unpacker
 from lakeshore.planes.place import short_id
@@ -39,6 +51,7 @@ _STAYS: Final = (
     "{} is gone from your machine, but the kernel still finds what did not come from there. To delete that "
     "too, run `!rm -r PATH`."
 )
+_STILL_WRITTEN: Final = "{} is gone from your machine, but stays on the host, which is writing it."
 _NEWER: Final = (
     "the kernel uses the host's version of {}, which is newer than yours. To use yours, save it again. To "
     "download the host's: %lakeshore kernel fetch PATH"
@@ -63,7 +76,7 @@ class Depot:
     """
 
     def __init__(self, home: Path, id: str, directory: str, local: list[str]) -> None:
-        kernel = KernelFolder(home / "kernels" / id)
+        self._kernel = kernel = KernelFolder(home / "kernels" / id)
         kernel.create()
         self._state = home / "work" / STATE
         self._state.mkdir(parents=True, exist_ok=True)
@@ -98,6 +111,7 @@ class Depot:
         if not self._folder.exists():  # this must not pass for the deletion of each file
             sys.exit(f"{self._folder} has been removed")
         self._of_jobs = read_ledger(self._state)
+        self._writers = Writers(self._kernel, self._copies)
 
     def _is_of_job(self, path: str) -> bool:
         copy = self._of_jobs.get(path)
@@ -178,16 +192,17 @@ class Depot:
             self._index.known.pop(path, None)
             pair = pairs[path]
             adopt_written(path)
+            is_in_use = self._is_in_use(path)
             with contextlib.suppress(OSError):
                 if pair.far == FOLDER and pair.kind != "user's":
                     Path(path, UNLISTED).unlink(missing_ok=True)
                     shutil.rmtree(f"{path}/__pycache__", ignore_errors=True)
                     Path(path).rmdir()
-                elif pair.kind not in ("user's", "differs") and state_of(path) == pair.far:
+                elif pair.kind not in ("user's", "differs") and state_of(path) == pair.far and not is_in_use:
                     Path(path).unlink()
             if os.path.lexists(path):
-                if os.path.dirname(path) not in gone:
-                    demand.remarks[self._name_of(path)] = _STAYS
+                if os.path.dirname(path) not in gone and main_file_of(path) == path:
+                    demand.remarks[self._name_of(path)] = _STILL_WRITTEN if is_in_use else _STAYS
                 left[path] = Pair(ABSENT, pair.far, "user's" if pair.kind == "user's" else "differs")
         self._copies.record(left)
 
@@ -210,11 +225,22 @@ class Depot:
         pair = self._copies.pairs.get(path)
         has_data = far != ABSENT and not is_placeholder(path)
         is_copy = pair is not None and pair.far == far and pair.kind in ("sent", "job's", "returned")
-        if has_data and pair is not None and pair.local == version and not (is_copy and pair.kind == "job's"):
+        is_due = pair is not None and pair.far == far and pair.kind in ("job's", "in use")
+        if has_data and pair is not None and pair.local == version and not is_due:
             return pair
+        is_users = (
+            self._is_users
+            and has_data
+            and (pair is None or pair.kind == "user's")
+            and not self._is_of_job(path)
+        )
+        is_equal = version.startswith(f"{far} ")
+        if not is_users and self._is_in_use(path):
+            if is_equal:
+                return Pair(version, far, "returned")
+            demand.remarks[name] = IN_USE
+            return self._postponed(path, version)
         if has_data and not is_copy and not self._is_of_job(path):
-            is_users = self._is_users and (pair is None or pair.kind == "user's")
-            is_equal = version.startswith(f"{far} ")
             if not is_equal and Path(path).stat().st_size == size_in(version):
                 if not offer.wanted.get(name):
                     demand.unsure.extend({name} & offer.wanted.keys())
@@ -246,8 +272,18 @@ class Depot:
             self._replaceable[path] = state_of(path)
         return None if stays else Pair(version, state_of(path), "listed")
 
+    def _is_in_use(self, path: str) -> bool:
+        return self._writers.has(path) and not is_placeholder(path)
+
+    def _postponed(self, path: str, version: str) -> Pair:
+        """Return the pair of a file in use. If the host changes it, the user's version is set aside."""
+        pair = self._copies.pairs.get(path)
+        far = UNSEEN if pair is None or pair.kind == "differs" else pair.far
+        return Pair(version, far if os.path.lexists(path) else ABSENT, "in use")
+
     def write(self, chunks: list[list[Any]]) -> dict[str, str]:
-        """Store parts of the demanded files, and return further `Demand.problems`."""
+        """Store parts of the demanded files, and return further `Demand.problems` or `IN_USE`."""
+        self._writers = Writers(self._kernel, self._copies)
         problems = {}
         pairs = {}
         for chunk in map(Chunk._make, chunks):
@@ -257,7 +293,11 @@ class Depot:
                 if draft is None:
                     continue
                 adopt_written(path)
-                if self._replaceable.pop(path, None) == state_of(path) or self._is_of_job(path):
+                if self._is_in_use(path):  # it was opened during the upload
+                    problems[chunk.name] = IN_USE
+                    pairs[path] = self._postponed(path, chunk.version)
+                    draft.unlink()
+                elif self._replaceable.pop(path, None) == state_of(path) or self._is_of_job(path):
                     pair = Pair(chunk.version, state_of(draft), "sent")
                     draft.replace(path)
                     pairs[path] = pair

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import pexpect  # type: ignore[import-untyped]
 
+from lakeshore.kernel.files.writers import leave_mark
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.shipping import kernel_guard
@@ -34,6 +35,7 @@ def guard_files(kernel: Any, options: KernelOptions, keeper: KeeperLink) -> None
         return is_completing or accesses.is_unobserved() or accesses.is_in_background()
 
     def after_cell(result: Any) -> None:
+        leave_mark(folder, is_running=False)
         error = result and result.error_in_exec
         if isinstance(error, Exception):  # a library may have tried to open a placeholder in C
             with contextlib.suppress(Exception):
@@ -55,8 +57,10 @@ def guard_files(kernel: Any, options: KernelOptions, keeper: KeeperLink) -> None
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [startup, os.environ.get("PYTHONPATH")]))
     os.environ[sitecustomize.SCRIPT] = kernel_guard.__file__
     os.environ[VARIABLE] = str(folder)
+    leave_mark(folder, is_running=False)
     guard = Guard(str(folder), is_exempt)
     guard.install()
     pexpect.spawn.__init__ = spawn_with_files  # IPython's `!command` raises no audit event
     kernel.shell.events.register("pre_execute", guard.begin_cell)
+    kernel.shell.events.register("pre_run_cell", lambda _: leave_mark(folder, is_running=True))
     kernel.shell.events.register("post_run_cell", after_cell)

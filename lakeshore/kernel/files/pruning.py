@@ -1,4 +1,4 @@
-"""Measure and limit the space that the files of kernels take, on the host and on the user's machine."""
+"""Measure and limit the space that the files of kernels take on the host."""
 
 from __future__ import annotations
 
@@ -23,8 +23,6 @@ from lakeshore.worker.os_process import NOTEBOOK_FOLDERS
 _LOCK: Final = "kernel-copies.lock"
 _STAMP: Final = "kernel-copies.pruned"
 _PAUSE_SECONDS: Final = 86400.0
-_OUTPUT_BYTES: Final = 1024**3
-_OUTPUT_FILES: Final = 5000
 
 
 def read_index(file: Path) -> Index:
@@ -95,31 +93,3 @@ def _remove_copy(path: str, copies: KernelCopies) -> None:
             Path(path).rmdir()
         elif copies.is_copy(path):
             Path(path).unlink()
-
-
-def bytes_in(folder: Path) -> int:
-    """Return the size of all files below a directory."""
-    return sum(found.st_size for found in _files_in(folder).values())
-
-
-def _files_in(folder: Path) -> dict[Path, os.stat_result]:
-    """Return the status of each file below a directory, which another process may be pruning."""
-    files = {}
-    for parent, _, names in os.walk(folder):
-        for name in names:
-            with contextlib.suppress(OSError):
-                files[Path(parent, name)] = Path(parent, name).lstat()
-    return files
-
-
-def prune_outputs(folder: Path) -> None:
-    """Delete the files that were moved to a directory first, until it is within the limits."""
-    files = _files_in(folder)
-    n_bytes = 0
-    for n, path in enumerate(sorted(files, key=lambda path: -files[path].st_ctime_ns)):
-        n_bytes += files[path].st_size
-        if n_bytes > _OUTPUT_BYTES or n >= _OUTPUT_FILES:
-            with contextlib.suppress(OSError):
-                path.unlink()
-                for parent in path.relative_to(folder).parents[:-1]:
-                    (folder / parent).rmdir()

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-import shutil
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
-from lakeshore.kernel.client.records import kernels_folder
 from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.files.chunks import Drafts, batches
-from lakeshore.kernel.files.pruning import bytes_in, prune_outputs
-from lakeshore.kernel.files.records import Change, Chunk, size_in, time_in, version_of
+from lakeshore.kernel.files.records import UNSEEN, Change, Chunk, size_in, time_in, version_of
 from lakeshore.kernel.files.sender import Progress, Sender, sentences
 from lakeshore.shipping.kernel_copies import FOLDER, Pair
 from lakeshore.shipping.kernel_guard import is_within
+from lakeshore.shipping.removed import RECENT_SECONDS, bytes_in, prune_outputs, removed_folder, set_aside
 from lakeshore.shipping.returned import ABSENT, SMALL_BYTES, SMALL_TOTAL_BYTES, free_name
 from lakeshore.shipping.written_files import is_returnable
 from lakeshore.text import size
@@ -29,8 +27,6 @@ _OUTSIDE: Final = (
 _EDITED: Final = f"the kernel wrote {{}}, but your version differs and was kept. To replace it, {_FETCH}"
 _SET_ASIDE: Final = "your earlier version of {} was kept, with .changed- in front of its name."
 _NOT_REMOVED: Final = "{} was removed on the host. Your version differs, so it was kept."
-_RECENT_SECONDS: Final = 3 * 86400.0
-"""A cluster's purge of old files looks like a deletion by a cell, but spares files that are this recent."""
 
 
 class Receiver:
@@ -48,8 +44,8 @@ class Receiver:
         self._sender = sender
         self._folder = sender.tree.folder
         self._drafts = Drafts(id)
-        self._removed = kernels_folder().with_name("removed") / id
-        self._outputs = self._removed.with_name("outputs") / id
+        self._removed = removed_folder(id, of_outputs=False)
+        self._outputs = removed_folder(id, of_outputs=True)
         self._filled: set[Path] = set()
         self._say = say
         self._seen: set[Change] = set()
@@ -161,7 +157,7 @@ class Receiver:
                 path.rmdir()
         elif not self._is_replaceable(change):
             self._remarks[change.name] = _NOT_REMOVED
-        elif change.kind == "returned" and time_in(change.local) / 1e9 > time.time() - _RECENT_SECONDS:
+        elif change.kind == "returned" and time_in(change.local) / 1e9 > time.time() - RECENT_SECONDS:
             if not self._outputs.exists():  # a trainer keeps removing its old checkpoints
                 self._remarks[change.name] = (
                     f"the host no longer has {{}}. Your copy is in {self._outputs} for a while."
@@ -175,9 +171,7 @@ class Receiver:
         if not self._filled:
             prune_outputs(self._outputs.parent)
         self._filled.add(folder)
-        kept = folder / name.replace("../", "^/")
-        kept.parent.mkdir(parents=True, exist_ok=True)
-        shutil.move(self._folder / name, free_name(kept) if kept.exists() else kept)
+        set_aside(self._folder, name, folder)
 
     def _settle(self, change: Change, most_bytes: int) -> Pair | None:
         """Return the outcome of a change, or None if the file should be downloaded."""
@@ -193,7 +187,8 @@ class Receiver:
         elif not self._is_replaceable(change):
             self._remarks[change.name] = _EDITED
             if version_of(path) != change.local:  # the next offer decides which version the kernel uses
-                return Pair(change.local, change.far, "differs")
+                is_newer = time_in(change.far) > time_in(version_of(path))
+                return Pair(change.local, UNSEEN if is_newer else change.far, "differs")
         elif size_in(change.far) <= most_bytes:
             return None
         else:
@@ -235,7 +230,7 @@ class Receiver:
 
     def _make_room(self, path: Path, change: Change) -> None:
         """Keep a local version that the host has never had."""
-        if path.exists() and (change.kind == "listed" or not self._is_replaceable(change)):
+        if path.exists() and (change.kind in ("listed", "in use") or not self._is_replaceable(change)):
             path.rename(free_name(path))
             self._remarks[change.name] = _SET_ASIDE
 

@@ -12,6 +12,13 @@ from lakeshore.shipping.returned import ABSENT
 
 READY: Final = "depot"
 BATCH_FILES: Final = 2000
+UNSEEN: Final = "unseen"
+"""A `Pair.far` that equals no state, so that the host's file still counts as changed."""
+IN_USE: Final = (
+    "the host is writing {}, so your version was not sent. It follows when the host has finished, unless the "
+    "host's version has changed."
+)
+"""The remark about a file that must be offered again."""
 
 
 def version_of(path: str | os.PathLike[str]) -> str:

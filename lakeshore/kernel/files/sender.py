@@ -11,7 +11,7 @@ from typing import Final
 from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.files.chunks import batches, read_chunk
 from lakeshore.kernel.files.naming import Named, Naming
-from lakeshore.kernel.files.records import Demand, Offer, is_file, size_in, version_of
+from lakeshore.kernel.files.records import IN_USE, Demand, Offer, is_file, size_in, version_of
 from lakeshore.kernel.files.tree import Tree, parent_of
 from lakeshore.locks import RLock
 from lakeshore.planes.ssh.packages import Environment, walk
@@ -81,6 +81,7 @@ class Sender:
         self._unnamed: set[str] = set()
         self._announced: set[str] = set()
         self._left: set[str] = set()
+        self._postponed: set[str] = set()
         self._private: set[str] = set()
         self._problems: dict[str, str] = {}
         self._packages: dict[str, str] = {}
@@ -200,6 +201,7 @@ class Sender:
             self._announced.add(name)
         files = {name for name in named.files if name != self.notebook and is_file(tree.reach(name))}
         tree.changed |= (files - self._wanted - self._unnamed) | (files & self._problems.keys())
+        tree.changed |= self._postponed
         new = files - self._wanted
         self._wanted |= files
         if not tree.changed:
@@ -260,13 +262,14 @@ class Sender:
         folder = self.tree.folder
         demand = Demand(*self._channel.call("offer", *offer))
         self._problems |= demand.problems
+        self._postponed -= {name for name in offer.versions if demand.remarks.get(name) != IN_USE}
         sizes = {
             name: size_in(offer.versions[name]) for name in sorted(demand.starts) if name in offer.wanted
         }
         new = {name: sizes[name] for name in sizes.keys() - self._announced - self._unnamed}
         self._announced.update(new)
         for text in (
-            *sentences(demand.remarks),
+            *sentences(self._postpone(demand.remarks)),
             *(text for _, text in announcements(folder, new, self._host)),
         ):
             self._say(text)
@@ -287,8 +290,15 @@ class Sender:
                 else:
                     chunks.append(chunk)
                     n_bytes -= len(chunk.data)
-            self._problems |= self._channel.call("write", chunks)
+            self._problems |= self._postpone(self._channel.call("write", chunks))
         return [name for name in demand.unsure if name in offer.wanted]
+
+    def _postpone(self, texts: Mapping[str, str]) -> dict[str, str]:
+        """Name the files that are `IN_USE` once, and return the texts about the other files."""
+        if new := {name for name, text in texts.items() if text == IN_USE} - self._postponed:
+            self._postponed |= new
+            self._say(IN_USE.format(some(sorted(new))))
+        return {name: text for name, text in texts.items() if text != IN_USE}
 
 
 def _is_private(name: str) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lakeshore.kernel.files.pruning import bytes_in, sent_bytes
+from lakeshore.kernel.files.pruning import sent_bytes
 from lakeshore.kernel.host import expiry, inbox, recovery
 from lakeshore.kernel.host.address import Address
 from lakeshore.kernel.host.journal import Journal
@@ -20,6 +20,7 @@ from lakeshore.kernel.messages import Message
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.packets import ORDERS, Request, packed
 from lakeshore.kernel.saving.head import latest
+from lakeshore.shipping.removed import bytes_in
 
 
 class Survey(NamedTuple):

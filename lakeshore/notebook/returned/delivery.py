@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -16,6 +17,7 @@ from lakeshore.notebook.run.notes import Remark
 from lakeshore.operations.stored import Written
 from lakeshore.planes.contract import JobRow
 from lakeshore.planes.host_files import AgentFiles, OwnFiles
+from lakeshore.shipping.removed import RECENT_SECONDS, prune_outputs, removed_folder, set_aside
 from lakeshore.shipping.returned import (
     SMALL_BYTES,
     SMALL_TOTAL_BYTES,
@@ -37,6 +39,8 @@ _PENDING: Final = (
     "wrote {names} on the host, to be downloaded when a cell uses it. To download now: %lakeshore fetch {id}"
 )
 _REMOVED: Final = "removed {names}"
+_MOVED: Final = "removed {names}. Your copy is in {removed}"
+_OUTPUT_MOVED: Final = "removed {names}. Your copy is in {outputs} for a while"
 _SET_ASIDE: Final = (
     "the job replaced {names}, of which it had not been sent your version. That version was kept, with "
     ".changed- in front of its name"
@@ -124,6 +128,8 @@ class Delivery:
         self._submitted_at = submitted_at
         self._names = defaultdict[str, list[str]](list)  # by the note that names them
         self._problems: dict[str, str] = {}
+        self._removed = removed_folder(job.origin.job, of_outputs=False)
+        self._outputs = removed_folder(job.origin.job, of_outputs=True)
 
     def run(self) -> list[str]:
         """Update the local files, and return the notes for the user."""
@@ -173,10 +179,21 @@ class Delivery:
         elif self._job.local(name, None) == "own":
             self._names[_NOT_REMOVED].append(name)
             return
-        elif os.path.lexists(path):
+        elif path.exists():
+            self._set_aside(name)
+        elif os.path.lexists(path):  # it was never downloaded
             path.unlink()
             self._names[_REMOVED].append(name)
         self._returned.note(name, self._job.origin)
+
+    def _set_aside(self, name: str) -> None:
+        project = self._returned.project
+        is_recent = (project / name).stat().st_mtime > time.time() - RECENT_SECONDS
+        is_output = is_recent and self._returned.is_unchanged(name)
+        if is_output and not self._names[_OUTPUT_MOVED]:
+            prune_outputs(self._outputs.parent)
+        set_aside(project, name, self._outputs if is_output else self._removed)
+        self._names[_OUTPUT_MOVED if is_output else _MOVED].append(name)
 
     def _create(self, name: str) -> None:
         if not _is_outside(name) and not self._job.has_arrived(name):
@@ -229,9 +246,13 @@ class Delivery:
 
     def _notes(self) -> Iterator[str]:
         id = self._job.origin.job
-        for text in (_WROTE, _PENDING, _REMOVED):
+        for text in (_WROTE, _PENDING, _REMOVED, _MOVED, _OUTPUT_MOVED):
             if self._names[text]:
-                yield Remark(text.format(names=some(self._names[text]), id=id))
+                yield Remark(
+                    text.format(
+                        names=some(self._names[text]), id=id, removed=self._removed, outputs=self._outputs
+                    )
+                )
         for text in (_SET_ASIDE, _EDITED, _NOT_REMOVED, _OUTSIDE):
             if self._names[text]:
                 yield text.format(names=some(self._names[text]), id=id)

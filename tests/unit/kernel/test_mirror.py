@@ -4,6 +4,7 @@ import contextlib
 import os
 import shlex
 import shutil
+import sqlite3
 import subprocess
 import sys
 from collections import Counter
@@ -17,6 +18,7 @@ from lakeshore.kernel.files.receiver import Receiver
 from lakeshore.kernel.files.sender import Sender
 from lakeshore.planes.ssh.address import LOCAL, SshAddress
 from lakeshore.planes.ssh.command import Ssh
+from lakeshore.shipping import removed
 from lakeshore.shipping.host_copies import Copies
 from lakeshore.shipping.kernel_copies import UNLISTED, KernelCopies
 from lakeshore.shipping.shipment import Shipment
@@ -176,6 +178,64 @@ def test_changes_come_back_without_destroying_local_work(start, near, far, home)
     assert [(far / name).read_text() for name in ("both", ".changed-both")] == ["edited", "host"]
     assert kernel.receiver.fetch(["../data/b*"], print) == ["../data/b.csv"]
     assert (near / "../data/b.csv").read_text() == "host"
+
+
+@pytest.mark.parametrize("mode", ["wal", "delete", "persist"])
+@pytest.mark.parametrize("statement", ["select * from t", "insert into t values (9)"])
+def test_an_open_database_keeps_its_commits(start, near, far, mode, statement):
+    def query(path, text="select * from t"):
+        with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as other:
+            return other.execute(text).fetchall()
+
+    kernel = start()
+    with contextlib.closing(sqlite3.connect(far / "a.db")) as db:
+        db.executescript(f"pragma journal_mode = {mode}; create table t as select 1")
+        kernel.collect()
+        query(near / "a.db", statement)
+        for n in (2, 3):
+            kernel.cell()
+            db.executescript(f"insert into t values ({n})")
+            kernel.collect()
+    kernel.cell()
+    kernel.collect()
+    assert query(far / "a.db") == query(near / "a.db") == [(1,), (2,), (3,)]
+    if "insert" in statement:
+        assert query(near / ".changed-a.db") == [(1,), (9,)]
+
+
+def test_an_edit_waits_until_the_file_is_closed(start, near, far):
+    write(near, {"edited": "old", "deleted": "old"})
+    kernel = start()
+    with (far / "edited").open("a"), (far / "deleted").open("a"):
+        write(near, {"edited": "mine"})
+        (near / "deleted").unlink()
+        kernel.collect()
+        kernel.collect()
+        assert contents(far) == {"edited": "old", "deleted": "old"}
+        assert len(kernel.said) == 2
+    kernel.cell()
+    assert (far / "edited").read_text() == "mine"
+
+
+def test_a_file_that_is_opened_during_its_upload_stays(start, near, far):
+    write(near, {"log": "old"})
+    kernel = start()
+    write(near, {"log": "mine"})
+    opened = []
+    kernel.sender.send_for("", lambda text: opened.append((far / "log").open("a")))
+    with opened[0] as file:
+        file.write(" and new")
+    kernel.collect()
+    assert contents(near) == {"log": "old and new", ".changed-log": "mine"}
+
+
+def test_a_late_edit_does_not_replace_what_the_host_wrote_after_it(start, near, far):
+    write(near, {"log": "1"})
+    kernel = start()
+    os.utime(near / "log", (1, 1))
+    write(far, {"log": "12"})
+    kernel.collect()
+    assert (contents(near), contents(far)) == ({"log": "1"}, {"log": "12"})
 
 
 def test_a_wiped_host_removes_nothing_here(start, near, far):
@@ -343,7 +403,7 @@ def test_the_record_is_shortened_under_its_readers(start, near, far, home):
 
 
 def test_only_recent_outputs_are_dropped_from_the_removed_files(start, near, far, home, monkeypatch):
-    monkeypatch.setattr(pruning, "_OUTPUT_BYTES", 0)
+    monkeypatch.setattr(removed, "_OUTPUT_BYTES", 0)
     write(near, {"notes": "1"})
     kernel = start()
     write(far, dict.fromkeys(["purged", "step-1/a", "step-2/a"], "1"))

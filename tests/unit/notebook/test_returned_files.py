@@ -54,7 +54,7 @@ def local_files():
     return {path.name: path.read_text() for path in Path().iterdir()}
 
 
-def test_local_work_is_never_destroyed(job):
+def test_local_work_is_never_destroyed(job, home):
     for name in ("sent", "unsent", "removed", "unknown", ".changed-unsent"):
         Path(name).write_text(name)
     sent = {"files": {name: content_name(name) for name in ("sent", "removed")}, "at": time.time()}
@@ -65,6 +65,8 @@ def test_local_work_is_never_destroyed(job):
     assert all(name in notes for name in ("unsent", "edited", "unknown"))
     expected = {"sent": "new", "unsent": "new", "edited": "edited", "unknown": "unknown"}
     assert local_files() == expected | {".changed-unsent": ".changed-unsent", ".changed-2-unsent": "unsent"}
+    assert (home / "removed/1/removed").read_text() == "removed"
+    assert str(home / "removed/1") in notes
 
     Path("sent").unlink()
     bring_back(ROW, stored, sent)
