@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dis
 import functools
+import re
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -18,6 +19,10 @@ _ITERATIONS: Final = ("LIST_EXTEND", "GET_ITER")
 _JOINS: Final = frozenset({"join", "joinpath", "Path", "PurePath"})
 _TAKE_LABELS: Final = frozenset({"drop", "groupby", "set_index", "sort_values", "title", "xlabel", "ylabel"})
 """Common methods to which a word is a label, and not the name of a directory."""
+_TAKE_TEXT: Final = frozenset({"replace", "split", "strip", "lstrip", "rstrip", "startswith", "endswith"})
+"""Methods to which ``..`` is punctuation."""
+_HERE: Final = r"(?:cwd|getcwd|abspath \.|Path(?: \.)? (?:resolve|absolute))(?: resolve| absolute)?"
+"""The words of an expression for the working directory."""
 _LOOKUPS: Final = ("_SUBSCR", "COMPARE_OP", "CONTAINS_OP")
 _SEQUENCES: Final = ("BUILD_LIST", "BUILD_SET")
 _NULL_FOLLOWS_FUNCTION: Final = sys.version_info >= (3, 13)
@@ -36,11 +41,14 @@ class Literals:
         Those of them that continue something, as in ``root / "data"`` or ``os.path.join(root, "data")``.
     lists : list
         The strings of each list, tuple or set.
+    parents : set of str
+        The directories above that are written without dots, such as ``..`` for ``Path.cwd().parent``.
     """
 
     values: set[str] = field(default_factory=set)
     appended: set[str] = field(default_factory=set)
     lists: list[list[str]] = field(default_factory=list)
+    parents: set[str] = field(default_factory=set)
 
 
 @functools.lru_cache(maxsize=2048)
@@ -72,6 +80,9 @@ def _sort(steps: Sequence[dis.Instruction], of_user: frozenset[str], found: Lite
             # It may be a plain attribute before a path, as in `plot(config.title, "data/a.csv")`.
             arguments = _direct(steps, _arguments(steps, index))
             words.update(each for each in arguments if str(steps[each].argval).isidentifier())
+        elif name in _TAKE_TEXT and step.opname in ATTRIBUTE_LOADS:
+            arguments = _direct(steps, _arguments(steps, index))
+            words.update(each for each in arguments if steps[each].argval == "..")
         elif name in ("append", "insert") and _name_loaded(steps[index - 1]) == "path":
             imported_from.update(_arguments(steps, index))
         elif step.opname in _SEQUENCES:  # a list of one or two items is not stored as one constant
@@ -80,6 +91,7 @@ def _sort(steps: Sequence[dis.Instruction], of_user: frozenset[str], found: Lite
                 listed.update(items)
                 _add_list(tuple(steps[item].argval for item in items), of_user, found)
 
+    found.parents |= _parents_in([step for index, step in enumerate(steps) if index not in imported_from])
     skipped = listed | words
     for index, step in enumerate(steps[:-1]):
         consumer = steps[index + 1]
@@ -97,6 +109,19 @@ def _sort(steps: Sequence[dis.Instruction], of_user: frozenset[str], found: Lite
             if index in joined or _operator(consumer) in ("/", "+", "/=", "+="):
                 found.appended.add(text)
     found.values.update(of_user.intersection(step.argval for step in steps if step.opname == "RETURN_CONST"))
+
+
+def _parents_in(steps: Sequence[dis.Instruction]) -> set[str]:
+    """Return `Literals.parents`, from the names and constants in the order of the source."""
+    named = (step.argval for step in steps if step.opname.startswith(("LOAD_", "STORE_")))
+    words = (word for each in named for word in (each if type(each) is tuple else [each]))
+    text = " ".join(str(word) or "." for word in words if type(word) is str or word in range(10))
+    variables = set(re.findall(rf"\b{_HERE} (\w+)", text)) - {"parent", "parents"}
+    here = rf"\b(?:{'|'.join([_HERE, *variables])})(?!\w)"
+    upward = re.findall(rf"{here}(?: parent\b)+|(?:dirname (?:os )?(?:path )?)+{here}|(?:os pardir ?)+", text)
+    levels = {len(re.findall(r"\b(?:parent|dirname|pardir)\b", each)) for each in upward}
+    levels.update(int(index) + 1 for index in re.findall(rf"{here} parents (\d)", text))
+    return {"/".join([".."] * level) for level in levels if level}
 
 
 def _parts_of_path(steps: Sequence[dis.Instruction], first: int, components: set[int]) -> list[int]:

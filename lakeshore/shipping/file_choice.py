@@ -90,6 +90,8 @@ class FileChooser:
         examined: set[str] = set()
         while True:
             mentions.add_variables_named()
+            if self.history is None:  # any other job asks for exactly the files that it needs there
+                mentions.add_values(mentions.parents)
             self.bases |= self._bases_of(mentions)
             # The search enters a limited number of directories, so those of data come last.
             for texts in (mentions.strings.paths & mentions.texts | self.wanted.paths, mentions.texts):

@@ -49,6 +49,8 @@ class Mentions:
         The strings and paths that may name a file.
     strings : Strings
         Where they stand.
+    parents : set of str
+        See `Literals`.
     modules : dict
         The path and source of each of the user's modules, or None and b"" for a namespace package.
     """
@@ -56,6 +58,7 @@ class Mentions:
     def __init__(self, folder: Path, *, is_separate: bool = False, import_path: Iterable[str] = ()) -> None:
         self.texts: set[str] = set()
         self.strings = Strings()
+        self.parents: set[str] = set()
         self.modules: dict[str, list[Any]] = {}
         self._first = [str(folder), *import_path]
         self._is_separate = is_separate
@@ -132,6 +135,7 @@ class Mentions:
         for text in filter(_is_short_text, literals.values):
             self._add_text(text)  # it may be joined from several
             self.strings.add_written(text)
+        self.parents |= literals.parents
         self.strings.appended |= literals.appended
         self.strings.literal_lists += literals.lists
         for pattern in bytecode.strings_passed_to(code, "rglob"):

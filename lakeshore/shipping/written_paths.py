@@ -185,6 +185,10 @@ class WrittenPaths:
                     name = posixpath.normpath(f"{base}/{end}")
                     names.add(name)
                     is_found = is_found or os.path.lexists(f"{self.folder}/{name}")
+        if self.history is None and self._parents:  # any function may join them, as in `load("..", "data")`
+            words = self._whole.union(*map(self._relative, self.strings.literal_lists))
+            ends = {word for word in words if not word.startswith(("..", "*"))}
+            names.update(posixpath.normpath(f"{base}/{end}") for base in self._parents for end in ends)
         return {name for name in names if _has_name(name) and not self._holds_the_project(name)}
 
     def _holds_the_project(self, name: str) -> bool:
@@ -231,7 +235,7 @@ class WrittenPaths:
         strings = Strings(appended=texts, literals=texts)
         for text in texts:
             strings.add_written(text)
-        return WrittenPaths(self.folder, strings, self.made_relative)
+        return WrittenPaths(self.folder, strings, self.made_relative, history=())
 
     @functools.cached_property
     def _typed_patterns(self) -> set[str]:

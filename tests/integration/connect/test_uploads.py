@@ -45,6 +45,18 @@ def test_words_in_data_send_no_files(study, lab):
     assert is_on_host(lab, public) and not is_on_host(lab, private)
 
 
+def test_a_submitted_job_gets_what_it_joins_to_a_parent_directory(study):
+    study.write({f"../{name}/{name}.csv": name for name in "abcd"})
+    study.ok(
+        "from pathlib import Path\nROOT, TOP = '..', Path.cwd().parent\n"
+        "def load(*parts): return [path.read_text() for path in Path(*parts).glob('*.csv')]"
+    )
+    listing = "[path.read_text() for path in (Path.cwd().parent / 'd').glob('*.csv')]"
+    for expression in ("load('..', 'a')", "load(ROOT, 'b')", "load(TOP, 'c')", listing):
+        study.ok(f"%%lakeshore submit gpu -w -r found\n{expression}")
+        assert study.value("found") == study.value(expression)
+
+
 def test_a_cell_gets_the_outside_files_that_it_opens(study, lab):
     private = uuid.uuid4().hex
     study.write({"../notes.txt": "n", "../data/cat": "c", "../data/salaries.bin": private, "../odd/1": "o"})
