@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import ast
+import atexit
 import contextlib
+import gc
 import linecache
+import os
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final, TypedDict
 
@@ -17,6 +21,7 @@ from IPython.core.displaypub import DisplayPublisher
 from IPython.core.interactiveshell import InteractiveShell
 from traitlets.config import Config
 
+from lakeshore.analysis.bytecode import globals_read
 from lakeshore.cells.ending import generated_in, variables_in
 from lakeshore.cells.request import Cell, CellSource, sources_of
 from lakeshore.cells.resume.tracebacks import without_wrappers
@@ -169,17 +174,31 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
         self.is_quiet = cell["is_quiet"]
         self.compile.next_name = cell["file"]
         self.compile.flags = cell["flags"]
+        n_handlers = atexit._ncallbacks()
         with self._shown_warnings.continued():
             result = self.run_cell(cell["code"])
+        if atexit._ncallbacks() > n_handlers and ("atexit" in cell["code"] or "atexit" in self.user_ns):
+            self._keep_for_exit()
         error: BaseException | None = result.error_before_exec or result.error_in_exec
         if error is None and self.traceback:
             sys.stderr.write("\n".join([*self.traceback, ""]))
         return error
 
+    def _keep_for_exit(self) -> None:
+        """Give the cell's exit handlers their globals and directory. The latest handler runs first."""
+        functions = [each for each in gc.get_referrers(self.user_ns) if type(each) is FunctionType]
+        names = {name for each in functions for name in globals_read(each.__code__)}
+        atexit.register(
+            self.user_ns.update, {name: self.user_ns[name] for name in names & self.user_ns.keys()}
+        )
+        with contextlib.suppress(OSError):  # the cell has removed it
+            atexit.register(os.chdir, Path.cwd())
+
 
 def job_shell() -> JobShell:
     """Return the shell of this process, creating it on first use. The process then runs only cells."""
     if not JobShell.initialized():
+        sys.argv = ["ipykernel_launcher.py", "-f", "kernel.json"]  # what `parse_args` finds in a notebook
         config = Config()
         config.HistoryManager.enabled = False
         main = sys.modules["__main__"]

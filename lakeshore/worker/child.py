@@ -7,6 +7,7 @@ diagram.
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import faulthandler
 import fcntl
@@ -20,6 +21,7 @@ import struct
 import sys
 import termios
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import astuple
@@ -49,6 +51,7 @@ if TYPE_CHECKING:
 _PR_SET_PDEATHSIG: Final = 1
 _NO_BYTES: Final = bytes(struct.calcsize("i"))
 _PRINT_WAIT: Final = 1.0
+_THREAD_WAIT: Final = 1.0
 _SEND_BYTES: Final = 64 * 1024
 """The size of the socket's send buffer. A small buffer slows down a function that yields faster than frames
 are committed, so that readers see new values promptly. Tripling the size nearly doubles that latency."""
@@ -420,6 +423,7 @@ class ChildMain:
         self._free_deleted: Callable[[bytes], object] | None = None
         self._is_unusable = False
         self._directory, self._state = Path.cwd(), ProcessState(environ=True)
+        self._last_directory: Path | str = self._directory
         self._cancel: SignalCancelScope | None = None
         self._rules = Rules(root=self._directory)
         self._streams = (_Stream(1, "stdout"), _Stream(2, "stderr"))
@@ -441,6 +445,16 @@ class ChildMain:
                         self._free_deleted(bytes(fields[0]))
                 elif not self._is_unusable and self._may_begin():
                     self._job(*fields)
+
+    def prepare_exit(self) -> None:
+        """Let Python's exit complete what the jobs have left open. The parent sets the deadline."""
+        with contextlib.suppress(OSError):  # exit handlers may use relative paths
+            os.chdir(self._last_directory)
+        if self._release is not None:
+            self._release()
+        left = [each for each in threading.enumerate() if not each.daemon]
+        left.remove(threading.main_thread())
+        threading.Thread(target=_exit_despite, args=[left], name="lakeshore-exit").start()
 
     def _drop_objects(self) -> None:
         """Drop the notebook's objects. An exception ends the process, which drops them too."""
@@ -523,6 +537,7 @@ class ChildMain:
             if self._rules.job_folders and (folder := os_process.folder_of(job.cfg)) is not None:
                 with contextlib.suppress(OSError):  # it belongs to another user
                     os.chdir(folder)
+                    self._last_directory = folder
             outcome = perform(job, claimed, self._rules, reports, cancel)
         finally:
             cancel.close()
@@ -572,6 +587,16 @@ class ChildMain:
             watch.note_signal()
         elif self._cancel is not None:
             self._cancel.stop("lost")
+
+
+def _exit_despite(left: list[threading.Thread]) -> None:
+    """Run the exit handlers and exit, if Python is still waiting for a thread that a job has left running."""
+    until = time.monotonic() + _THREAD_WAIT
+    for each in left:
+        each.join(max(0.0, until - time.monotonic()))
+    if any(each.is_alive() for each in left):
+        atexit._run_exitfuncs()
+        os._exit(0)
 
 
 def _flush_streams() -> None:
@@ -629,4 +654,6 @@ def main(descriptor: int, grants: int, parent: int) -> None:
     gc.freeze()  # everything loaded so far is permanent, so collections can skip it, even at exit
     sock = socket.socket(fileno=descriptor)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BYTES)
-    ChildMain(sock, grants, life).serve()
+    child = ChildMain(sock, grants, life)
+    child.serve()
+    child.prepare_exit()

@@ -27,8 +27,10 @@ if sys.platform != "win32":
     import termios
 
 START_WAIT: Final = 60.0
-CLOSE_WAIT: Final = 2.0
+CLOSE_WAIT: Final = 10.0
+"""Seconds for a child to complete its files and run its exit handlers."""
 DROP_WAIT: Final = 3.0
+_EXIT_POLL: Final = 0.05
 _DYING: Final = 1.0
 _AHEAD_WAIT: Final = 20
 """Milliseconds between two checks of whether jobs that were sent ahead are still waiting."""
@@ -52,7 +54,7 @@ class ChildProcess:
     n_jobs : int
         The number of jobs that it has finished.
     is_usable : bool
-        Whether it can run another job, which it cannot after its GPU has failed.
+        Whether it may run any more code, which it may not after its GPU has failed or its job was abandoned.
     hash_seed : str
         The PYTHONHASHSEED with which it was started.
     """
@@ -306,16 +308,21 @@ class ChildProcess:
         return False
 
     def end(self) -> None:
-        """Kill the child and the processes that it started, and wait for it."""
-        self.kill()
+        """Let the child exit as in `close`, and then kill the processes that it started."""
+        if not self.n_jobs or not self.is_usable:
+            self.kill()
         self.close()
+        self.kill()
 
     def close(self) -> int:
         """Stop the child, killing it after `CLOSE_WAIT`. Return its exit code (negative for a signal)."""
         with self._lock:
             self._ahead.clear()
             self._spawned.close_lines()
-        if self.lives_on(CLOSE_WAIT):
-            self.kill()
+        until = time.monotonic() + CLOSE_WAIT
+        while self.lives_on(_EXIT_POLL):
+            self.discard_output()  # a full pipe would block an exit handler
+            if time.monotonic() > until:
+                self.kill()
         self._spawned.close()
         return self._process.returncode

@@ -239,8 +239,6 @@ class Keeper:
 
     def _end(self, kept: _Kept, reason: str) -> None:
         _log.info("ending the process %d of a notebook, because %s", kept.child.pid, reason)
-        if kept.idle_at < math.inf and kept.child.alive():
-            self._drop_objects(kept)  # so that files are flushed, and temporary directories are removed
         kept.child.end()
         if kept.is_reported:
             with contextlib.suppress(DispatchError):  # the record expires instead

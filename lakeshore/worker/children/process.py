@@ -225,12 +225,15 @@ class ChildRunner:
             child.send_jobs([job.claimed], follow=True)
         self._code = code
         keep = False
+        has_ended = False
         try:
             outcome = self._converse(child, job, is_cell=False).outcome
             self._ended_at = time.monotonic()
+            has_ended = job.reason in (None, "cancelled", "timeout")
             keep = job.reason is None and self._may_reuse(child)
             return outcome
         finally:
+            child.is_usable &= has_ended  # otherwise another attempt may be writing the same files
             self._is_stale = self._is_stale or not keep
             if self._is_stale and not (child.take_back() and child.alive()):
                 self._replace()
@@ -250,6 +253,7 @@ class ChildRunner:
             if holdings is not None and self._may_reuse(child):
                 self._keeper.rest(holdings, job.claimed.id)
             else:
+                child.is_usable &= holdings is not None
                 self._keeper.end("it cannot run another cell")
 
     def _cell_child(self, cfg: Mapping[str, Any]) -> ChildProcess:
