@@ -230,6 +230,17 @@ def test_a_credential_reaches_the_job_and_is_not_stored(k):
     assert not [file for file in k.home.rglob("*") if file.is_file() and b"hushhush" in file.read_bytes()]
 
 
+def test_the_keys_in_variables_reach_the_job_and_are_not_stored(k):
+    k.ok(
+        "import os; os.environ['LAB_KEY'] = word = 'hush1' * 4; api_key = 'hush1' * 5\n"
+        "headers = {'Authorization': 'Bearer ' + 'hush1' * 6, 'X-Lab': word}",
+        RUN + "headers['Accept'] = '*'; copy = dict(headers); both = [word, api_key]; n = len(str(copy))",
+        "assert (copy, both, n) == (headers, [word, api_key], len(str(headers)))",
+        "del os.environ['LAB_KEY'], word, api_key, headers, copy, both",
+    )
+    assert not [file for file in k.home.rglob("*") if file.is_file() and b"hush1hush1" in file.read_bytes()]
+
+
 def test_a_module_beside_the_notebook_has_the_notebooks_values(k):
     (k.folder / "lib").mkdir()
     (k.folder / "lib" / "mine.py").write_text(
@@ -238,6 +249,11 @@ def test_a_module_beside_the_notebook_has_the_notebooks_values(k):
     k.ok("import sys; sys.path.append('lib'); import mine; from mine import Net, step; mine.RATE = 2")
     k.ok(RUN + "step(); net = Net()")
     assert k.ok("mine.calls, type(net) is mine.Net") == "([2], True)"
+
+
+def test_arguments_are_parsed_as_in_the_notebook(k):
+    k.ok("import argparse; parser = argparse.ArgumentParser(); parser.add_argument('--lr', default=3)")
+    assert k.ok(RUN + "parser.add_argument('-f'); parser.parse_args().lr") == "3"
 
 
 def test_shell_lines_and_timers_work(k):
