@@ -32,7 +32,9 @@ def test_files_are_completed_and_exit_handlers_run(tmp_path, case):
         k = start()
         if case == "module of a function":
             (k.folder / "outputs.py").write_text(OPEN)
-            k.ok("def work():\n    import outputs\n    return outputs.pid")
+            k.ok(
+                "import sys\ndef work():\n    sys.path.append('')\n    import outputs\n    return outputs.pid"
+            )
             pid = k.ok("%%lakeshore submit -w -r pid\nwork()", "%%lakeshore run\n1", "pid")
         elif case == "released":
             pid = k.ok(RUN + OPEN, RUN + "1", "%lakeshore release", "pid")
