@@ -7,7 +7,11 @@ assigns `result`.
 from __future__ import annotations
 
 import ast
+import contextlib
+import json
+import pickle
 import shutil
+import sqlite3
 import tempfile
 import uuid
 from pathlib import Path
@@ -144,6 +148,86 @@ def check_leftovers(kernel, folder, queue):
     assert (folder / "runs/2").is_dir()
     rows = {file.stem: " ".join(sorted(file.read_text().split())) for file in folder.glob("*.log")}
     assert rows == {"old": "2 3 4 old", "new": "2 3 4", "rare": "old two"}, rows
+
+
+_BEFORE_COLLECTING = """
+import csv, glob, json, os, pickle, sqlite3
+from pathlib import Path
+def load_scores():
+    if not os.path.exists('old.json'):
+        return {}
+    return json.loads(Path('old.json').read_text())
+Path('old.json').write_text('{"0": 0}')
+early = sqlite3.connect('early.db')
+early.execute('create table t (n)')
+n = 1
+"""
+_COLLECTING = """\
+try:
+    with open('all.pkl', 'rb') as file:
+        rows = pickle.load(file)
+except FileNotFoundError:
+    rows = []
+rows.append(n)
+with open('all.pkl', 'wb') as file:
+    pickle.dump(rows, file)
+
+scores = load_scores()
+scores[n] = 0
+Path('draft').write_text(json.dumps(scores))
+os.replace('draft', 'old.json')
+
+if not os.path.exists('begun.json'):
+    Path('begun.json').write_text('[]')
+with open('begun.json', 'r+') as file:
+    begun = json.load(file) + [n]
+    file.seek(0)
+    json.dump(begun, file)
+
+table = list(csv.reader(open('out/all.csv'))) if os.path.exists('out/all.csv') else [['n']]
+table.append([n])
+os.makedirs('out', exist_ok=True)
+with open('out/all.csv', 'w') as file:
+    csv.writer(file).writerows(table)
+
+db = sqlite3.connect('new.db')
+db.execute('pragma journal_mode=wal')
+db.execute('create table if not exists t (n)')
+for each in (db, early):
+    each.execute('insert into t values (?)', [n])
+    each.commit()
+
+os.makedirs('runs', exist_ok=True)
+counted = f'runs/exp{len(os.listdir("runs"))}'
+highest = max((int(name[4:]) for name in glob.glob('top_*')), default=-1)
+following = f'top_{highest + 1}'
+free = 0
+while os.path.exists(f'tries/{free}'):
+    free += 1
+for place in (counted, following, f'tries/{free}'):
+    os.makedirs(place)
+    Path(place, 'n').write_text(str(n))
+
+assert not os.path.exists('best.pt')
+Path('best.pt').write_text(str(n))
+"""
+
+
+def check_collected(kernel, folder, queue):
+    """Sweep a cell that collects results in the usual ways, and check that `load` keeps those of all jobs."""
+    kernel.ok(_BEFORE_COLLECTING)
+    ids = start_sweep(kernel, _COLLECTING, "n", [1, 2, 3], queue)
+    kernel.ok("%lakeshore wait _lakeshore", f"%lakeshore load {ids[1]}")
+    assert (folder / "best.pt").read_text() == "2"
+    assert pickle.loads((folder / "all.pkl").read_bytes()) == [1, 2, 3]
+    assert list(json.loads((folder / "old.json").read_text())) == list("0123")
+    assert (folder / "begun.json").read_text() == "[1, 2, 3]"
+    assert (folder / "out/all.csv").read_text().split() == list("n123")
+    for name in ("new.db", "early.db"):
+        with contextlib.closing(sqlite3.connect(folder / name)) as db:
+            assert db.execute("select n from t").fetchall() == [(1,), (2,), (3,)], name
+    for stem in ("runs/exp", "top_", "tries/"):
+        assert [(folder / f"{stem}{number}/n").read_text() for number in range(3)] == list("123")
 
 
 def write_inputs(folder):

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from lakeshore.cells import generators
+from lakeshore.cells.first_import import repeat_draws
 from lakeshore.cells.request import Cell, Repeated
 from lakeshore.cells.settings import loggers, process_settings
 from lakeshore.cells.shell import JobShell
@@ -48,9 +49,20 @@ def run_earlier(shell: JobShell, cell: Cell, sink: output.Sink) -> BaseException
     with _apart_from_the_cell(shell, sink), _discarding(1), _discarding(2):
         for statement in replay["statements"]:
             _set_states(statement["states"])
-            error = _run(shell, cell, statement)
+            before = generators.states()
+            error = _run(shell, cell, statement, before)
             if error is not None:
                 return error
+            labels = statement.get("drawn", ())
+            drawn = {
+                name: before[name] for name in before if process_settings.generator_label(name) in labels
+            }
+            if drawn and not repeat_draws(statement["earlier_imports"], statement["code"], drawn):
+                sink.write(
+                    "stderr",
+                    f"lakeshore: {statement['title']} draws random numbers only on its first run, so later "
+                    "values may differ from those of Run All. Set the seed after the import\n",
+                )
     for name in replay["temporary"]:
         namespace.pop(name, None)
     namespace.update(given)
@@ -121,9 +133,8 @@ def _stop(effect: str) -> None:
     raise _Stopped(effect)
 
 
-def _run(shell: JobShell, cell: Cell, statement: Repeated) -> BaseException | None:
+def _run(shell: JobShell, cell: Cell, statement: Repeated, before: dict[str, Any]) -> BaseException | None:
     """Run a statement, which may do something with this job's value that it did not do in the notebook."""
-    before = generators.states()
     shell.compile.next_name = statement["file"]
     shell.compile.flags = cell["flags"]
     shell.execution_count = statement["count"]

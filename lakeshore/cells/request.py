@@ -165,6 +165,8 @@ class Repeated(TypedDict):
         The labels of the generators from which it must not draw.
     only_makes_folders : bool
         Whether it creates a directory, which its run in the notebook may have left behind.
+    drawn, earlier_imports : list of str
+        For an import, the labels of the seeded generators from which it drew, and the imports above it.
     """
 
     code: str
@@ -174,6 +176,8 @@ class Repeated(TypedDict):
     states: dict[str, bytes]
     unused: list[str]
     only_makes_folders: bool
+    drawn: NotRequired[list[str]]
+    earlier_imports: NotRequired[list[str]]
 
 
 class Replay(TypedDict):

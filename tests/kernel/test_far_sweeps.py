@@ -3,7 +3,16 @@
 import pytest
 from lab_machine import SYSTEM_PYTHON
 from running import project
-from sweeping import TRAINING, check_jobs, check_leftovers, run_all, start_sweep, typed, write_inputs
+from sweeping import (
+    TRAINING,
+    check_collected,
+    check_jobs,
+    check_leftovers,
+    run_all,
+    start_sweep,
+    typed,
+    write_inputs,
+)
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -28,6 +37,12 @@ def test_jobs_start_without_what_the_repeated_statements_left(far_notebook, fold
     nb = far_notebook(kernel="python3")
     nb.ok("%load_ext lakeshore", f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")
     check_leftovers(nb, folder, "gpu")
+
+
+def test_the_results_of_all_jobs_come_back(far_notebook, folder):
+    nb = far_notebook(kernel="python3")
+    nb.ok("%load_ext lakeshore", f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")
+    check_collected(nb, folder, "gpu")
 
 
 def test_a_sweep_from_a_kernel_that_has_recovered_on_the_host(far_notebook, far_folder, expected):

@@ -1,17 +1,16 @@
 """Each job of `%%lakeshore run --grid` has its own files."""
 
 import ast
-import sys
 
 import pytest
 from running import project
-from sweeping import check_leftovers
+from sweeping import check_collected, check_leftovers
 from waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 LARGE = b"old\n" * 1_500_000
-"""A file that is linked instead of copied."""
+"""Beyond the first two, such files are linked instead of copied."""
 
 
 @pytest.fixture(scope="module")
@@ -68,7 +67,6 @@ result = before, ''.join(open(name).read(1) for name in names), count
 """
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="it tests leases")
 def test_no_writer_reaches_the_large_file_of_the_user_or_of_another_job(kernel, here):
     names = ["python", "shell", "program", "native", "mapped"]
     for name in names:
@@ -161,6 +159,59 @@ def test_jobs_start_without_what_the_repeated_statements_left(tmp_path):
     with project(tmp_path) as start:
         kernel = start()
         check_leftovers(kernel, kernel.folder, "q")
+
+
+def test_the_jobs_collect_their_results_and_number_their_runs(tmp_path):
+    with project(tmp_path) as start:
+        kernel = start()
+        check_collected(kernel, kernel.folder, "q")
+
+
+def test_an_extended_sweep_adds_only_its_new_results(kernel, here):
+    kernel.ok("import json")
+    cell = "rows = json.load(open('r.json')) if os.path.exists('r.json') else []\n"
+    cell += "Path('r.json').write_text(json.dumps(rows + [n]))"
+    sweep(kernel, cell)
+    assert "2 of 3" in sweep(kernel, cell, "[1,2,3]")
+    assert (here / "r.json").read_text() == "[1, 2, 3]"
+
+
+PROGRESS = """
+state = json.load(open('state.json')) if os.path.exists('state.json') else []
+for epoch in range(len(state), 2):
+    state.append(n)
+    Path('state.json').write_text(json.dumps(state))
+result = state
+"""
+
+
+def test_a_file_from_which_the_cell_continues_is_only_shared_on_request(kernel, here):
+    kernel.ok("import json")
+    sweep(kernel, PROGRESS)
+    assert results(kernel) == [[1, 1], [2, 2]]
+    assert "--share-files" in kernel.run("%lakeshore load {ids[1]}").text
+    (here / "state.json").unlink()
+    sweep(kernel, PROGRESS, "[1,2] --share-files")
+    assert results(kernel) == [[1, 1], [1, 1]]
+
+
+def test_load_brings_a_huge_file_that_a_program_has_overwritten(kernel, here):
+    (here / "model").write_bytes(LARGE * 6)
+    sweep(kernel, "Path('draft').write_text(str(n))\n!cp draft model")
+    for number in (0, 1):
+        kernel.ok(f"%lakeshore load {{ids[{number}]}}")
+        assert (here / "model").read_text() == str(number + 1)
+
+
+def test_jobs_read_credentials_of_which_the_store_gets_no_copy(kernel, here):
+    names = [".env", ".env.local", "openai_key.txt", "kaggle.json"]
+    for name in names:
+        (here / name).write_text("sk-private")
+    sweep(kernel, f"result = [len(open(name).read()) for name in {names}]\nassert n == 1", wait=False)
+    assert results(kernel) == [[10] * 4] * 2
+    assert list(kernel.home.glob("sweeps/*/baselines/*"))
+    files = [path for path in (kernel.home / "sweeps").rglob("*") if path.is_file()]
+    assert [path for path in files if b"sk-private" in path.read_bytes()] == []
 
 
 def test_a_statement_keeps_all_its_files_if_the_user_has_edited_one(tmp_path):

@@ -60,6 +60,20 @@ def test_cells_that_have_run_twice_count_once(start, plain):
     check_jobs(kernel, started.folder, ids, expected)
 
 
+def test_an_import_draws_from_the_swept_seed_in_each_job(start):
+    kernel = start()
+    (kernel.folder / "drawing.py").write_text("import numpy\nnumpy.random.normal(size=3)")
+    cells = [
+        "import random, numpy\nseed = VALUE\nrandom.seed(seed)\nnumpy.random.seed(seed)",
+        "import rich.style\nimport drawing\nweight = random.random()",
+        "result = weight, numpy.random.rand()",
+    ]
+    expected = [start().ok(*typed(cells, seed), "result") for seed in (1, 2)]
+    kernel.ok(*typed(cells[:-1], 0))
+    for id, value in zip(start_sweep(kernel, cells[-1], "seed", [1, 2]), expected, strict=True):
+        assert kernel.ok(f"%lakeshore load {id}", "result") == value
+
+
 @contextlib.contextmanager
 def worker(kernel):
     """Run a worker for the kernel's queue, so that no automatic one starts."""

@@ -84,6 +84,12 @@ def add_run(p: Parser) -> None:
         help="with --grid, let each job repeat the earlier statements that it needs even if they act outside "
         "its directory, for example by running a program or sending a POST request",
     )
+    add(
+        "--share-files",
+        action="store_true",
+        help="with --grid, run all jobs in the notebook's directory itself, so that each finds and may "
+        "replace the files of the others",
+    )
     p.refuse("--detach", "To go on working while the cell runs, use --background")
     p.refuse("--wait", "The cell waits for its job, unless you add --background")
     p.refuse("--gpu", GPU_ADVICE)

@@ -2,10 +2,10 @@
 
 1. The `baseline` keeps the project as it was when the sweep began.
 2. Each job runs in a `tree` that is built from it. Small files are copies, and large ones are hard links.
-3. A link is replaced with a copy before anything writes to it. `writes` does that for the calls that Python
-   reports, and `leases` for native code and other programs.
-4. `publishing` shows the job's files in the project, and `appends` merges its rows with those of other jobs.
-5. When the job ends, only its changes are kept. `loading` applies all of them to the project.
+3. `writes` replaces a link with a copy before the job writes to it.
+4. `sharing` gives it the project's own version of a file in which its code collects results.
+5. `publishing` shows the job's files in the project, and `appends` merges its rows with those of other jobs.
+6. When the job ends, only its changes are kept. `loading` applies all of them to the project.
 
 `running` connects these steps in a job, and `layout` says where everything is. On a host, the project is the
 job's usual directory there, from which the notebook downloads files as it does for any other job.

@@ -16,11 +16,26 @@ from lakeshore.shipping.own_folders.layout import JobFolder, discard
 MOST_BYTES: Final = 256 * 1024 * 1024
 """If a job appends more to one file, that file is its own, like one that it has replaced."""
 TABLES: Final = (".csv", ".tsv", ".jsonl")
-RESULTS: Final = (*TABLES, ".json")
+RESULTS: Final = (
+    *TABLES,
+    ".json",
+    ".pkl",
+    ".pickle",
+    ".p",
+    ".joblib",
+    ".parquet",
+    ".feather",
+    ".xlsx",
+    ".yaml",
+    ".yml",
+    ".npy",
+    ".pt",
+)
 _NUMBER: Final = re.compile(rb"(^|[\s,;:=|])[-+]?\.?\d[\d.e+-]*($|[\s,;:|}])")
 _PIECE_BYTES: Final = 1 << 20
 
-Use = Literal["append", "write", "remove", "look", "read"]
+Use = Literal["append", "write", "remove", "look", "read", "share", "see"]
+"""A path of which the job uses the project's version has ``share``, and another job's run has ``see``."""
 
 
 class Appends:
@@ -42,6 +57,18 @@ class Appends:
             with self._log.open("a") as log:
                 log.write(f"{json.dumps([use, name])}\n")
 
+    def uses_of(self, name: str) -> set[Use]:
+        """Return how the job has used a path."""
+        return self._uses.get(name, set())
+
+    def names(self, use: Use) -> list[str]:
+        """Return the paths that the job has used in some way."""
+        return [name for name, uses in self._uses.copy().items() if use in uses]
+
+    def was_removed(self, name: str) -> bool:
+        """Return whether the job has removed a path or its directory, or would have."""
+        return any("remove" in self.uses_of(str(each)) for each in (name, *PurePosixPath(name).parents))
+
     def forget(self) -> None:
         """Delete what only a further attempt would need."""
         self._log.unlink(missing_ok=True)
@@ -49,8 +76,8 @@ class Appends:
 
     def includes(self, name: str, original: Path | None, first_bytes: int) -> bool:
         """Return whether the job would have kept the rows that other jobs have added to a file."""
-        uses = self._uses.get(name, set())
-        if any("remove" in self._uses.get(str(each), ()) for each in (name, *PurePosixPath(name).parents)):
+        uses = self.uses_of(name)
+        if self.was_removed(name):
             return False
         own = self._job.own / name
         n_added = own.stat().st_size - first_bytes
@@ -65,11 +92,10 @@ class Appends:
 
     def may_collect_results(self, name: str) -> bool:
         """Return whether a file that the job has written is a database, or results that it has updated."""
-        if name.endswith(RESULTS):
-            uses = self._uses.get(name, set())
-            return "remove" not in uses and ("look" in uses or "read" in uses)
+        if self.uses_of(name) & {"look", "read"}:
+            return not self.was_removed(name)
         with contextlib.suppress(OSError), (self._job.own / name).open("rb") as file:
-            return file.read(16) == b"SQLite format 3\0"
+            return re.match(rb"SQLite format 3\0|.{8}DUCK", file.read(16), re.DOTALL) is not None
         return False
 
     def merge(self, name: str, added: bytes, *, is_new: bool) -> None:

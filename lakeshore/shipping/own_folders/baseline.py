@@ -16,6 +16,7 @@ from typing import Final, Literal, NamedTuple
 
 from lakeshore import settings
 from lakeshore.file_version import FileVersion, PortableVersion
+from lakeshore.shipping.credentials import is_credential, may_be_credential
 from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.own_folders.layout import Area, Placed, discard, read_data, write_data
 from lakeshore.shipping.returned import LINK_PREFIX
@@ -26,9 +27,13 @@ from lakeshore.tracking.stamps import identity_of, open_files
 MOST_ENTRIES: Final = 150_000
 _FOLDER_ENTRIES: Final = 50
 """A directory takes as much space in each job's tree as this many links."""
-COPIED_BYTES: Final = 4 * 1024 * 1024
+COPIED_BYTES: Final = 16 * 1024 * 1024
 """The total size of the files that are copied. The others are linked."""
-_BLOCK_BYTES: Final = 4096
+_PER_FILE_BYTES: Final = 16 * 1024
+"""Each copy also counts as this size, which limits their number."""
+_OPEN_BYTES: Final = 256 * 1024 * 1024
+"""A file up to this size is copied once if the notebook has it open, and may write to it at any time."""
+_CREDENTIAL_BYTES: Final = 64 * 1024
 _OF_TOOLS: Final = frozenset({".git", ".hg", ".svn", "node_modules", ".ipynb_checkpoints"})
 
 
@@ -142,7 +147,7 @@ def _leave_out(names: set[str], entries: dict[str, Entry], placed: dict[str, Pla
 def _keep_files(entries: dict[str, Entry], folder: Path) -> dict[str, str]:
     """Put each file into a directory. Return the sources of those that are only symbolic links there."""
     symbolic = {}
-    names = [name for name, entry in entries.items() if entry.is_file]
+    names = [name for name, entry in entries.items() if entry.is_file and not is_private(name, entry)]
     # Small files near the top are edited most often.
     names.sort(key=lambda name: (name.count("/"), entries[name].size_bytes))
     in_use = open_files()
@@ -152,9 +157,9 @@ def _keep_files(entries: dict[str, Entry], folder: Path) -> dict[str, str]:
         source = entries[name].source
         entry = entries[name]._replace(source=f"{number:x}")
         target = f"{folder}/{entry.source}"
-        fits = entry.size_bytes + _BLOCK_BYTES <= room_bytes and os.access(source, os.R_OK)
+        fits = entry.size_bytes + _PER_FILE_BYTES <= room_bytes and os.access(source, os.R_OK)
         # Closing a file here would release the locks that a database of this process holds on it.
-        is_open = (fits or can_clone) and identity_of(source) in in_use
+        is_open = identity_of(source) in in_use
         can_clone = can_clone and (is_open or copying.clone(source, target))
         try:
             if can_clone and not is_open:
@@ -162,9 +167,11 @@ def _keep_files(entries: dict[str, Entry], folder: Path) -> dict[str, str]:
             elif fits:
                 (_copy_in_program if is_open else shutil.copy2)(source, target)
                 entries[name] = _as_copied(entry._replace(kind="copy"), target)
-                room_bytes -= entry.size_bytes + _BLOCK_BYTES
+                room_bytes -= entry.size_bytes + _PER_FILE_BYTES
             else:
-                if not copying.link(source, target):
+                if is_open and entry.size_bytes <= _OPEN_BYTES:
+                    _copy_in_program(source, target)
+                elif not copying.link(source, target):
                     symbolic[name] = entry.source
                 entries[name] = entry
         except FileNotFoundError:  # it has just been removed
@@ -238,6 +245,13 @@ class _Scan:
         if self._is_home and folder.parent == self._project and folder.name.startswith((".", "Library")):
             return True
         return any(os.path.lexists(folder / name) for name in ENVIRONMENTS)
+
+
+def is_private(name: str, entry: Entry) -> bool:
+    """Return whether a file may hold credentials. The baseline lacks it, so jobs read the original."""
+    if entry.kind != "link" or entry.size_bytes > _CREDENTIAL_BYTES:
+        return False
+    return "/." in f"/{name}" or is_credential(name) or may_be_credential(name.rpartition("/")[2])
 
 
 def is_users_name(last: str) -> bool:

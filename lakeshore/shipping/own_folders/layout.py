@@ -49,7 +49,7 @@ class Placed(NamedTuple):
 
     job: str
     state: str
-    way: Literal["created", "replaced", "merged", "loaded", "restored"]
+    way: Literal["created", "replaced", "merged", "shared", "loaded", "restored"]
 
 
 @dataclass(slots=True)

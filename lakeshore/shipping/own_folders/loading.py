@@ -16,7 +16,7 @@ from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.own_folders.baseline import Baseline
 from lakeshore.shipping.own_folders.layout import KEPT_DAYS, Area, Change, JobFolder, Placed, discard
 from lakeshore.shipping.own_folders.publishing import is_vacant, publish
-from lakeshore.shipping.own_folders.tree import Tree
+from lakeshore.shipping.own_folders.tree import Tree, conflict_note
 from lakeshore.shipping.returned import ABSENT, state_of
 from lakeshore.states import TERMINAL
 from lakeshore.text import some
@@ -75,6 +75,7 @@ class _Files:
                 self._apply(name, changes[name])
         self._undo_others(read)
         self._note_foreign()
+        self._note_same_runs()
         if self._open:
             self._found.notes.append(
                 f"the notebook has {some(self._open)} open, and may see the former content until you open "
@@ -108,7 +109,8 @@ class _Files:
         if is_vacant(state) or state in (change.before, change.after):
             return False
         if self._is_placed(name):  # merged rows may include the user's
-            return self._placed[name].way == "merged" and self._placed[name].job not in job.record.members
+            last = self._placed[name]
+            return last.way == "shared" or (last.way == "merged" and last.job not in job.record.members)
         known = [job.kept / name]
         if state_of(job.originals / name) == change.before:
             known.append(job.originals / name)
@@ -183,6 +185,15 @@ class _Files:
             self._found.notes.append(
                 f"{some(names)} was written by another job of the sweep, not by this one"
             )
+
+    def _note_same_runs(self) -> None:
+        """Name the numbered directories that several jobs have created, each as if it were the first."""
+        changes = self._job.record.changes
+        of_others = {name for other in self._job.others() for name in other.record.changes}
+        common = sorted(name for name in of_others & changes.keys() if changes[name].kind == "folder")
+        runs = [name for name in common if name[-1].isdigit()]
+        if runs:
+            self._found.notes.append(conflict_note(self._job, runs))
 
     def compared(self) -> OwnFiles:
         found = self._found

@@ -5,9 +5,15 @@ from __future__ import annotations
 import os
 import re
 from contextvars import ContextVar
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+from lakeshore.integrations.features import Feature
+from lakeshore.integrations.imports import Patch
 from lakeshore.shipping.moved_paths import pattern_of
+from lakeshore.tracking.accesses import OWN_TREE
+
+SWEEP_PATCHES: Final = Feature[Patch]("sweeps")
+"""The patches of the libraries that keep the runs of all jobs in one place."""
 
 
 class OwnMove(NamedTuple):
@@ -57,6 +63,11 @@ def in_tree(path: str) -> str:
     """Return the name that any absolute path has in the running job's tree, even if that is only a link."""
     move = own_move.get()
     return path if move is None else move.tree + path
+
+
+def project_path(path: str) -> str:
+    """Return the real place of a path, which may be relative, or in the tree of an earlier job."""
+    return os.path.abspath(path).rpartition(OWN_TREE)[2]  # noqa: PTH100 - without resolving links
 
 
 def shared_path(path: str) -> str:

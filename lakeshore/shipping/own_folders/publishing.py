@@ -54,6 +54,9 @@ def publish(tree: Tree) -> dict[str, str]:
 def _publish(tree: Tree, name: str, change: Change | None, placed: dict[str, Placed]) -> None:
     job = tree.job
     shared = job.project / name
+    if "share" in tree.appends.uses_of(name):
+        placed[name] = Placed(job.id, state_of(shared), "shared")
+        return
     source = (job.own if job.record.state == "running" else job.kept) / name
     kind = None if change is None else change.kind
     if kind != "appended" and tree.appends.has_merged(name):
@@ -70,8 +73,11 @@ def _publish(tree: Tree, name: str, change: Change | None, placed: dict[str, Pla
     elif kind == "folder" and state == ABSENT:
         shared.mkdir(parents=True)
         placed[name] = Placed(job.id, ABSENT, "created")
-    elif kind != "written" or state == change.after:
+    elif kind != "written":
         return
+    elif state == change.after:
+        if name in tree.unkept:  # the job has written through a link
+            placed[name] = Placed(job.id, state, "replaced")
     elif is_mine or (is_vacant(state) and is_vacant(change.before)):
         if not (is_mine and copying.extend(source, shared, LIVE_BYTES)):
             _put(source, shared)

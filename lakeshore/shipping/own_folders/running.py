@@ -11,17 +11,18 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypedDict
+from typing import Final, NotRequired, TypedDict
 
 from lakeshore.errors import TransportError
+from lakeshore.integrations.imports import patched
 from lakeshore.operations.members import Members
 from lakeshore.operations.stored import WorkspaceReport
 from lakeshore.shipping.own_folders import baseline
 from lakeshore.shipping.own_folders.baseline import Baseline, Entry, is_users_name
 from lakeshore.shipping.own_folders.layout import Area, JobFolder, Record, discard, discard_old
-from lakeshore.shipping.own_folders.leases import Guard, Guarded
-from lakeshore.shipping.own_folders.paths import own_move
+from lakeshore.shipping.own_folders.paths import SWEEP_PATCHES, own_move
 from lakeshore.shipping.own_folders.publishing import is_vacant, publish, publish_live
+from lakeshore.shipping.own_folders.sharing import Sharing
 from lakeshore.shipping.own_folders.tree import Tree
 from lakeshore.shipping.own_folders.writes import Writes
 from lakeshore.shipping.returned import names_by_reason, state_of
@@ -55,11 +56,14 @@ class FolderOption(TypedDict):
         The prefix of the paths of the plane's store, which may be in the project.
     leftovers : list
         What the notebook's own run of the repeated statements has written.
+    only_inserts : bool
+        Whether the cell only adds rows to databases.
     """
 
     area: str | None
     store: str | None
     leftovers: list[Leftover]
+    only_inserts: NotRequired[bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +107,8 @@ class OwnFolder:
         finally:
             is_done.set()
             thread.join()
+            reads.refresh()
+            self.tree.written.update(filter(None, map(self.tree.name_of, reads.changed())))
 
     def _show(self, reads: Reads, is_done: threading.Event) -> None:
         shown: dict[str, str] = {}
@@ -134,9 +140,15 @@ class OwnFolder:
             return found is not None and found.job in job.record.members
 
         def moved(path: str, use: FileUse) -> FileUse:
-            name = self.tree.name_of(path)
+            own = self.tree.move.to_host(path)
+            name = self.tree.name_of(own)
             if name is None:
                 return use
+            is_new = name not in self.tree.entries
+            if self.tree.is_shared(name) and (is_new or self.tree.change_of(name)):
+                return FileUse("unused")
+            if own != path:  # a tracker writes to the project directly
+                return FileUse("unused") if is_new and reads.is_output(path, use) else use
             if use in _ABSENCES and name not in self.tree.entries and is_of_another_job(name):
                 return FileUse("unused")
             return self._input(path, reads) if reads.is_output(path, use) and self._is_own(name) else use
@@ -236,21 +248,24 @@ def own_folder(swept: SweptJob, tree: Tree) -> Iterator[None]:
     """Run the block in a job's tree. Afterwards, keep the job's changes and show them in the project."""
     job = tree.job
     failure = job.path / "failure"
-    with accesses.unobserved():
-        guard = Guard(Guarded(str(job.own), tree.links(), str(failure)))
-    writes = Writes(tree, guard.unguarded, failure)
+    sharing = Sharing(tree, cell_only_inserts=swept.option.get("only_inserts", False))
+    writes = Writes(tree, failure)
     current.set(OwnFolder(tree, writes))
     own_move.set(tree.move)
     has_succeeded = False
     try:
-        tree.repair()
         os.chdir(job.own)
-        with accesses.watching_events(writes.on_event), accesses.watching(writes.on_access):
+        with (
+            patched(SWEEP_PATCHES),
+            accesses.watching_events(sharing.on_event),
+            accesses.watching(sharing.on_access),
+            accesses.watching_events(writes.on_event),
+            accesses.watching(writes.on_access),
+        ):
             yield
         has_succeeded = True
     finally:
         if not swept.is_forked():
-            guard.close()
             with accesses.unobserved(), _explained("keep its files"):
                 os.chdir(job.project)
                 _finish(swept, tree, failure, has_succeeded=has_succeeded)

@@ -12,8 +12,8 @@ from typing import Final
 
 from lakeshore.file_version import FileVersion, PortableVersion
 from lakeshore.shipping.own_folders import copying
-from lakeshore.shipping.own_folders.appends import Appends
-from lakeshore.shipping.own_folders.baseline import Baseline, Entry, is_users_name
+from lakeshore.shipping.own_folders.appends import Appends, Use
+from lakeshore.shipping.own_folders.baseline import Baseline, Entry, is_private, is_users_name
 from lakeshore.shipping.own_folders.layout import Change, JobFolder, discard
 from lakeshore.shipping.own_folders.paths import OwnMove
 from lakeshore.shipping.placed_files import adopt_written
@@ -21,14 +21,19 @@ from lakeshore.shipping.returned import ABSENT, state_of
 from lakeshore.text import some
 from lakeshore.tracking.stamps import identity_of
 
-_UNMERGED: Final = (
-    "each job of the sweep has its own version of {}, in {}. To collect the results of all jobs in one file, "
-    "put it outside the notebook's directory, or only append to it"
-)
 _UNKEPT: Final = (
-    "{} was changed in place during the sweep, and lakeshore could not keep a version for each job. If the "
-    "cell uses it, the job's result may be wrong. If the cell writes it, delete it before the sweep"
+    "{} was changed in place during the sweep, and all jobs saw that change. If the cell reads it, the job's "
+    "result may be wrong. If the cell writes it, delete it before the sweep"
 )
+
+
+def conflict_note(job: JobFolder, names: list[str]) -> str:
+    """Return the note about paths of which each job has its own version, but that may be meant for all."""
+    return (
+        f"each job of the sweep has its own version of {some(names)}, in "
+        f"{job.path.with_name('JOB') / job.kept.name}. If each job should instead continue with the files of "
+        "the others, add --share-files"
+    )
 
 
 class Tree:
@@ -41,9 +46,9 @@ class Tree:
         shared = (each.source + os.sep for each in self.entries.values() if each.kind in ("shared", "large"))
         self.move = OwnMove(str(job.project), str(job.tree), tuple(shared))
         self.appends = Appends(job)
+        self.written: set[str] = set()  # what has been seen to change while the cell ran
         self._inside = f"{job.own}{os.sep}"
-        self._is_untouched = False
-        self._unkept: set[str] = set()
+        self.unkept: set[str] = set()
 
     def name_of(self, path: str) -> str | None:
         """Return a path relative to the job's directory, or None if it is outside."""
@@ -80,7 +85,7 @@ class Tree:
                 shutil.copy(self.baseline.source_of(entry), job.own / name)
                 os.truncate(job.own / name, self.first_size(name))
                 os.utime(job.own / name, ns=(entry.modified_ns, entry.modified_ns))
-            elif name in symbolic:
+            elif name in symbolic or is_private(name, entry):
                 (job.own / name).symlink_to(self.baseline.source_of(entry))
             else:
                 self._create(self._inside + name, entry)
@@ -90,20 +95,25 @@ class Tree:
         for name, change in job.record.changes.items():
             if change.kind == "folder":
                 (job.own / name).mkdir(parents=True, exist_ok=True)
-            elif change.kind != "removed":
+            elif change.kind != "removed" and "share" not in self.appends.uses_of(name):
                 copying.put(job.kept / name, job.own / name)
-        self._is_untouched = True
+        for name in self.appends.names("share"):
+            self.link_to_project(name, "share")
         job.record.state = "running"
         job.save()
 
-    def repair(self) -> None:
-        """Replace the links through which somebody has written between `build` and the start of the guard."""
-        for name, entry in self.entries.items() if self._is_untouched else ():
-            if entry.kind != "link" or name in self.job.record.changes or name in self.job.record.undone:
-                continue
-            source = self.baseline.source_of(entry)
-            if identity_of(self._inside + name) != identity_of(source) and state_of(source) == entry.state:
-                copying.put(Path(source), self.job.own / name)
+    def link_to_project(self, name: str, use: Use) -> None:
+        """Replace one of the job's paths with a link to the project's."""
+        self.appends.note(use, name)
+        for root in (self.job.own, self.job.project):
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.job.own / name).unlink(missing_ok=True)
+        (self.job.own / name).symlink_to(self.job.project / name)
+
+    def is_shared(self, name: str) -> bool:
+        """Return whether a path is the result of `link_to_project`."""
+        was_linked = bool(self.appends.uses_of(name) & {"share", "see"})
+        return was_linked and state_of(self._inside + name) == f"{self.job.project}/{name}"
 
     def _parents(self) -> Iterator[tuple[Path, Path]]:
         return zip(self.job.project.parents, self.job.own.parents, strict=False)
@@ -119,14 +129,6 @@ class Tree:
         elif entry.kind == "copy" or not copying.clone(source, path):
             shutil.copy2(source, path)
 
-    def links(self) -> dict[str, str]:
-        """Return `Guarded.links`."""
-        return {
-            self._inside + name: "" if name in self.job.record.sent else self.baseline.source_of(entry)
-            for name, entry in self.entries.items()
-            if entry.kind == "link" and self.is_linked(name)
-        }
-
     def is_linked(self, name: str) -> bool:
         """Return whether one of the project's files is still a link, and not the job's own copy."""
         try:
@@ -136,14 +138,21 @@ class Tree:
         if not stat.S_ISLNK(found.st_mode):
             return stat.S_ISREG(found.st_mode) and found.st_nlink > 1
         target = state_of(self._inside + name)
-        is_sent = name in self.job.record.sent and target == f"{self.job.project}/{name}"
-        return is_sent or target.startswith(f"{self.baseline.path}{os.sep}")
+        entry = self.entries.get(name)
+        is_of_project = (
+            entry is not None and entry.is_file and target == entry.source and not self.is_shared(name)
+        )
+        return is_of_project or target.startswith(f"{self.baseline.path}{os.sep}")
 
     def change_of(self, name: str) -> Change | None:
         """Return what the job has done to a path so far, or None."""
         path = self._inside + name
         entry = self.entries.get(name)
         before = ABSENT if entry is None else entry.state
+        if self.is_shared(name):
+            after = state_of(self.job.project / name)
+            has_grown = "share" in self.appends.uses_of(name) and after != before
+            return Change("appended", before, after) if has_grown else None
         if self._is_hidden(name):  # its absence is not the job's work, so `load` must not delete it
             entry = None
         try:
@@ -184,8 +193,9 @@ class Tree:
         if str(own) == entry.state:
             return True
         if own == kept or identity_of(self._inside + name) == identity_of(f"{self.job.project}/{name}"):
-            self._unkept.add(name)
-            return True
+            self.unkept.add(name)
+            # If the job has written through the link, `load` needs a copy of this version.
+            return name not in self.written or is_private(name, entry)
         return False
 
     def _names(self) -> Iterator[str]:
@@ -219,19 +229,22 @@ class Tree:
         written = (name for name, change in self.job.record.changes.items() if change.kind == "written")
         unmerged = list(filter(self.appends.may_collect_results, written))
         if unmerged:
-            yield _UNMERGED.format(some(unmerged), self.job.path.with_name("JOB") / self.job.kept.name)
-        if self._unkept:
-            yield _UNKEPT.format(some(sorted(self._unkept)))
+            yield conflict_note(self.job, unmerged)
+        shared = list(filter(self.is_shared, self.job.record.changes))
+        if shared:
+            yield f"the jobs of the sweep share {some(shared)}, to which the cell adds its results"
+        if self.unkept:
+            yield _UNKEPT.format(some(sorted(self.unkept)))
 
     def _keep(self, name: str, change: Change) -> None:
         job = self.job
         entry = self.entries.get(name)
-        if entry is not None and entry.is_file and change.kind != "appended":
+        if entry is not None and entry.is_file and change.kind != "appended" and not is_private(name, entry):
             with contextlib.suppress(OSError):  # another job's `load` then cannot bring it back
                 copying.put(
                     Path(self.baseline.source_of(entry)).resolve(), job.originals / name, may_link=True
                 )
-        if change.kind in ("removed", "folder"):
+        if change.kind in ("removed", "folder") or self.is_shared(name):
             return
         if (job.own / name).is_symlink():
             (job.kept / name).parent.mkdir(parents=True, exist_ok=True)

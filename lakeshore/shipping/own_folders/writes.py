@@ -13,14 +13,17 @@ from lakeshore.locks import RLock
 from lakeshore.shipping.kernel_guard import is_placeholder
 from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.own_folders.appends import RESULTS, Use
-from lakeshore.shipping.own_folders.intentions import intention
+from lakeshore.shipping.own_folders.baseline import is_private
+from lakeshore.shipping.own_folders.callers import callers
+from lakeshore.shipping.own_folders.intentions import if_found
 from lakeshore.shipping.own_folders.tree import Tree
 from lakeshore.shipping.returned import state_of
 from lakeshore.tracking import accesses
 from lakeshore.tracking.accesses import Access
 
 NAMED_BYTES: Final = 256 * 1024 * 1024
-"""The total size of the files without a lease that are copied because the cell or a command names them."""
+"""The total size of the linked files that are copied because the cell or a command names them."""
+_LARGEST_NAMED_BYTES: Final = 32 * 1024 * 1024
 _MOST_LINKS: Final = 40
 _SHELL_TEST: Final = re.compile(r"""(?:\[|\btest) (?:! )?-[efs] ["']?([^\s"';]+)""")
 
@@ -28,9 +31,8 @@ _SHELL_TEST: Final = re.compile(r"""(?:\[|\btest) (?:! )?-[efs] ["']?([^\s"';]+)
 class Writes:
     """The listeners for one attempt. They create the file `failure` if a copy fails."""
 
-    def __init__(self, tree: Tree, unguarded: set[str], failure: Path) -> None:
+    def __init__(self, tree: Tree, failure: Path) -> None:
         self._tree = tree
-        self._unguarded = unguarded
         self._failure = failure
         self._room_bytes = NAMED_BYTES
         self._linked = {entry.state for entry in tree.entries.values() if entry.kind == "link"}
@@ -61,10 +63,11 @@ class Writes:
         elif access == "look" and accesses.is_in_background():  # a program has reported it
             self._note("look", path)
         elif access == "look" and not os.path.lexists(path):
-            purpose = intention()
-            if purpose is not None:
-                self._note("look", path)
-                self._note(purpose, path)
+            with accesses.unobserved():
+                caller = next(callers(), None)
+                if caller is not None and caller.is_users:
+                    self._note("look", path)
+                    self._note(if_found(caller.site), path)
 
     def _note(self, use: Use, path: str) -> None:
         if path.startswith(self._tree.move.tree):
@@ -79,10 +82,13 @@ class Writes:
         for word, is_appended in accesses.redirections_in(texts):
             self._note("append" if is_appended else "write", _absolute(word))
             self._detach(word)
-        for path in sorted(accesses.named_in(texts) & self._unguarded, key=os.path.getsize):
-            self._unguarded.discard(path)
-            if Path(path).stat().st_size <= self._room_bytes:
-                self._room_bytes -= Path(path).stat().st_size
+        for path in sorted(accesses.named_in(texts), key=os.path.getsize):
+            name = self._tree.name_of(path) or ""
+            entry = self._tree.entries.get(name)
+            if entry is None or not self._tree.is_linked(name) or is_private(name, entry):
+                continue
+            if entry.size_bytes <= min(self._room_bytes, _LARGEST_NAMED_BYTES):
+                self._room_bytes -= entry.size_bytes
                 self._detach(path)
 
     def _detach(self, given: str) -> None:

@@ -1,4 +1,4 @@
-"""The directories of a sweep's jobs, without leases, as on a network disk."""
+"""The directories of a sweep's jobs, on a disk that cannot clone files."""
 
 import contextlib
 import contextvars
@@ -13,7 +13,7 @@ import pytest
 
 from lakeshore.errors import TransportError
 from lakeshore.operations.members import Members
-from lakeshore.shipping.own_folders import baseline, copying, leases
+from lakeshore.shipping.own_folders import baseline, copying
 from lakeshore.shipping.own_folders.loading import compare
 from lakeshore.shipping.own_folders.publishing import publish_live
 from lakeshore.shipping.own_folders.running import SweptJob, current, own_folder, tree_for
@@ -23,7 +23,6 @@ NAMES = ["a", "b", "d", "d/a", "d/e", "d/e/a", "f", "f/a"]
 
 @pytest.fixture(autouse=True)
 def here(tmp_path, monkeypatch):
-    monkeypatch.setattr(leases.Guard, "_start", lambda *_: None)
     monkeypatch.setattr(copying, "clone", lambda *_: False)
     monkeypatch.setattr(baseline, "COPIED_BYTES", 0)
     (tmp_path / "project/d/e").mkdir(parents=True)

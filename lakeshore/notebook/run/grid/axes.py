@@ -100,7 +100,13 @@ class Grid:
     """
 
     def __init__(
-        self, shell: Any, code: cell_code.Code, options: Sequence[tuple[str, str]], *, repeats_effects: bool
+        self,
+        shell: Any,
+        code: cell_code.Code,
+        options: Sequence[tuple[str, str]],
+        *,
+        repeats_effects: bool,
+        shares_files: bool,
     ) -> None:
         self.notes: list[str] = []
         self._shell = shell
@@ -114,7 +120,9 @@ class Grid:
         self.axes = [self._axis(path, *option) for path, option in zip(paths, options, strict=True)]
         outer = (axis for axis in self.axes if axis.is_in_notebook)
         values = {axis.path: [each.value for each in axis.values] for axis in outer}
-        self.upstream = Upstream(shell, code, self._reach, values, repeats_effects=repeats_effects)
+        self.upstream = Upstream(
+            shell, code, self._reach, values, repeats_effects=repeats_effects, shares_files=shares_files
+        )
         for axis in self.axes:
             self._check_effect(axis)
 

@@ -71,7 +71,13 @@ class GridRun:
         self._options = options
         self._plane = plane
         _import_generators(cell.code.imports)
-        self._grid = Grid(shell, cell.code, options.grid, repeats_effects=options.repeat_effects)
+        self._grid = Grid(
+            shell,
+            cell.code,
+            options.grid,
+            repeats_effects=options.repeat_effects,
+            shares_files=options.share_files,
+        )
         self._reuse = Reuse(shell, plane, queue)
         self._notes = list(self._grid.notes)
         self._read: set[str] = set()
@@ -126,6 +132,8 @@ class GridRun:
         digests = {
             name_of(axis.path): value.digest for axis, value in zip(self._grid.axes, point, strict=True)
         }
+        if self._options.share_files:  # a job with its own files may have another result
+            digests["--share-files"] = b""
         return point_tag(self._cell.key.tag, digests)
 
     @contextlib.contextmanager
@@ -154,10 +162,16 @@ class GridRun:
         members = Members.new([name] * len(points), None, [], reused=[reused[n] for n in sorted(reused)])
         ids = dict(zip(points, members.ids(), strict=True))
         seen: dict[str, Point] = {}
+        own_files = baseline(
+            self._plane,
+            self._cell,
+            self._shell.user_ns,
+            members,
+            self._grid.upstream.former_sizes,
+            self._notes,
+        )
         with (
-            baseline(
-                self._plane, self._cell, members, self._grid.upstream.former_sizes, self._notes
-            ) as of_folder,
+            contextlib.nullcontext({}) if self._options.share_files else own_files as of_folder,
             self._run.submitter() as submitter,
         ):
             for number, point in points.items():

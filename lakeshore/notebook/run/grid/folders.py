@@ -6,28 +6,33 @@ import contextlib
 import os
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 from IPython.core.error import UsageError
 
 from lakeshore import settings
+from lakeshore.analysis.parsing import parse_source
 from lakeshore.notebook.run.submission import Prepared
 from lakeshore.operations.members import Members
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.shipping.own_folders.baseline import take
+from lakeshore.shipping.own_folders.callers import with_functions
+from lakeshore.shipping.own_folders.intentions import only_inserts
 from lakeshore.shipping.own_folders.layout import Area, discard
-from lakeshore.shipping.own_folders.leases import Guard, Guarded
 from lakeshore.shipping.own_folders.running import FolderOption, Leftover
 from lakeshore.shipping.returned import state_of
 from lakeshore.tracking.accesses import unobserved
 
-_guards: list[Guard] = []
-"""They keep large inputs as they were while jobs are queued. Each ends with its baseline, or the kernel."""
-
 
 @contextlib.contextmanager
 def baseline(
-    plane: Plane, cell: Prepared, members: Members, former_sizes: dict[str, int | None], notes: list[str]
+    plane: Plane,
+    cell: Prepared,
+    namespace: dict[str, Any],
+    members: Members,
+    former_sizes: dict[str, int | None],
+    notes: list[str],
 ) -> Iterator[dict[str, FolderOption]]:
     """Keep the directory as it is for the jobs that the block submits. Yield their further options."""
     store = capabilities(plane).path
@@ -41,6 +46,8 @@ def baseline(
         if Path.cwd() in Path(path).parents
     ]
     option = FolderOption(area=None, store=None if store is None else str(store), leftovers=leftovers)
+    if tree := parse_source(cell.code.text):
+        option["only_inserts"] = only_inserts(with_functions(tree, namespace), if_exists=False)
     with contextlib.ExitStack() as undo:
         # Otherwise the first job takes the baseline, on its machine and after the jobs that it waits for.
         if store is not None and os.name == "posix" and not (cell.after or cell.after_any):
@@ -48,7 +55,8 @@ def baseline(
                 with unobserved():
                     area = Area.of(Path.cwd(), settings.read().home)
                     undo.callback(discard, area.baseline(members.first))
-                    notes += _take(area, members, option["store"])
+                    ids = members.reused + members.ids()
+                    notes += take(area, members.first, Path.cwd(), ids, option["store"]).notes()
             except OSError as error:
                 raise UsageError(
                     f"the sweep could not keep the present state of its directory: {error}. Check that the "
@@ -57,11 +65,3 @@ def baseline(
             option["area"] = str(area.path)
         yield {"own_folder": option}
         undo.pop_all()
-
-
-def _take(area: Area, members: Members, store: str | None) -> list[str]:
-    taken = take(area, members.first, Path.cwd(), members.reused + members.ids(), store)
-    links = (taken.source_of(entry) for entry in taken.entries.values() if entry.kind == "link")
-    _guards[:] = [guard for guard in _guards if not guard.has_ended()]
-    _guards.append(Guard(Guarded(str(taken.path), dict.fromkeys(links, ""))))
-    return taken.notes()

@@ -27,6 +27,10 @@ def replay_of(upstream: Upstream, sources: Mapping[Path, str]) -> Replay:
         edits = [editor(sources[path]) for path, site in sites.items() for editor in site.editors]
         statements += _literals(preparation)
         statements.append(_repeated(record, edited(record.source, edits), preparation))
+        drawn = sorted(name.removeprefix(STATE) for name in node.seeded & record.changes)
+        if drawn and _is_import(record):
+            above = filter(_is_import, upstream.statements[: node.index])
+            statements[-1].update({"drawn": drawn, "earlier_imports": [each.source for each in above]})
         assigned.update(filter(str.isidentifier, record.assigns))
     statements += _literals(preparations[-1])
     seeded = [*(node.seeded for node in plan.nodes), upstream.seeded]
@@ -41,6 +45,13 @@ def replay_of(upstream: Upstream, sources: Mapping[Path, str]) -> Replay:
         temporary=sorted(name for name in assigned if not plan.is_final(name)),
         repeats_effects=upstream.repeats_effects,
         digest=digest_of_repr([each["code"].lstrip("#\n") for each in statements], states),
+    )
+
+
+def _is_import(record: Executed) -> bool:
+    return (
+        any(isinstance(each, (ast.Import, ast.ImportFrom)) for each in record.tree().body)
+        and not record.is_block
     )
 
 

@@ -68,9 +68,17 @@ class Upstream:
     """
 
     def __init__(
-        self, shell: Any, code: Code, reach: Reach, values: Mapping[Path, list[Any]], *, repeats_effects: bool
+        self,
+        shell: Any,
+        code: Code,
+        reach: Reach,
+        values: Mapping[Path, list[Any]],
+        *,
+        repeats_effects: bool,
+        shares_files: bool,
     ) -> None:
         self.repeats_effects = repeats_effects
+        self._shares_files = shares_files
         self._namespace = shell.user_ns
         history = session_of(shell).lineage.history
         self._history = Completed(shell, history)
@@ -95,7 +103,8 @@ class Upstream:
         cell = Execution(running.count, running.id, running.text, [record])
         roots = {str(path[0]) for path in values}
         self._notebook = notebook_above(cell, self._history.executions, roots, _saved_cells(shell))
-        sites = Sites(self._notebook.statements, self._namespace, history.outlines)
+        self.statements = self._notebook.statements
+        sites = Sites(self.statements, self._namespace, history.outlines)
         self.sites = {path: sites.find(path) for path in values}
         self._flow = Flow(self._history, self._notebook.statements, self._sweep(values))
         # A function that is built again may read other globals than the kernel's version.
@@ -118,7 +127,7 @@ class Upstream:
         sources = {record.source for record in repeated}
         former_runs = set(past).difference(self._notebook.statements)
         repeated.update(each for each in former_runs if each.source in sources and each.effect is None)
-        return undoable(past, repeated)
+        return {} if self._shares_files else undoable(past, repeated)
 
     def _differs(self, name: str) -> bool:
         return name in self._flow.final and self._flow.final[name].version != self._flow.present.get(name)

@@ -1,0 +1,41 @@
+"""Let the jobs of a sweep log to the project's own store, in which MLflow records absolute paths."""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Callable
+from types import ModuleType
+from typing import Any, Final
+
+from lakeshore.patching import Patches
+from lakeshore.shipping.own_folders.paths import SWEEP_PATCHES, project_path
+
+_LOCAL: Final = re.compile(r"(sqlite:///|file://|file:|)([^:]+)")
+
+
+def _in_project(uri: Any) -> Any:
+    match = _LOCAL.fullmatch(uri) if isinstance(uri, str) and not uri.startswith("databricks") else None
+    return uri if match is None else match[1] + project_path(match[2])
+
+
+def _with_store_of_project(original: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(original)
+    def get_store(registry: Any, uri: str, other: str | None, *more: Any, **options: Any) -> Any:
+        if other is None and uri.startswith("sqlite:"):
+            other = "mlruns"  # the default place of the artifacts
+        return original(registry, *map(_in_project, (uri, other, *more)), **options)
+
+    return get_store
+
+
+def _patch(name: str, patches: Patches, module: ModuleType) -> None:
+    patches.add(lambda: getattr(module, name), "_get_store_with_resolved_uri", _with_store_of_project)
+
+
+SWEEP_PATCHES.add(
+    "mlflow.tracking._tracking_service.registry", functools.partial(_patch, "TrackingStoreRegistry")
+)
+SWEEP_PATCHES.add(
+    "mlflow.tracking._model_registry.registry", functools.partial(_patch, "ModelRegistryStoreRegistry")
+)
