@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from lakeshore.patching import Patches
 from lakeshore.shipping.own_folders.paths import SWEEP_PATCHES, project_path
+from lakeshore.tracking import accesses
 
 _LOCAL: Final = re.compile(r"(sqlite:///|file://|file:|)([^:]+)")
 
@@ -22,8 +23,10 @@ def _in_project(uri: Any) -> Any:
 def _with_store_of_project(original: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(original)
     def get_store(registry: Any, uri: str, other: str | None, *more: Any, **options: Any) -> Any:
-        if other is None and uri.startswith("sqlite:"):
-            other = "mlruns"  # the default place of the artifacts
+        if uri.startswith("sqlite:///"):
+            other = other or "mlruns"  # the default place of the artifacts
+            # The store may still have the connection of an earlier job.
+            accesses.audit("sqlite3.connect", (_in_project(uri).removeprefix("sqlite:///"),))
         return original(registry, *map(_in_project, (uri, other, *more)), **options)
 
     return get_store

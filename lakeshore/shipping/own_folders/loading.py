@@ -203,7 +203,8 @@ class _Files:
             change = changes.get(name)
             if change is not None and change.kind == "written" and state_of(shared) != change.after:
                 found.unloaded.append(name)
-            if self._is_placed(name) and shared.is_file():
+            is_collecting = name in self._placed and self._placed[name].way == "shared"
+            if (is_collecting or self._is_placed(name)) and shared.is_file():
                 found.present[name] = list(FileVersion.of(shared.stat()).portable)
             elif change is None or change.kind not in ("written", "appended"):
                 continue
