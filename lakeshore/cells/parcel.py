@@ -28,7 +28,7 @@ from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.bulks.reading import Bulk, Slice
 from lakeshore.cells.bulks.transfer import Loaded
 from lakeshore.cells.clients import credentials, kinds, search
-from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling import passes, set_order
 from lakeshore.cells.pickling.hashers import NoHash, PartsProbe
 from lakeshore.cells.pickling.input_digests import InputProbe
 from lakeshore.cells.pickling.picklers import Hasher, Probe, TooLarge, VariablePickler
@@ -49,6 +49,8 @@ from lakeshore.wire.pieces import Segmented
 
 _CODE: Final = (type, FunctionType, ModuleType)
 
+UPDATED_SETS: Final = Kind.CELL.name_for("sets")
+"""In a snapshot, the sets that get their order after they have been updated in place."""
 PROGRESS_BAR: Final = "a progress bar belongs to the process that draws it"
 """Why a tqdm bar is not sent."""
 
@@ -369,6 +371,8 @@ class Packer:
         try:
             with warnings.catch_warnings(action="ignore"):
                 pickler.dump(value)
+            if self._table.refine is not None:
+                _append_set_orders(pickler, value if name == UPDATED_SETS else ())
             parts = [memoryview(file), *map(pickler.columns.view_of, buffers)]
         except Exception as error:  # noqa: BLE001 - a user's object may raise anything
             self.refused[name] = _reason(name, value, pickler.last, error)
@@ -410,6 +414,14 @@ class Packer:
         table.add_bulk(bulk.root, bulk.parts, bulk.ids)
 
 
+def _append_set_orders(pickler: VariablePickler, updated: Iterable[object]) -> None:
+    written = [obj for _, obj in sorted(pickler.memo.copy().values())]
+    bulks = [obj for obj in written if type(obj) is Bulk]
+    set_order.append(pickler, [*written, *updated, *(bulk.root for bulk in bulks)])
+    for bulk in bulks:
+        set_order.append(pickler, bulk.parts, Call(getattr, (bulk, "parts")))
+
+
 def references_digest(numbers: Iterable[int]) -> bytes:
     """Return the digest of one value's `Packer.references`."""
     return blake3(array.array("q", numbers).tobytes()).digest(8)
@@ -435,7 +447,7 @@ def _reason(name: str, value: object, culprit: object, error: Exception) -> str:
     """Return why a value cannot be pickled, including the path to the offending part."""
     if isinstance(error, Obstacle):
         return str(error)
-    if isinstance(error, RecursionError):
+    if isinstance(error, RecursionError) or isinstance(error.__cause__, RecursionError):
         return "it is nested too deeply to be pickled"
     if registry.has_role(type(value), Role.PROGRESS_BAR):
         return PROGRESS_BAR
@@ -454,7 +466,8 @@ def _reason(name: str, value: object, culprit: object, error: Exception) -> str:
 
 class _Loader(Unpickler):
     def __init__(self, data: Any, buffers: list[Any], table: Table, renumbered: Mapping[int, int]) -> None:
-        super().__init__(io.BytesIO(data), buffers=buffers)
+        self.file = io.BytesIO(data)
+        super().__init__(self.file, buffers=buffers)
         self._renumbered = renumbered
         self._table = table
 
@@ -497,6 +510,7 @@ def unpack(parcel: Parcel, table: Table) -> Iterator[Unpacked]:
         try:
             with warnings.catch_warnings(action="ignore"):
                 value = loader.load()
+            set_order.restore(loader, loader.file)
             if record.slots:
                 memo = loader.memo.copy()
         except Exception as error:  # noqa: BLE001 - loading runs the user's code, which may raise anything

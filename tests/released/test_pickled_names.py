@@ -22,6 +22,8 @@ PICKLED = {
     "cells.opened.reducers": "open_plain open_with seek",
     "cells.opened.sources": "Source",
     "cells.parcel": "Parcel",
+    "cells.pickling.set_order": "Layout",
+    "cells.pickling.structures": "blank complete fill",
     "cells.rebuild": "attribute_dict cell closed_file function lock module module_global set_attributes "
     "set_cell set_dict sharing_instance thread_local weak",
     "cells.request": "CellSource",
@@ -48,7 +50,7 @@ PICKLED = {
     "cells.resume.iterators.structs": "_call _chain _choices _cycle",
     "cells.resume.iterators.wrappers": "_make",
     "cells.resume.live": "complete rebuild",
-    "cells.resume.lossy": "_blank _fill _proxy",
+    "cells.resume.lossy": "_blank _fill _match _proxy",
     "cells.resume.modes.aspect": "_Saved",
     "cells.resume.modes.pytorch": "Saved _Autocast _Autograd _Inference",
     "cells.resume.modes.reducers": "_entered_catch_warnings _entered_errstate _entered_limiter "
@@ -97,7 +99,7 @@ PICKLED = {
     "worker.patches": "OutputStream _clear",
     "kernel.saving.cell_session": "StoredPosition",
     "kernel.saving.image": "Facts",
-    "kernel.saving.leftovers": "_ended_executor _ended_pool",
+    "kernel.saving.leftovers": "_Exit _ended_executor _ended_pool _ended_thread _new_process",
     "kernel.saving.shell_state": "_Autoreload _Facts _Hooks _LostResult",
 }
 LOOKED_UP = {

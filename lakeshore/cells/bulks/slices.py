@@ -26,7 +26,7 @@ from lakeshore.cells import arrays
 from lakeshore.cells.bulks.reading import Bulk, Slice, is_named_tuple
 from lakeshore.cells.bulks.scalars import STANDARD_SCALARS, have_known_zones
 from lakeshore.cells.bulks.transfer import FOR_MARSHAL, BulkUnpickler, Loaded, load_bulk, pickler_for
-from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling import passes, set_order
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE
 from lakeshore.integrations.features import Feature
@@ -120,11 +120,13 @@ def _parts_of(items: list[Any]) -> list[Any]:
     return parts
 
 
-def read(root: Any, known: Known, is_plain: Callable[[object], bool]) -> Bulk | None:
+def read(
+    root: Any, known: Known, is_plain: Callable[[object], bool], *, keeps_order: bool = False
+) -> Bulk | None:
     """Return the bulk of a container, or None if it is not suitable. `is_plain` is that of `read_bulk`."""
     if not _is_suitable(root):
         return None
-    return read_items(root, _items_of(root), known, is_plain)
+    return read_items(root, _items_of(root), known, is_plain, keeps_order=keeps_order)
 
 
 def _is_suitable(root: Any) -> bool:
@@ -143,18 +145,24 @@ def _empty_bulk(root: Any) -> Bulk:
 
 
 def read_items(
-    root: Any, items: Iterator[Any], known: Known, is_plain: Callable[[object], bool] | None = None
+    root: Any,
+    items: Iterator[Any],
+    known: Known,
+    is_plain: Callable[[object], bool] | None = None,
+    *,
+    keeps_order: bool = False,
 ) -> Bulk | None:
     """Return the bulk of any object that has these items. Without `is_plain`, a slice can only have atoms."""
     if id(root) not in known:
-        known[id(root)] = root, _Slicer(root, is_plain).read(items)
+        known[id(root)] = root, _Slicer(root, is_plain, keeps_order).read(items)
     _, bulk = known[id(root)]
     return bulk and dataclasses.replace(bulk)
 
 
 class _Slicer:
-    def __init__(self, root: Any, is_plain: Callable[[object], bool] | None) -> None:
+    def __init__(self, root: Any, is_plain: Callable[[object], bool] | None, keeps_order: bool) -> None:
         self._bulk = _empty_bulk(root)
+        self._keeps_order = keeps_order
         self._is_plain = is_plain
 
     def read(self, items: Iterator[Any]) -> Bulk | None:
@@ -181,6 +189,7 @@ class _Slicer:
         """Serialize items if they are small, plain and private. Return whether they are."""
         level = _Level(items)
         kinds: set[type] = set()
+        sets: list[Any] = []
         has_nan = False
         has_slots = False
         n_private = 0
@@ -190,6 +199,7 @@ class _Slicer:
             if may_hide_parts or len(kinds) > _MOST_KINDS or not self._accepts(level):
                 break
             kinds |= level.kinds
+            sets += level.select({set}) if self._keeps_order else ()
             has_slots |= bool(level.slotted)
             if float in level.kinds:  # a NaN equals nothing, so `in` finds only the very object
                 has_nan |= any(nan in level.objects for nan in arrays.named_nans().values())
@@ -200,7 +210,7 @@ class _Slicer:
                 if has_slots:
                     value = Loaded(items, _parts_of(items))
                     n_parts = len(value.parts)
-                data = self._serialize(value, classes, has_nan)
+                data = self._serialize(value, classes, has_nan, sets)
                 self._bulk.slices.append(Slice(data, len(items), depth, classes, n_parts, has_slots))
                 self._bulk.n_private += n_private
                 return True
@@ -231,11 +241,13 @@ class _Slicer:
             return have_known_zones(kind, objects)
         return kind in FOR_MARSHAL or kind is set or is_named_tuple(kind) or self._is_plain(next(objects))
 
-    def _serialize(self, items: Any, classes: tuple[type, ...], has_nan: bool) -> bytes:
+    def _serialize(self, items: Any, classes: tuple[type, ...], has_nan: bool, sets: list[Any]) -> bytes:
         bulk = self._bulk
         if has_nan or classes:
             file = io.BytesIO()
-            pickler_for(file, classes, has_named_nan=has_nan).dump(items)
+            pickler = pickler_for(file, classes, has_named_nan=has_nan)
+            pickler.dump(items)
+            set_order.append(pickler, sets)
             data = file.getvalue()
         else:
             data = marshal.dumps(items)

@@ -14,7 +14,7 @@ from lakeshore.cells.arrays import named_nans
 from lakeshore.cells.bulks.columns import SETS, Group, contents_of, divide, ids_of, kinds_in
 from lakeshore.cells.bulks.reading import Bulk
 from lakeshore.cells.bulks.scalars import is_scalar
-from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling import passes, set_order
 
 _MARSHAL_VERSION: Final = 4
 FOR_MARSHAL: Final = frozenset({list, tuple, dict})
@@ -73,7 +73,8 @@ class BulkUnpickler(pickle.Unpickler):
     def __init__(self, data: Any, outside: tuple[Any, ...]) -> None:
         # Assigning to `memo` has no effect in the C unpickler, so these instructions fill it.
         remember = pickle.NONE + pickle.BINPERSID + pickle.MEMOIZE + pickle.POP
-        super().__init__(io.BytesIO(remember * len(outside) + data))
+        self.file = io.BytesIO(remember * len(outside) + data)
+        super().__init__(self.file)
         self._outside = iter(outside)
 
     def persistent_load(self, module: str | None) -> Any:
@@ -87,10 +88,12 @@ def load_bulk(
     data: Any, is_marshaled: bool, outside: tuple[Any, ...], kinds: tuple[type, ...], n_parts: int
 ) -> Loaded:
     """Load the result of `reduce_bulk`."""
-    if is_marshaled:  # noqa: SIM108 - one step per statement
+    if is_marshaled:
         root = marshal.loads(data)  # noqa: S302 - it is a part of a pickle, which is trusted
     else:
-        root = BulkUnpickler(data, outside).load()
+        loader = BulkUnpickler(data, outside)
+        root = loader.load()
+        set_order.restore(loader, loader.file)
     inner = {kind for kind in kinds if not is_scalar(kind)}
     # A foreign object has the type of a part if it is shared, or is loaded as another type than it had.
     disguised = {id(obj) for obj in outside if type(obj) in inner}

@@ -9,6 +9,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from typing import Any
 
 
 @dataclass(slots=True)
@@ -21,6 +22,10 @@ class Pass:
         The CPU copies of storages that are up to date, by `id`.
     unchanged : dict
         The arrays that have the same bytes in the process that will load this pass's pickles, by `id`.
+    structured : dict
+        The objects that are saved by their structure instead of their own pickles, by `id`.
+    reordered : list
+        The loaded sets that could not get their order back.
     at_end : ExitStack
         What to do when the pass ends.
     on_step : callable or None
@@ -31,6 +36,8 @@ class Pass:
 
     refreshed: dict[int, object] = field(default_factory=dict)
     unchanged: dict[int, object] = field(default_factory=dict)
+    structured: dict[int, object] = field(default_factory=dict)
+    reordered: list[Any] = field(default_factory=list)
     at_end: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
     on_step: Callable[[int], None] | None = None
     is_transient: bool = False

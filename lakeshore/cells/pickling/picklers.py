@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import _thread
 import builtins
+import contextlib
 import copyreg
 import functools
 import gc
@@ -36,7 +37,7 @@ from lakeshore.cells.module_state import imported_function, reduce_module
 from lakeshore.cells.opened import reducers as opened
 from lakeshore.cells.own_modules.module_globals import reduce_with_globals
 from lakeshore.cells.own_modules.module_origins import is_as_imported, is_replacement
-from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling import passes, stack
 from lakeshore.cells.pickling.reducers import FUNCTION_REDUCERS, MODELS, REDUCERS
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table
@@ -121,7 +122,9 @@ class VariablePickler(Pickler):
     def dump(self, obj: object) -> None:
         """Pickle a value."""
         self.root = obj
-        super().dump(obj)
+        sets_depth = self.table.refine is not None or sys.getrecursionlimit() > stack.SAFE_DEPTH
+        with stack.safe_depth() if sets_depth else contextlib.nullcontext():
+            super().dump(obj)
 
     def persistent_id(self, obj: Any) -> object:
         """Return the number of an object of the table, or a bulk; called by the pickler for each object."""
@@ -216,6 +219,8 @@ class VariablePickler(Pickler):
         if (tensors := arrays.tensors_like(obj)) is not None:
             return tensors.reduce_tensor(obj, self.can_send)
         reduced = self._reduce_instance(obj, kind)
+        if self.table.refine is not None:
+            reduced = self.table.refine(obj, reduced, self)
         if known is not None and reduced is NotImplemented:
             known[id(obj)] = obj
         return reduced
@@ -346,6 +351,8 @@ class VariablePickler(Pickler):
         reduced = super().reducer_override(obj)
         if reduced is not NotImplemented or reduce or is_of_package or kind in self.dispatch_table:
             return reduced
+        if self.table.refine is not None and runs_code_on_loading(kind):
+            return reduced
         if _has_plain_state(kind):
             self.table.ordinary.add(kind)
         elif names := _plain_slots(kind):
@@ -414,6 +421,12 @@ def _has_plain_state(kind: type) -> bool:
     return is_python and "__dict__" in own and own.isdisjoint(_STATE_HOOKS)
 
 
+def runs_code_on_loading(kind: type) -> bool:
+    """Return whether the default pickle would call methods of an instance that is not complete yet."""
+    names = ("__new__", "__getattr__", "__getattribute__")
+    return any(name in vars(owner) for owner in kind.__mro__[:-1] for name in names)
+
+
 def _plain_slots(kind: type) -> list[str]:
     """Return the names of an instance's slots if they are all its state and its pickle has nothing else."""
     for attributes in map(vars, kind.__mro__[:-1]):
@@ -435,8 +448,9 @@ def _is_free(lock: Any) -> bool:
     return True
 
 
-def _is_plain(value: object) -> bool:
-    return type(value) in ATOMS or (type(value) is tuple and all(map(_is_plain, value)))
+def is_plain(value: object) -> bool:
+    """Return whether a value is an atom, or a tuple of such values."""
+    return type(value) in ATOMS or (type(value) is tuple and all(map(is_plain, value)))
 
 
 class Hasher(Protocol):
@@ -540,7 +554,7 @@ class Probe(VariablePickler):
                 self.seen[key] = len(self.seen) + 1, obj
             if kind in ROOTS and len(obj) >= LEAST_ITEMS and (bulk := self.read_bulk(obj)) is not None:
                 return bulk.summary
-        if (kind is set or kind is frozenset) and all(map(_is_plain, obj)):
+        if (kind is set or kind is frozenset) and all(map(is_plain, obj)):
             return kind.__name__, *sorted(obj, key=repr)
         return None
 
@@ -569,7 +583,7 @@ class Probe(VariablePickler):
     def _read_slices(self, container: Any) -> Bulk | None:
         if self.table.sliced is None:
             return None
-        return slices.read(container, self.table.sliced, self._is_row)
+        return slices.read(container, self.table.sliced, self._is_row, keeps_order=bool(self.table.refine))
 
     def _is_row(self, obj: object) -> bool:
         """Return whether a slice can have an instance. In other bulks, slots would change stored digests."""
@@ -608,7 +622,10 @@ class Probe(VariablePickler):
                 self._attributes.add(id(object.__getattribute__(obj, "__dict__")))
             except (AttributeError, TypeError):
                 pass
-        return super().reducer_override(obj)
+        reduced = super().reducer_override(obj)
+        # A setter receives the object, and `persistent_id` does not recognize a constant.
+        omits_setter = self.table.refine and type(reduced) is tuple and self.table.is_constant(type(obj))
+        return reduced[:5] if omits_setter else reduced
 
 
 def probe(

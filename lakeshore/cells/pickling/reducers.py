@@ -30,6 +30,9 @@ as ``__reduce__``, or None to use the object's own pickle. The result must be eq
 since changes are detected by it. A reducer that is registered with `copyreg.pickle` takes precedence.
 """
 
+TRUSTED: Final = Feature[bool]("pickling")
+"""The classes whose own pickles omit only caches, so that `structures` need not examine their instances."""
+
 FUNCTION_REDUCERS: Final = Feature[Reducer]("pickling")
 """The reducers of the functions that a library creates at run time, by the module of their globals."""
 

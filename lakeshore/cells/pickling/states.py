@@ -214,7 +214,7 @@ class Differ:
         if reduced.setter in REPEATABLE_SETTERS and kinds.CLIENTS.for_class(kind):
             return reduced.setter, obj, reduced.state  # its form was unknown if it had a transaction
         if now.form != before.form or _needs_constructor(obj, reduced):
-            if _is_python_object(kind):
+            if is_python_object(kind):
                 return updates.take_over, obj, Copy(obj)
             return None
         if reduced.setter is not None:
@@ -296,7 +296,7 @@ def _needs_constructor(obj: object, reduced: Reduction) -> bool:
     return bool(present.difference(*(state for state in states if isinstance(state, dict))))
 
 
-def _is_python_object(kind: type) -> bool:
+def is_python_object(kind: type) -> bool:
     """Return whether all state of an instance is in its attributes or in a built-in container's items."""
     bases = (collections.defaultdict, *updates.CONTAINERS, object)
     base = next(base for base in bases if issubclass(kind, base))

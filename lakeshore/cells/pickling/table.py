@@ -86,6 +86,8 @@ class Table:
         The arrays that get their own memory when they are loaded, although they share it here, by `id`.
     reduce_live : callable or None
         For a snapshot, returns the reduction of an object that only a resuming job can rebuild, or None.
+    refine : callable or None
+        For a save or a snapshot, `Structures.refine`. Sets then keep their order too.
     """
 
     def __init__(self, namespace: dict[str, Any], *, shares_files: bool = True) -> None:
@@ -101,6 +103,7 @@ class Table:
         self.ordinary: set[type] = set()
         self.slotted: dict[type, list[str]] = {}
         self.reduce_live: Callable[[object], Any] | None = None
+        self.refine: Callable[[Any, Any, Any], Any] | None = None
         self.sliced: dict[int, Any] | None = None
         self.self_pickled: dict[int, object] | None = None
         self.unshared: dict[int, object] = {}

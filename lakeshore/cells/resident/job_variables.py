@@ -10,8 +10,9 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.ending import Outcome, assigned_variables, pack_outcome, variables_in
-from lakeshore.cells.parcel import Parcel, Unpacked, unpack
+from lakeshore.cells.parcel import UPDATED_SETS, Parcel, Unpacked, unpack
 from lakeshore.cells.pickling.changes import Changes, Watch
+from lakeshore.cells.pickling.structures import Structures
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.resident.footprints import Footprint
 from lakeshore.cells.resident.group_parcels import Opener, apply_group, read_parcel, table_of
@@ -31,8 +32,9 @@ from lakeshore.cells.resident.request import (
 from lakeshore.cells.resident.split_results import Piece, Pieces, ResultSplit, divide
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.trained.left_behind import left_behind_note
-from lakeshore.cells.updates import take_over
+from lakeshore.cells.updates import take_over, target_of
 from lakeshore.errors import TransportError, VariableGone
+from lakeshore.functions.nested import sharing_globals
 from lakeshore.operations.stored import Ending, Resided
 from lakeshore.wire.content import Split
 from lakeshore.wire.held_records import HeldCode, HeldGroup, gone_message
@@ -267,7 +269,13 @@ class JobVariables:
                     values[name] = value
                 else:
                     gone.append(name)
-        ending, parcel = pack_outcome(table, self._before, Outcome({**values, **more}, changes, {}))
+        # Only now, since the changes are found by comparing the usual pickles.
+        table.refine = Structures(table).refine
+        table.ordinary = set()
+        values[UPDATED_SETS] = tuple(each for each in map(target_of, changes.updates) if type(each) is set)
+        with sharing_globals():
+            ending, parcel = pack_outcome(table, self._before, Outcome({**values, **more}, changes, {}))
+        table.refine = None  # a cycle would keep the variables alive
         return Preview(ending, parcel, [taken.group["version"] for taken in self._groups], gone)
 
     def _unread(self, taken: _JobGroup) -> dict[str, Any]:

@@ -1,50 +1,38 @@
-"""Pickle exactly the objects that their own pickles would change: proxies and subclasses of containers."""
+"""Save the built-in objects that pickles change or refuse: proxies of mappings, and matches of patterns."""
 
 from __future__ import annotations
 
 import gc
+import re
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Any
 
-from lakeshore.analysis.modules import is_users_definition
 from lakeshore.cells import updates
 from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.resume.aspects import Aspect
-
-_FILLING: Final = ("__setitem__", "append", "extend")
-"""The methods through which a pickle gives a container its items."""
-_PICKLING: Final = (
-    "__reduce__",
-    "__reduce_ex__",
-    "__getstate__",
-    "__setstate__",
-    "__getnewargs__",
-    "__slots__",
-)
 
 
 class LossyPickles(Aspect):
     """Its reductions need nothing of the job, so any process can load them."""
 
     def reduce(self, obj: Any) -> Reduction | None:
-        """Reduce a proxy so that it remains one, and a container so that its methods do not run again."""
+        """Reduce a proxy so that it remains one, and a match to its search."""
         kind = type(obj)
         if kind is MappingProxyType:
             (mapping,) = gc.get_referents(obj)
             return _proxy, (mapping,)
-        if issubclass(kind, (dict, list)) and _processes_items(kind):
-            items = list(obj.items() if isinstance(obj, dict) else obj)
-            return _blank, (kind,), (dict(vars(obj)), items), None, None, _fill
+        if kind is re.Match:
+            return _match, (obj.re, obj.string, obj.pos, obj.endpos, obj.regs)
         return None
 
 
-def _processes_items(kind: type) -> bool:
-    """Return whether a user's subclass of `dict` or `list` would process its items again on loading."""
-    own = [base for base in kind.__mro__ if base not in (dict, list, object)]
-    names = {name for base in own for name in vars(base)}
-    if names.isdisjoint(_FILLING) or not names.isdisjoint(_PICKLING):
-        return False
-    return all(map(is_users_definition, own))
+def _match(pattern: re.Pattern[Any], text: Any, start: int, end: int, spans: tuple[Any, ...]) -> Any:
+    for position in (start, spans[0][0]):  # a later match of `finditer` is only found from its own start
+        for find in (pattern.search, pattern.fullmatch):
+            match = find(text, position, end)
+            if match is not None and match.regs == spans:
+                return match
+    raise ValueError("its pattern does not find this match again")
 
 
 def _proxy(mapping: Any) -> Any:
@@ -52,6 +40,7 @@ def _proxy(mapping: Any) -> Any:
 
 
 def _blank(kind: Any) -> Any:
+    """Load a container from a save of an earlier release, together with `_fill`."""
     return (dict if issubclass(kind, dict) else list).__new__(kind)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from lakeshore.cells import arrays
-from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
+from lakeshore.cells.pickling.reducers import REDUCERS, TRUSTED, Pickler
 from lakeshore.integrations.base import Needs
 from lakeshore.patching import report_once
 
@@ -42,5 +42,6 @@ _BLOCKS: Final = Needs(
     ["pandas.core.internals.blocks:Block.make_block_same_class"],
     attributes=["_mgr.blocks"],
 )
+TRUSTED.add("pandas:ExtensionDtype", value=True)
 REDUCERS.add("pandas:DataFrame", _reduce)
 REDUCERS.add("pandas:Series", _reduce)

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused, note_request
-from lakeshore.cells.pickling.reducers import REDUCERS
+from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction
+from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.integrations.base import Needs
 
 
@@ -20,6 +21,16 @@ def _reduce_pool(pool: Any, _: object) -> Reduction:
     return as_unused(pool, pool=slots, num_connections=0, num_requests=0)
 
 
+def _check_response(response: Any, pickler: Pickler) -> None:
+    """Keep a save from reading the rest of a download, as the response's own pickle would."""
+    if (
+        pickler.table.refine is not None
+        and not getattr(response.raw, "closed", True)
+        and not response._content_consumed
+    ):
+        raise Obstacle("it has a download that is not finished. Read or close the response")
+
+
 def free_slots(kind: Any, size: int) -> Any:
     """Return the queue of a pool that has not connected yet."""
     slots = kind(size)
@@ -29,6 +40,7 @@ def free_slots(kind: Any, size: int) -> Any:
 
 
 REDUCERS.add("requests:PreparedRequest", note_request)
+REDUCERS.add("requests:Response", _check_response)
 CLIENTS.add("requests:Session", Client(lambda session, _: session.__reduce_ex__(5), has_own_pickle=True))
 CLIENTS.add("urllib3:PoolManager", Client(_reduce_manager), Needs("send a pool of connections", since="2.0"))
 CLIENTS.add("urllib3:HTTPConnectionPool", Client(_reduce_pool))

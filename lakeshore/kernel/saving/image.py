@@ -17,7 +17,7 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, module_state
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel, unpack
-from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling import passes, set_order
 from lakeshore.cells.pickling.hashers import fast_hash, try_to_read
 from lakeshore.cells.pickling.picklers import Probe, can_pickle
 from lakeshore.cells.pickling.table import Table
@@ -280,6 +280,9 @@ class Image:
         values = {}
         with live.resuming():
             for name, value, error in defining(unpack(parcel, Table(self.namespace)), self.namespace):
+                # This is no loss that should keep an idle kernel running, since the sets are still equal.
+                if set_order.has_reordered(value) and Kind.VARIABLE.includes(name):
+                    self.note(f"A set in `{name}` has the same items as before, but may have another order.")
                 if error is None:
                     values[name] = value
                 elif not name.startswith(RESULT):

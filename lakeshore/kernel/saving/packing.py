@@ -17,8 +17,10 @@ from lakeshore.cells.clients.search import COOKIE
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.hashers import NoHash
+from lakeshore.cells.pickling.structures import Structures
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.variables import reduce_with
+from lakeshore.functions.nested import sharing_globals
 from lakeshore.integrations import libraries
 from lakeshore.kernel.saving.features import LEAN_REDUCERS, SINGLETONS
 from lakeshore.kernel.saving.secrets import Secrets
@@ -37,6 +39,7 @@ class WholeTable(Table):
         self._aspects = aspects
         self._lean_copies: dict[int, Any] = {}
         self.reduce_live = self._reduce
+        self.refine = Structures(self).refine
         self.sliced = {}
         self.self_pickled = {}
 
@@ -112,6 +115,7 @@ class WholePacker(Packer):
         self._code = code
         self.originals: Mapping[str, Any] = {}
 
+    @sharing_globals()
     def pack_all(self, values: Mapping[str, Any]) -> Parcel:
         """Return the parcel of the values. `refused` then has those that it lacks."""
         self.originals = values

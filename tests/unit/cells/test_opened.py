@@ -2,6 +2,7 @@
 
 # ruff: noqa: E501 - the cases are cells as people write them
 
+import gc
 import os
 import pickle
 import sys
@@ -46,6 +47,13 @@ CASES = {
     "order of a block": ("pandas", "import numpy as np, pandas as pd; df = pd.DataFrame(np.ones((3, 2)), copy=False)", "flags = str(df.to_numpy().flags)", "flags"),
     "masked view": ("numpy", "import numpy as np; a = np.zeros(3); m = np.ma.array(a, mask=[0, 1, 0]); r = np.zeros(2, 'i4,i4'); v = r.view(np.recarray)", "m += 1; m[2] = np.ma.masked; v.f0 = 7; seen = a.sum(), r.tolist()", "seen, a, m, v"),
 }  # fmt: skip
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _collected():
+    """Free the open files now, so that their warnings do not fail a later test."""
+    yield
+    gc.collect()
 
 
 @pytest.fixture(autouse=True)

@@ -65,8 +65,10 @@ def has_graph(objects: Iterable[Any]) -> bool:
 def check_pickles(objects: Iterable[Any]) -> None:
     """Raise `Obstacle` if the pickle of an object omits a part of its state."""
     by_class: dict[int, list[Any]] = {}  # by `id`, since a metaclass may make a class unhashable
+    structured = (passes.current() or passes.Pass()).structured
     for obj in objects:
-        by_class.setdefault(id(type(obj)), []).append(obj)
+        if id(obj) not in structured:
+            by_class.setdefault(id(type(obj)), []).append(obj)
     for instances in by_class.values():
         passes.step()
         _check_class(instances)
