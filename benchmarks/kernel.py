@@ -89,7 +89,8 @@ def project() -> Iterator[tuple[Path, Callable[..., Any]]]:
         home = Path(top, "home")
         folder = Path(top, "project")
         folder.mkdir()
-        os.environ.update(LAKESHORE_HOME=str(home), JUPYTER_DATA_DIR=top, IPYTHONDIR=top, OMP_NUM_THREADS="1")
+        os.environ.update(LAKESHORE_HOME=str(home), JUPYTER_DATA_DIR=top, OMP_NUM_THREADS="1")
+        os.environ["IPYTHONDIR"] = f"{top}/ipython"  # the files below it are not observed
         with notebooks(folder, home) as notebook:
             yield folder, notebook
 

@@ -77,7 +77,10 @@ _UNREPORTED: Final = frozenset(
     {*_OTHER_CHANGES, "socket.getaddrinfo", "http.client.send", COMMAND_ENDED, *GLOBS}
 )
 """The events that only an `EventListener` receives."""
-_ALL_EVENTS: Final = frozenset({"open", "os.putenv", *_OUTSIDE, *COMMANDS, *_READS, *_CHANGES, *_UNREPORTED})
+_ALL_EVENTS: Final = frozenset(
+    {"open", "os.chdir", "os.putenv", *_OUTSIDE, *COMMANDS, *_READS, *_CHANGES, *_UNREPORTED}
+)
+_REPEATS: Final = "repeated open"
 _IMPORTERS: Final = ("importlib", "_frozen_importlib", "pkgutil", "pkg_resources")
 """Modules that list the directories of `sys.path` to find packages. These reads are not data inputs."""
 _IMPORTLIB: Final = vars(sys.modules["_frozen_importlib"])
@@ -97,6 +100,7 @@ class _Pause:
 _listeners: dict[Listener, Container[str]] = {}
 _event_listeners: dict[EventListener, Container[str]] = {}
 _wanting_reads: list[Listener | EventListener] = []
+shortcuts: dict[tuple[Any, ...], Callable[[], object]] = {}
 _set_by_imports: dict[str, str] = {}
 """The environment variables that still have the value which an import gave them."""
 _pause: ContextVar[_Pause | None] = ContextVar("lakeshore_unobserved", default=None)
@@ -111,9 +115,9 @@ def _install() -> None:
     posix.after_fork(_event_listeners.clear)
 
 
-def watching(listener: Listener) -> contextlib.AbstractContextManager[None]:
-    """Call `listener` before each access to one of the user's files, in any thread."""
-    return _listed(listener, _listeners, _ALL_EVENTS)
+def watching(listener: Listener, *, needs_repeats: bool = False) -> contextlib.AbstractContextManager[None]:
+    """Call `listener` before accesses to the user's files, in any thread. See `add_shortcut` for repeats."""
+    return _listed(listener, _listeners, ("open", _REPEATS) if needs_repeats else _ALL_EVENTS)
 
 
 def watching_events(
@@ -129,11 +133,22 @@ def _listed(listener: Any, listeners: dict[Any, Container[str]], events: Contain
     if "open" in events:
         _wanting_reads.append(listener)
     listeners[listener] = events
+    shortcuts.clear()
     try:
         yield
     finally:
+        shortcuts.clear()
         listeners.pop(listener, None)  # a forked process has none
         skip_reads(listener)
+
+
+def add_shortcut(arguments: tuple[Any, ...], shortcut: Callable[[], object]) -> None:
+    """Call only `shortcut` when the running ``open`` event is repeated, as for each line of a log.
+
+    This lasts until the listeners or the working directory change, or `shortcuts` is cleared.
+    """
+    if not any(_REPEATS in wanted for wanted in tuple(_listeners.values())):
+        shortcuts[arguments] = shortcut
 
 
 def skip_reads(listener: Listener | EventListener) -> None:
@@ -191,10 +206,16 @@ def audit(event: str, arguments: tuple[Any, ...], events: frozenset[str] = _ALL_
     if event not in events or not (_listeners or _event_listeners):
         return
     try:
+        if event == "open" and (shortcut := shortcuts.get(arguments)):
+            shortcut()
+            return
+        if event == "os.chdir":
+            shortcuts.clear()
+            return
         if event == "open" and not (_wanting_reads or arguments[2] & _WRITING or is_importing()):
             return
         caller = sys._getframe(1)
-        if is_tracking_itself(caller) or not is_watched():
+        if is_tracking_itself(caller) or is_unobserved():
             return
         for listener, wanted in _event_listeners.copy().items():
             try:
@@ -297,7 +318,7 @@ def _report_file(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> 
         return
     if target is None:  # `os.listdir()` without an argument
         target = "."
-    path = os.path.abspath(os.fsdecode(target))  # noqa: PTH100 - without resolving links
+    path = _absolute(target)
     if is_import:
         # An import depends only on the module's source, whether it reads that or the cached bytecode.
         if event != "open" or flags & _WRITING:
@@ -309,7 +330,16 @@ def _report_file(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> 
     if event == "sqlite3.connect":  # whether it writes is only known afterwards
         report("database", path)
     for access in accesses_of(flags):
-        report(access, path)
+        for listener in tuple(_listeners):
+            listener(access, path)
+
+
+def _absolute(given: Any) -> str:
+    """Return what `os.path.abspath` would, several times as fast."""
+    name = given if type(given) is str else os.fsdecode(given)
+    if os.sep != "/" or name.startswith("/"):
+        return os.path.abspath(name)  # noqa: PTH100 - without resolving links
+    return os.path.normpath(f"{os.getcwd().rstrip('/')}/{name}")  # noqa: PTH109 - faster
 
 
 def accesses_of(flags: int) -> list[Access]:

@@ -9,9 +9,10 @@ from __future__ import annotations
 import ctypes
 import functools
 import os
+import re
 import struct
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from lakeshore import posix
@@ -57,8 +58,8 @@ class Inotify:
         self._folders[number] = folder  # a directory that was moved keeps its number
         return True
 
-    def events(self) -> Iterator[Event]:
-        """Yield the events that have arrived, without waiting."""
+    def events(self, is_ignored: Callable[[str], bool] = lambda path: False) -> Iterator[Event]:
+        """Yield the events that have arrived, without waiting, and without those of ignored files."""
         while True:
             try:
                 data = os.read(self.descriptor, _BUFFER_BYTES)
@@ -67,12 +68,17 @@ class Inotify:
             offset = 0
             while offset < len(data):
                 number, mask, _, length = _HEADER.unpack_from(data, offset)
+                start = offset
                 offset += _HEADER.size + length
                 name = data[offset - length : offset].rstrip(b"\0")
                 if mask & OVERFLOW:
                     yield Event(mask, "")
                 elif name and number in self._folders:
-                    yield Event(mask, f"{self._folders[number]}/{os.fsdecode(name)}")
+                    path = f"{self._folders[number]}/{os.fsdecode(name)}"
+                    if mask & IS_FOLDER or not is_ignored(path):
+                        yield Event(mask, path)
+                    elif run := _run_of_events(length).match(data, start):
+                        offset = run.end()
             if len(data) < _BUFFER_BYTES // 2:  # otherwise a busy program could keep this loop going
                 return
 
@@ -87,6 +93,12 @@ class Inotify:
             self._libc.inotify_rm_watch(self.descriptor, number)
         self._folders.clear()
         self.discard_events()
+
+
+@functools.cache
+def _run_of_events(name_bytes: int) -> re.Pattern[bytes]:
+    """Match consecutive events with the same watch and name. The zero in the mask excludes directories."""
+    return re.compile(rb"(?s)(.{4}).{8}(.{4}.{%d})(?:\1...\x00.{4}\2)*" % name_bytes)
 
 
 @functools.cache

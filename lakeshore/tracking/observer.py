@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import sys
 import threading
 import traceback
@@ -25,6 +26,9 @@ from lakeshore.tracking.watched_folders import WatchedFolders
 _POLL_SECONDS: Final = 0.05
 _POLLS_PER_FLUSH: Final = 5
 _FOLLOWED: Final = ("read", "write", "append", "name")
+_EVENTS: Final = frozenset(
+    {"socket.getaddrinfo", "http.client.send", "socket.connect", *accesses.GLOBS, *accesses.COMMANDS}
+)
 _START_PROGRAMS: Final = frozenset(
     {"os", "subprocess", "asyncio", "threading", "concurrent", "pexpect", "IPython", "ipykernel", "lakeshore"}
 )
@@ -43,7 +47,7 @@ def observing(reads: Reads, places: Places) -> Iterator[None]:
             stack.enter_context(accesses.watching(reads.note))
         else:
             stack.enter_context(observer.running())
-            stack.enter_context(accesses.watching_events(observer.on_event))
+            stack.enter_context(accesses.watching_events(observer.on_event, _EVENTS))
             stack.enter_context(accesses.watching(observer.on_access))
         yield
 
@@ -68,6 +72,7 @@ class _Observer:
         self._has_python_programs = False
         self._has_python_connections = False
         self._host = ""
+        self._followed: set[str] = set()
         self._of_children: list[tuple[Access, str]] = []
         for pattern in places.patterns:
             reads.note_pattern(pattern)
@@ -167,11 +172,17 @@ class _Observer:
         self._reads.note(access, path)
         if access in _FOLLOWED and not path.endswith(".py"):
             self._folders.follow(path)
+            self._followed.add(path.rpartition(os.sep)[0])
 
     def on_access(self, access: Access, subject: str) -> None:
         """Record one of Python's accesses, after those that preceded it."""
         if accesses.is_in_background():
             return
+        if access in ("write", "append") and not subject.startswith(self._places.ignored):
+            # No earlier event matters for these, and a loop may write thousands of files.
+            is_followed = subject.rpartition(os.sep)[0] in self._followed
+            if is_followed and (self._reads.has_written(subject) or self._reads.note_if_created(subject)):
+                return
         if access == "entropy":
             self._reads.has_entropy = self._reads.has_entropy or not accesses.is_importing()
             return

@@ -28,6 +28,7 @@ TOO_MANY: Final = ""
 """The path that is recorded if the job used more than `MOST_FILES` files."""
 _SENT_AT_ONCE: Final = 100
 """The number of files that are each sent without delay. Later ones wait for `Reads.flush`."""
+_CHANGING: Final = FileUse("changing")
 _MOST_TIMED: Final = 10_000
 _POSSIBLE_INPUTS: Final = ("maybe", "pattern", "tree", "unverified")
 
@@ -132,6 +133,10 @@ class Reads:
         """Return the paths that the job has certainly written or removed."""
         return self._record.written | self._record.databases
 
+    def has_written(self, path: str) -> bool:
+        """Return whether Python has written or removed a path, so that further uses of it add nothing."""
+        return path in self._record.written
+
     def changed(self) -> set[str]:
         """Return the paths that were written or removed during the job."""
         return self._record.written | self._record.observed
@@ -204,6 +209,17 @@ class Reads:
         record.read[path] = stamp
         self._report(path, FileUse("read", stamp), is_urgent=True)
         self._note_times(path)
+
+    def note_if_created(self, path: str) -> bool:
+        """Record a write, and return True, if it creates a file that the job knows nothing about."""
+        record = self._record
+        is_known = path in record.read or path in record.named or path in record.observed
+        if is_known or len(record.written) >= MOST_FILES or os.access(path, os.F_OK):
+            return False
+        record.created.add(path)
+        record.written.add(path)
+        self._report(path, _CHANGING)
+        return True
 
     def _note_write(self, path: str, use: FileUse) -> None:
         record = self._record

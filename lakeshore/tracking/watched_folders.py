@@ -71,7 +71,7 @@ class WatchedFolders:
         """Record the events that have arrived."""
         opened = []
         included = None  # one read raises several events
-        for event in self._source.events():
+        for event in self._source.events(self._reads.has_written):
             if event.mask & inotify.OVERFLOW:
                 self._unwatched = self._roots
                 self._reads.note_unobserved(self._unwatched, self._started_ns)

@@ -74,6 +74,11 @@ def test_tasks(long):
     assert "never awaited" not in outcome.text
 
 
+def test_many_tasks_that_ask_a_server_are_kept(long):
+    ask = "async def ask(n):\n    return work(n) if n % 25 == 0 else n"
+    long.keeps_all(START + ask, "await gather(*map(ask, range(250)))")
+
+
 def test_processes_write_their_files_again(long):
     save = "def save(path):\n    with open(path, 'w') as file:\n        return file.write(work('x'))"
     tasks = "delayed(save)(os.path.abspath(f'out/{n}')) for n in items"

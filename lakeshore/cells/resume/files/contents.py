@@ -34,6 +34,7 @@ from lakeshore.tracking import accesses
 from lakeshore.worker.os_process import process_token
 
 _FIRST_LOG: Final = "first log of files"
+_USES: Final = ("read", "look", "database")
 _MOST_SYNCED: Final = 100
 """The number of files for which a snapshot waits until they are on the disk."""
 
@@ -105,6 +106,8 @@ class FileContents(Aspect):
                     observer.writers.flush()  # if the cell has failed, a retry has to undo this data too
                     self._remains.explain()
                 observer.writers.release()
+                observer.log = None  # a file that stays open may still report its writes
+                observer.forget_names()
 
     def start(self) -> None:
         """Undo the earlier attempts, and record what a later one has to undo."""
@@ -149,10 +152,12 @@ class FileContents(Aspect):
 
     def _on_early_access(self, access: accesses.Access, path: str) -> None:
         log = self._observer.log
+        if access not in _USES and not self._undecided:
+            return
         if not isinstance(log, FirstLog) or accesses.is_in_background():
             return
         with self._observer.handling():
-            if access in ("read", "look", "database"):
+            if access in _USES:
                 log.note_access(access, path)
             if not self._undecided or paths.target_of(path) not in self._undecided:
                 return
@@ -169,6 +174,7 @@ class FileContents(Aspect):
     def facts(self) -> str:
         """Flush all files, and return the versions of those that the job has written."""
         self._mapped = self._maps.take(self.session.inputs)
+        self._observer.catch_up()
         self._observer.writers.flush()
         self._add_named()
         outputs = self._outputs()
@@ -221,6 +227,7 @@ class FileContents(Aspect):
             # The backups of an attempt that has lost its claim must not mix with those of the next.
             folder = self._backups / f"{self._attempt}-{self._tag}"
             self._observer.log = UndoLog(folder, remember, self.session.reads)
+            self._observer.forget_names()
         for path in self._mapped:
             self._observer.before_mapping(path)
 

@@ -6,13 +6,14 @@ import contextlib
 import functools
 import io
 import os
+import stat
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from lakeshore.cells.resume.files import paths
+from lakeshore.cells.resume.files import paths, undo_log
 from lakeshore.cells.resume.files.remains import Remains
-from lakeshore.cells.resume.files.undo_log import UndoLog
+from lakeshore.cells.resume.files.undo_log import LoggedFile, UndoLog
 from lakeshore.cells.resume.files.writers import Writers, descriptor_of
 from lakeshore.locks import RLock
 from lakeshore.tracking import accesses
@@ -39,14 +40,17 @@ class Observer:
         self.written: dict[str, bool] = {}
         self.log: UndoLog | None = None
         self.before_change: Callable[[str], object] = lambda path: None
-        self.writers = Writers(self._before_write, self._before_escape, self._after_write)
+        self.writers = Writers(self._before_write, self._before_escape)
         self.lock = RLock()
         self._remains = remains
         self._redirected: set[str] = set()  # the files to which a running command appends
+        self._resolved: dict[tuple[str, str], str] = {}  # by the working directory and a directory's name
+        self._names: set[object] = set()  # of the files that have been opened since the snapshot
+        self._unexamined: set[tuple[str, Any]] = set()  # further ones, each after the working directory
+        self._is_saturated = False
         self._process = os.getpid()
         self._handler: int | None = None  # the thread that holds the lock to handle an event
         self._handlers: dict[str, Callable[..., None]] = {
-            "open": self._open,
             "os.remove": self._remove,
             "os.rmdir": functools.partial(self._remove, is_of_folder=True),
             "os.mkdir": self._make_folder,
@@ -60,16 +64,92 @@ class Observer:
 
     def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         """Handle an audit event. This is the listener for `accesses.watching_events`."""
-        is_read = event == "open" and not arguments[2] & (_WRITING | os.O_CREAT)
-        if is_read or not _is_observed():
+        if event == "open":
+            self._on_open(*arguments)
+        elif (event in accesses.COMMANDS or event in self._handlers) and _is_observed():
+            with self.handling():
+                if event != "os.mkdir":
+                    self.forget_names()
+                if event in accesses.COMMANDS:
+                    self._command(arguments[accesses.COMMANDS[event]])
+                else:
+                    self._handlers[event](*arguments)
+
+    def forget_names(self) -> None:
+        """Examine each file anew, because there is a new log, or because names may lead to other files."""
+        self._resolved.clear()
+        accesses.shortcuts.clear()
+        self.writers.counted.clear()
+
+    def catch_up(self) -> None:
+        """Complete `written` with the files that were only listed, because no log had room for them."""
+        self._is_saturated = False
+        self._names.clear()
+        while self._unexamined:
+            folder, given = self._unexamined.pop()
+            if not isinstance(given, int):
+                path, kind = self._resolve(os.path.join(folder, os.fsdecode(given)))  # noqa: PTH118 - faster
+                if kind == stat.S_IFREG and accesses.is_users_file(path) and path not in self.written:
+                    self._add_written(path, is_appended=False)
+
+    def _on_open(self, given: Any, mode: str | None, flags: int) -> None:
+        """Do as little as possible, since a loop may write thousands of files."""
+        is_further = self._is_saturated and flags & os.O_TRUNC and given not in self._names
+        if is_further and len(self._unexamined) < MOST_FILES:
+            self._unexamined.add((os.getcwd(), given))  # noqa: PTH109 - faster
             return
-        if event == "open" and arguments[1] is not None and self.log is not None:  # `os.open` has no mode
-            self.writers.adopt_opening()  # first, while the object is young
-        with self.handling():
-            if event in accesses.COMMANDS:
-                self._command(arguments[accesses.COMMANDS[event]])
-            elif event in self._handlers:
-                self._handlers[event](*arguments)
+        if not flags & (_WRITING | os.O_CREAT) or accesses.is_in_background():
+            return
+        log = self.log
+        self.writers.counted.pop(given, None)
+        if isinstance(given, int):  # the file was handled when the descriptor was opened
+            self._adopt(mode, is_logged=log is not None)
+            return
+        path, kind = self._resolve(os.fsdecode(given))
+        is_followed = kind in (0, stat.S_IFREG) and accesses.is_users_file(path)
+        is_logged = log is not None and (not log.is_full or path in log.files)
+        self._adopt(mode, is_logged=is_followed and is_logged)
+        if not is_followed:
+            return
+        self._names.add(given)
+        self._is_saturated = not (is_logged or self._remains) and len(self._names) > undo_log.MOST_FILES
+        was_appended = kind and self.written.get(path)
+        if is_logged or self._remains:
+            with self.handling():
+                self._open(path, mode, flags)
+                if log is not None and flags & os.O_CREAT and path not in self._remains.first_lines:
+                    self.writers.counted[given] = log.files.get(path)
+        else:
+            self._add_written(path, is_appended=bool(flags & os.O_APPEND))
+        if not flags & os.O_APPEND:
+            accesses.shortcuts.clear()
+        elif was_appended and mode is not None:
+            shortcut = (
+                self.writers.count_opening
+                if is_logged
+                else functools.partial(self._adopt, mode, is_logged=False)
+            )
+            accesses.add_shortcut((given, mode, flags), shortcut)
+
+    def _adopt(self, mode: str | None, *, is_logged: bool) -> None:
+        if not is_logged:
+            self.writers.is_complete = False
+        elif mode is not None:  # `os.open` has no mode, and no object
+            self.writers.adopt_opening()
+
+    def _resolve(self, given: str) -> tuple[str, int]:
+        """Return the result of `paths.target_of`, and the type of that file or 0."""
+        folder, separator, name = given.rpartition(os.sep)
+        key = "" if given.startswith(os.sep) else os.getcwd(), folder + separator  # noqa: PTH109 - faster
+        resolved = self._resolved.get(key)
+        if resolved is None:
+            resolved = self._resolved[key] = paths.target_of(folder + separator).rstrip(os.sep)
+        path = f"{resolved}{os.sep}{name}"
+        mode = paths.mode_of(path)
+        if stat.S_ISLNK(mode):
+            path = paths.target_of(path)
+            mode = paths.mode_of(path)
+        return path, stat.S_IFMT(mode)
 
     def on_access(self, access: Access, path: str) -> None:
         """Handle a use of a file. This is the listener for `accesses.watching`."""
@@ -112,12 +192,7 @@ class Observer:
     def _is_handling_here(self) -> bool:
         return self._handler == threading.get_ident()
 
-    def _open(self, given: Any, mode: str | None, flags: int) -> None:
-        if isinstance(given, int):  # the file was handled when the descriptor was opened
-            return
-        path = paths.target_of(given)
-        if not _is_followed(path) or paths.is_folder(path):
-            return
+    def _open(self, path: str, mode: str | None, flags: int) -> None:
         if flags & os.O_EXCL:
             self._remains.make_room(path)
         exists = paths.version_of(path) is not None
@@ -126,7 +201,7 @@ class Observer:
         if flags & os.O_APPEND:
             self._append(path)
         elif flags & os.O_TRUNC or not exists:
-            self._overwrite(path)
+            self._overwrite(path, exists=exists)
         else:
             if flags & os.O_RDWR:
                 self._remains.before_read(path)
@@ -142,13 +217,13 @@ class Observer:
                 self.log.before_create(path)
             self.log.before_append(path)
 
-    def _overwrite(self, path: str) -> None:
-        if paths.version_of(path) is None or path in self._remains.leftovers:
+    def _overwrite(self, path: str, *, exists: bool) -> None:
+        if not exists or path in self._remains.leftovers:
             self._create(path)
         self._remains.forget(path)
         self._remains.first_lines.pop(path, None)
         self._add_written(path, is_appended=False)
-        if self.log is not None and paths.version_of(path) is not None:
+        if self.log is not None and exists:
             self.log.before_replace(path, "truncate")
 
     def _modify(self, path: str) -> None:
@@ -277,36 +352,30 @@ class Observer:
                 self.log.resume_counting(path)
                 self.log.note_written(path, path)
 
-    def _before_write(self, file: io.FileIO, data: Any) -> None:
+    def _before_write(self, file: io.FileIO, data: Any) -> LoggedFile | None:
         # A snapshot is not observed, but the data that it flushes is the cell's.
         if self._is_handling_here() or os.getpid() != self._process or accesses.is_in_background():
-            return
+            return None
         with self.handling():
             path = _followed_path(file)
             if path is None:
-                return
+                return None
             is_appended = "a" in file.mode
             self._add_written(path, is_appended=is_appended)
             if self.log is None:
-                return
-            self.log.note_writing(path)
-            n_bytes = memoryview(data).nbytes
-            if not is_appended:
-                self.log.before_write(path, file.tell(), n_bytes)
-                return
-            header = b""
-            if path in self._remains.first_lines:
+                return None
+            if is_appended:
+                self.log.before_append(path)
+            else:
+                self.log.before_write(path, file.tell())
+            record = self.log.files.get(path)
+            if is_appended and path in self._remains.first_lines:
                 header = self._remains.missing_header(path, bytes(data))
-            self.log.before_append(path, len(header) + n_bytes)
-            if header:
+                if record is not None:
+                    record.count(len(header))
                 io.FileIO.write(file, header)
-
-    def _after_write(self, file: io.FileIO) -> None:
-        if self.log is not None and not self._is_handling_here() and os.getpid() == self._process:
-            # This takes no lock, because the garbage collector may close a file at any time.
-            with accesses.unobserved(), contextlib.suppress(OSError, ValueError):
-                path = paths.path_of(descriptor_of(file))
-                self.log.note_written(path, path)
+            return record
+        return None
 
     def _before_escape(self, file: io.FileIO) -> None:
         """Handle a request for a descriptor, through which NumPy, `shutil` and other programs write."""
@@ -315,7 +384,7 @@ class Observer:
         with self.handling():
             path = _followed_path(file)
             if path is not None and "a" not in file.mode:
-                self.log.before_write(path, file.tell(), 0)
+                self.log.before_write(path, file.tell())
                 self.log.stop_counting(path)
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import io
 import json
 import os
 import stat
@@ -18,14 +19,10 @@ from typing import Final, Literal, TypedDict
 
 from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.files.remains import is_called_by_user
-from lakeshore.cells.resume.files.undo_log import Change, Kind, UndoLog, write_number
+from lakeshore.cells.resume.files.undo_log import Change, Kind, UndoLog
 from lakeshore.tracking.accesses import Access
 from lakeshore.tracking.reads import Reads
 
-STAMPS: Final = "stamps"
-"""The table with the modification time of each file after the job's last write to it."""
-WRITING: Final = -1
-"""The stamp of a file during a write."""
 _RECORDS: Final = "records"
 _COPIED_BYTES: Final = 32 * 1024 * 1024
 _MOST_PATHS: Final = 20_000
@@ -49,7 +46,7 @@ class FirstLog(UndoLog):
     def __init__(self, folder: Path, announce: Callable[[], None], reads: Reads) -> None:
         super().__init__(folder, self._add_change, reads, _COPIED_BYTES)
         self._announce = announce
-        self._stamps = str(folder / STAMPS)
+        self._records = str(folder / _RECORDS)
         self._unwritten: list[_Line] = []
         self._has_begun = False
         self._uses: set[tuple[Use, str]] = set()
@@ -58,18 +55,6 @@ class FirstLog(UndoLog):
         self._read: set[str] = set()
         self._appended: set[str] = set()
         self._real_folder = functools.lru_cache(os.path.realpath)
-
-    def note_writing(self, path: str) -> None:
-        """Record that the file's next version is the job's, in case the job is killed during the write."""
-        if path in self._files:
-            write_number(self._stamps, self._files[path].number, WRITING)
-
-    def note_written(self, path: str, source: str) -> None:
-        """Record the version of a file, by which a later attempt tells that nobody else has changed it."""
-        file = self._files.get(path)
-        version = None if file is None else paths.version_of(source)
-        if file is not None and version is not None:
-            write_number(self._stamps, file.number, version.modified_ns)
 
     def note_access(self, access: Access, given: str) -> None:
         """Record a look at a path, or a read of it."""
@@ -83,7 +68,7 @@ class FirstLog(UndoLog):
             self.add_use("listed", path)
         elif access == "database":
             self.add_use("loaded", path)
-        elif path in self._files:
+        elif path in self.files:
             if access == "read" and path in self._appended:
                 self.add_use("loaded", path)
         elif len(self._seen) < _MOST_PATHS or not mode:
@@ -122,8 +107,8 @@ class FirstLog(UndoLog):
     def _add(self, line: _Line) -> None:
         self._unwritten.append(line)
         if self._has_begun:
-            with (self.folder / _RECORDS).open("a") as file:
-                file.writelines(f"{json.dumps(each)}\n" for each in self._unwritten)
+            with io.FileIO(self._records, "a") as file:
+                file.write("".join(f"{json.dumps(each)}\n" for each in self._unwritten).encode())
             self._unwritten.clear()
 
 

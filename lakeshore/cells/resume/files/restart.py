@@ -13,11 +13,19 @@ from typing import Final
 
 import psutil
 
-from lakeshore.cells.resume.files.first_log import STAMPS, WRITING, LostAttempt
+from lakeshore.cells.resume.files.first_log import LostAttempt
 from lakeshore.cells.resume.files.paths import CLOCK_NS, entries_under, is_folder, shown, version_of
 from lakeshore.cells.resume.files.rollback import put_back, version_before
 from lakeshore.cells.resume.files.set_aside import SetAside
-from lakeshore.cells.resume.files.undo_log import ANY_SIZE, MOST_FILES, Change, read_limit, read_number
+from lakeshore.cells.resume.files.undo_log import (
+    ANY_SIZE,
+    MOST_FILES,
+    STAMPS,
+    WRITING,
+    Change,
+    read_limit,
+    read_number,
+)
 
 _LONG_NS: Final = 60 * 10**9
 """After this much work, any file that the cell has used before changing it counts as its checkpoint."""
@@ -158,6 +166,8 @@ def _can_undo(changes: list[Change]) -> bool:
         return bool(replaced) or first.kind == "removed folder"
     if now.size_bytes == 0 and (replaced or first.kind == "created"):  # the data was still in a buffer
         return True
+    if not replaced and now.size_bytes < first.size_bytes:  # the job has only appended
+        return False
     limit = read_limit(first) or 0
     stamp = read_number(Path(first.folder, STAMPS), first.number)
     return stamp in (now.modified_ns, WRITING) and (limit == ANY_SIZE or now.size_bytes <= limit)

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from lakeshore.cells.resume.files.paths import Version, shown, version_of
 from lakeshore.cells.resume.files.remains import Remains
 from lakeshore.cells.resume.files.set_aside import SetAside
-from lakeshore.cells.resume.files.undo_log import ANY_SIZE, MOST_FILES, Change, read_limit, write_limit
+from lakeshore.cells.resume.files.undo_log import ANY_SIZE, MOST_FILES, Change, lift_limit, read_limit
 from lakeshore.cells.resume.obstacles import CannotResume
 
 _LINE_BYTES: Final = 4096
@@ -65,7 +65,7 @@ class Rollback:
         size_bytes = 0 if now is None else now.size_bytes
         is_only_ours = limit == ANY_SIZE or (limit is not None and size_bytes <= limit)
         if is_only_ours:  # this attempt may be killed too, after it has restored a larger version
-            write_limit(first.folder, first.number, ANY_SIZE)
+            lift_limit(first)
         for change in reversed(changes):
             is_unchanged = version_of(path) == version_before(change)
             if change.kind == "removed folder":

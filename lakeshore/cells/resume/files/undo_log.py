@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
+import functools
+import mmap
 import os
 import shutil
 import stat
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from lakeshore import posix
 from lakeshore.cells.resume.files.paths import is_folder, size_of, version_of
@@ -26,7 +29,12 @@ ANY_SIZE: Final = -1
 """The limit of a file that the job writes in a way that cannot be counted."""
 SHARED: Final = -2
 """The limit of a file to which another process has written."""
+STAMPS: Final = "stamps"
+"""The name of the table that has each `LoggedFile.stamp`."""
+WRITING: Final = -1
+"""The stamp of a file that the job has written, and not closed since."""
 _NUMBER_BYTES: Final = 8
+_NUMBER: Final[Any] = ctypes.c_int64.__ctype_be__
 
 Kind = Literal["created", "extended", "replaced", "removed folder", "exposed", "overflow"]
 """``exposed`` is a file that was given to a program or a database. ``overflow`` ends a log that is full."""
@@ -60,13 +68,11 @@ class Change(NamedTuple):
         return Path(self.folder, str(self.number))
 
 
-def write_limit(folder: str, number: int, limit: int) -> None:
-    """Store the largest size that a file can have if only the job has written to it.
-
-    This happens for each write, so it does not wait for the disk. If the machine crashes, the limit may be
-    too low, and the file then counts as shared.
-    """
-    write_number(f"{folder}/limits", number, limit)
+def lift_limit(change: Change) -> None:
+    """Attribute any size of a changed file to the job."""
+    with contextlib.suppress(OSError), Path(change.folder, "limits").open("r+b") as table:
+        table.seek(change.number * _NUMBER_BYTES)
+        table.write(_NUMBER(ANY_SIZE))
 
 
 def read_limit(change: Change) -> int | None:
@@ -74,18 +80,23 @@ def read_limit(change: Change) -> int | None:
     return read_number(Path(change.folder, "limits"), change.number)
 
 
-def write_number(table: str, index: int, value: int) -> None:
-    """Write one entry of a table that has a number for each changed file."""
-    with contextlib.suppress(OSError):  # a file without its entry counts as shared
-        descriptor = os.open(table, os.O_WRONLY | os.O_CREAT, 0o600)
-        try:
-            os.pwrite(descriptor, value.to_bytes(_NUMBER_BYTES, signed=True), index * _NUMBER_BYTES)
-        finally:
-            os.close(descriptor)
+def _new_table(path: Path) -> mmap.mmap | bytearray:
+    """Map a file with a number for each changed file, so that a write needs no further system call.
+
+    If the machine crashes, or if the file cannot be created, the limits are too low, and nothing is undone.
+    """
+    zeros = bytearray(MOST_FILES * _NUMBER_BYTES)
+    with contextlib.suppress(OSError):
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with path.open("w+b") as file:
+            file.write(zeros)  # a sparse file could fail later, on a full disk
+            file.flush()
+            return mmap.mmap(file.fileno(), 0)
+    return zeros
 
 
 def read_number(table: Path, index: int) -> int | None:
-    """Return an entry that `write_number` has written, or None if the table is missing."""
+    """Return an entry of a table, or None if the table is missing."""
     try:
         numbers = table.read_bytes()
     except OSError:
@@ -95,12 +106,29 @@ def read_number(table: Path, index: int) -> int | None:
 
 
 @dataclass(slots=True)
-class _File:
+class LoggedFile:
+    """What the log knows about one file.
+
+    Attributes
+    ----------
+    limit, stamp : ctypes integer
+        Its entries in the tables: the largest size that it can have if only the job has written to it, and
+        its modification time when the job last closed it.
+    kept_bytes : int
+        The length of the beginning that has to stay as it is, unless the file has a backup.
+    """
+
     number: int
-    limit: int
+    limit: Any
+    stamp: Any
     recorded: set[Kind] = field(default_factory=set)
     kept_bytes: int = 0
-    """The length of the beginning that has to stay as it is, unless the file has a backup."""
+
+    def count(self, n_bytes: int) -> None:
+        """Allow for a write that needs no further record."""
+        self.stamp.value = WRITING
+        if self.limit.value >= 0:
+            self.limit.value += n_bytes
 
 
 class UndoLog:
@@ -122,7 +150,7 @@ class UndoLog:
         self.folder = folder
         self._remember = remember
         self._reads = reads
-        self._files: dict[str, _File] = {}
+        self.files: dict[str, LoggedFile] = {}
         self._room_bytes = copied_bytes
         self.is_full = False
 
@@ -132,8 +160,8 @@ class UndoLog:
         if file is not None and not file.recorded:
             self._record("created", path, file)
 
-    def before_append(self, path: str, n_bytes: int = 0) -> None:
-        """Record that a file is about to grow by at most `n_bytes`."""
+    def before_append(self, path: str) -> None:
+        """Record that a file is about to grow."""
         file = self._file(path)
         if file is None:
             return
@@ -141,10 +169,10 @@ class UndoLog:
         if file.recorded.isdisjoint(("extended", "replaced")):
             file.kept_bytes = size_bytes
             self._record("extended", path, file)
-        self._set_limit(path, file, size_bytes + n_bytes)
+        self._set_limit(path, file, size_bytes)
 
-    def before_write(self, path: str, position: int, n_bytes: int) -> None:
-        """Record a write through a file object that is not in append mode."""
+    def before_write(self, path: str, position: int) -> None:
+        """Record that a file object which is not in append mode is about to write at a position."""
         file = self._file(path)
         if file is None:
             return
@@ -155,7 +183,7 @@ class UndoLog:
                 self.before_replace(path, "modify")
             else:
                 self.before_append(path)
-        self._set_limit(path, file, max(size_bytes, position + n_bytes))
+        self._set_limit(path, file, max(size_bytes, position))
 
     def before_replace(self, path: str, way: Way) -> None:
         """Keep a file or link that is about to lose its content, or record a directory's removal."""
@@ -180,53 +208,51 @@ class UndoLog:
         if file is not None and not file.recorded:
             self._record("exposed", path, file)
 
-    def note_writing(self, path: str) -> None:
-        """Learn that a write is about to begin, which `note_written` follows."""
-
     def note_written(self, path: str, source: str) -> None:
         """Learn that the job has written a file, or is about to rename `source` to it."""
+        version = version_of(source)
+        if path in self.files and version is not None:
+            self.files[path].stamp.value = version.modified_ns
 
     def stop_counting(self, path: str) -> None:
         """Attribute all further growth of a file to the job."""
-        file = self._files.get(path)
-        if file is not None and file.limit != SHARED:
-            file.limit = ANY_SIZE
-            write_limit(str(self.folder), file.number, file.limit)
+        file = self.files.get(path)
+        if file is not None and file.limit.value != SHARED:
+            file.limit.value = ANY_SIZE
 
     def resume_counting(self, path: str) -> None:
         """Attribute a file's present size to the job, but no further growth that is not announced."""
-        file = self._files.get(path)
-        if file is not None and file.limit == ANY_SIZE:
-            file.limit = size_of(path)
-            write_limit(str(self.folder), file.number, file.limit)
+        file = self.files.get(path)
+        if file is not None and file.limit.value == ANY_SIZE:
+            file.limit.value = size_of(path)
 
-    def _file(self, path: str) -> _File | None:
+    @functools.cached_property
+    def _tables(self) -> list[mmap.mmap | bytearray]:
+        return [_new_table(self.folder / name) for name in ("limits", STAMPS)]
+
+    def _file(self, path: str) -> LoggedFile | None:
         """Return what is known about a file, or None if the log has no room for it."""
-        if path in self._files:
-            return self._files[path]
-        if len(self._files) >= MOST_FILES:
+        if path in self.files:
+            return self.files[path]
+        if len(self.files) >= MOST_FILES:
             if not self.is_full:
                 self.is_full = True
                 self._remember(Change("overflow", path, 0, 0, str(self.folder), 0))
             return None
-        if not self._files:
-            with contextlib.suppress(OSError):  # the files then have neither backups nor limits
-                self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        file = _File(number=len(self._files), limit=size_of(path))
-        self._files[path] = file
-        write_limit(str(self.folder), file.number, file.limit)
+        number = len(self.files)
+        limit, stamp = (_NUMBER.from_buffer(table, number * _NUMBER_BYTES) for table in self._tables)
+        limit.value = size_of(path)
+        file = self.files[path] = LoggedFile(number, limit, stamp)
         return file
 
-    def _record(self, kind: Kind, path: str, file: _File) -> None:
+    def _record(self, kind: Kind, path: str, file: LoggedFile) -> None:
         file.recorded.add(kind)
         size_bytes, modified_ns = version_of(path) or (0, 0)
         self._remember(Change(kind, path, size_bytes, modified_ns, str(self.folder), file.number))
 
-    def _set_limit(self, path: str, file: _File, limit: int) -> None:
-        if file.limit in (ANY_SIZE, SHARED):
-            return
-        file.limit = SHARED if size_of(path) > file.limit else limit
-        write_limit(str(self.folder), file.number, file.limit)
+    def _set_limit(self, path: str, file: LoggedFile, limit: int) -> None:
+        if file.limit.value not in (ANY_SIZE, SHARED):
+            file.limit.value = SHARED if size_of(path) > file.limit.value else limit
 
     def _back_up(self, path: str, backup: Path, way: Way) -> bool:
         """Keep a file if that is cheap. Return whether truncating the file would also empty the backup."""

@@ -13,14 +13,19 @@ import os
 import weakref
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from types import MethodType
 from typing import Any, Final
 
 from lakeshore.cells.resume.files import text_files
+from lakeshore.cells.resume.files.undo_log import LoggedFile
 
-_HOOKS: Final = ("write", "fileno", "close")
+_HOOKS: Final = ("write", "fileno", "seek", "close")
 _BUFFERS: Final = (io.BufferedWriter, io.BufferedRandom)
 _LAST_STANDARD_STREAM: Final = 2
 _GENERATIONS: Final = 3
+_MOST_YOUNG: Final = 20
+_KNOWN: Final = frozenset({"name", "close"})
+"""The attributes of a file that is already open, or already observed."""
 
 
 @dataclass(slots=True)
@@ -30,34 +35,34 @@ class Writers:
     Parameters
     ----------
     before_write : callable
-        Receives a file and the data that is about to be written to it.
+        Receives a file and the data that is about to be written to it. If it returns a record, that
+        counts this write and the following ones, until the file seeks or `counted` is cleared.
     before_escape : callable
         Receives a file whose descriptor is asked for. Writes through the descriptor are not observed.
-    after_write : callable
-        Receives a file that has been written, or is about to be closed.
+    counted : dict
+        These records, by the names of their open files.
+    is_complete : bool
+        Whether all open files are observed.
     """
 
-    before_write: Callable[[io.FileIO, Any], None]
+    before_write: Callable[[io.FileIO, Any], LoggedFile | None]
     before_escape: Callable[[io.FileIO], None]
-    after_write: Callable[[io.FileIO], None]
+    counted: dict[object, LoggedFile | None] = field(default_factory=dict)
+    is_complete: bool = False
     _files: weakref.WeakSet[io.FileIO] = field(default_factory=weakref.WeakSet)
     _searched: weakref.WeakSet[io.FileIO] = field(default_factory=weakref.WeakSet)
     _wrappers: weakref.WeakSet[Any] = field(default_factory=weakref.WeakSet)
-    _has_searched: bool = False
 
     def adopt_opening(self) -> None:
-        """Observe the file whose audit event is running.
+        """Observe the file whose audit event is running."""
+        for file in _opening():
+            self._adopt(file)
 
-        The event does not include the object. It is the young one that has no name yet. Patching `open`
-        instead would miss each module that has imported the function.
-        """
-        for generation in range(_GENERATIONS):
-            files = [obj for obj in gc.get_objects(generation) if type(obj) is io.FileIO]
-            opening = [file for file in files if not hasattr(file, "name") and file not in self._files]
-            for file in opening:
-                self._adopt(file)
-            if opening:
-                return
+    def count_opening(self) -> None:
+        """Observe only the writes of that file. This is enough for one that is appended to once more."""
+        self.is_complete = False
+        for file in _opening():
+            vars(file)["write"] = MethodType(self._write, file)
 
     def adopt_open(self, streams: Iterable[object]) -> None:
         """Observe those of some streams that write to files."""
@@ -66,7 +71,7 @@ class Writers:
 
     def search(self) -> None:
         """Observe all files that are open for writing, and find their buffers. This reads the whole heap."""
-        self._has_searched = True
+        self.is_complete = True
         kinds = {io.FileIO, io.TextIOWrapper, *_BUFFERS}
         for obj in [obj for obj in gc.get_objects() if type(obj) in kinds]:
             raw = _raw_of(obj)
@@ -81,7 +86,7 @@ class Writers:
     def flush(self) -> None:
         """Write all buffered data to the files."""
         unsearched = [file for file in list(self._files) if file not in self._searched]
-        if not self._has_searched or any(_raw_of(file) for file in unsearched):
+        if not self.is_complete or any(_raw_of(file) for file in unsearched):
             self.search()
         for wrapper in list(self._wrappers):
             if _raw_of(wrapper) is not None:
@@ -95,15 +100,27 @@ class Writers:
                 vars(file).pop(name, None)
         self._files.clear()
 
+    def _write(self, file: io.FileIO, data: Any, /) -> int | None:
+        record = self.counted.get(file.name)
+        if record is None:
+            record = self.counted[file.name] = self.before_write(file, data)
+        if record is not None:
+            record.count((data if type(data) is memoryview else memoryview(data)).nbytes)
+        return io.FileIO.write(file, data)
+
     def _adopt(self, file: io.FileIO) -> None:
-        def write(data: Any, /) -> int | None:
-            self.before_write(file, data)
-            n_bytes = io.FileIO.write(file, data)
-            self.after_write(file)
-            return n_bytes
+        def seek(position: int, whence: int = os.SEEK_SET, /) -> int:
+            if position or whence != os.SEEK_CUR:
+                self.counted.pop(file.name, None)
+            return io.FileIO.seek(file, position, whence)
 
         def close() -> None:
-            self.after_write(file)
+            # This takes no lock, because the garbage collector may close a file at any time.
+            with contextlib.suppress(
+                OSError, ValueError, AttributeError
+            ):  # it is closed, or was never opened
+                if record := self.counted.get(file.name):
+                    record.stamp.value = os.fstat(descriptor_of(file)).st_mtime_ns
             io.FileIO.close(file)
 
         def fileno() -> int:
@@ -111,7 +128,25 @@ class Writers:
             return descriptor_of(file)
 
         self._files.add(file)
-        vars(file).update(write=write, fileno=fileno, close=close)
+        vars(file).update(write=MethodType(self._write, file), fileno=fileno, seek=seek, close=close)
+
+
+def _opening() -> list[io.FileIO]:
+    """Return the file whose audit event is running, and any that other threads are opening.
+
+    The event does not include the object. It is a young one that has no name yet. Patching `open` instead
+    would miss each module that has imported the function.
+    """
+    kind = io.FileIO
+    for generation in range(_GENERATIONS):
+        young = gc.get_objects(generation)
+        found = [obj for obj in young if type(obj) is kind and _KNOWN.isdisjoint(vars(obj))]
+        if found:
+            break
+    if len(young) > _MOST_YOUNG and gc.isenabled():
+        young.clear()
+        gc.collect(0)  # otherwise, a loop would search the same objects for each file
+    return found
 
 
 def descriptor_of(file: io.FileIO) -> int:

@@ -123,7 +123,7 @@ class Observer:
             self._exits.callback(patches.restore)
             for name, channel in _CHANNELS.items():
                 patches.add(channel.owner, channel.method, functools.partial(_recording, name))
-            self._exits.enter_context(accesses.watching(self._on_access))
+            self._exits.enter_context(accesses.watching(self._on_access, needs_repeats=True))
         self.busy.add(series)
 
     def discard(self, *series: object) -> None:

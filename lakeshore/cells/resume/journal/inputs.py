@@ -36,7 +36,9 @@ from lakeshore.cells.resume.process.addresses import address_of
 from lakeshore.cells.resume.process.user_code import Code, is_users
 from lakeshore.cells.updates import set_items
 from lakeshore.functions.capture import type_name
+from lakeshore.functions.uses import module_of
 from lakeshore.integrations import libraries
+from lakeshore.integrations.registry import package_of
 
 TOO_SLOW: Final = "recording them would have taken more than 5 % of the time"
 _BYTES_A_SECOND: Final = 1e9
@@ -100,6 +102,8 @@ class Input:
         Its mutable parts by their `id`, each after an index that is the same in every attempt.
     reached : dict
         For the variables and modules that its code uses, their keys and the functions that return them.
+    packages, identifiers : set of str
+        The packages that it refers to, and the names in its code.
     row : dict or None
         A shallow copy of an argument that is a dict.
     is_small : bool
@@ -116,7 +120,8 @@ class Input:
     objects: dict[int, tuple[int, Any]]
     arrays: list[Any]
     reached: dict[str, Callable[[], Any]] = field(default_factory=dict)
-    names_random: bool = False
+    packages: set[str] = field(default_factory=set)
+    identifiers: set[str] = field(default_factory=set)
     row: dict[Any, Any] | None = None
     is_small: bool = False
     n_users: int = 0
@@ -254,14 +259,14 @@ class Inputs:
         except Exception:  # noqa: BLE001 - a user's object may raise anything
             raise NotKept(f"{_subject(key, value)} cannot be pickled in full") from None
         found = Input(key, get, probe.digest, probe.seen, probe.arrays)
-        found.names_random = "random" in probe.used or value is sys.modules.get("random")
         found.is_small = probe.size < _SMALL_BYTES and not callable(value) and not inspect.ismodule(value)
         found.row = value.copy() if type(value) is dict and isinstance(key, int) else None
         modules = set(probe.modules)
         for code in probe.all_codes:
             self._follow(code, found)
             modules.update(each.module for each in imports.all_imports(code))
-        found.names_random |= "random" in modules
+        found.packages = {package_of(name) for name in (*modules, *probe.used, module_of(value))}
+        found.identifiers = {name for code in probe.all_codes for name in bytecode.identifiers(code)}
         for name in sorted(modules):
             if is_own(sys.modules.get(name)):
                 found.reached[f"the module `{name}`"] = functools.partial(sys.modules.get, name)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
+import re
+import sys
 import time
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
@@ -18,6 +21,9 @@ from lakeshore.patching import tolerating
 
 _BATCH_SHARE: Final = 0.02
 """The part of the time that comparing the shared inputs and storing batches may take."""
+_ONLINE: Final = frozenset({"http", "socket", "urllib", "xmlrpc"})
+_LOCAL: Final = (sys.stdlib_module_names - _ONLINE) | {"", "__main__", "lakeshore", "cloudpickle"}
+_WAITING: Final = re.compile(r"to_thread|run_in_executor|wrap_future|connect|subprocess")
 _MOST_LOSSES: Final = 100
 """After this many calls in a row that cannot be kept, only one in this many is examined."""
 
@@ -92,6 +98,16 @@ class Recorder:
             self._answer(recording)
             return recording
         return None
+
+    def is_local(self, item: object) -> bool:
+        """Return whether a call reaches only the parts of the standard library that work within the process."""
+        with self._ledger.working(), tolerating("record a call"), contextlib.suppress(NotKept):
+            inputs = Inputs(self._ledger.session.namespace, is_concurrent=False)
+            _, found = inputs.acquire(self._shared, list(parts_of(item)), self._ledger.allowance())
+            return all(
+                each.packages <= _LOCAL and not any(map(_WAITING.search, each.identifiers)) for each in found
+            )
+        return False
 
     def _acquire(self, item: object) -> tuple[bytes, list[Input]]:
         seconds = self._ledger.allowance() / 2  # the inputs are read again after the call
@@ -177,7 +193,7 @@ class Recorder:
             return {name: before[name] for name in drawn}, drawn
         # Nothing tells which of the running calls has drawn. HTTP clients do so for the pause before a
         # retry, and the numbers that follow then differ between uninterrupted runs too.
-        is_named = any(each.names_random for each in recording.inputs)
+        is_named = any("random" in each.packages for each in recording.inputs)
         is_jitter = self._ledger.observer.is_online and not is_named
         for name in drawn:
             if name != "random" or not is_jitter:

@@ -60,6 +60,11 @@ class Series:
         is_wanted = self._n_short < _MOST_SHORT or self.recorder.has_earlier()
         return is_wanted and self.is_open and self._process == process_token()
 
+    def close_if_local(self, item: object) -> bool:
+        """Record no more calls, and return True, if one with this item cannot wait for a server or a thread."""
+        self.is_open = not self.recorder.is_local(item)
+        return not self.is_open
+
     def wrap(
         self, function: Callable[..., Any], item: Callable[..., Any] | None = None
     ) -> Callable[..., Any]:
@@ -145,8 +150,11 @@ class Call:
     def _finish(self, result: object, seconds: float) -> None:
         """Keep the result, if the call has changed nothing else."""
         recording, self._recording = self._recording, None
-        if recording is not None and self._series.is_open:
+        is_wanted = self._series.is_open and (seconds >= SHORT_SECONDS or self._series.is_recording())
+        if recording is not None and is_wanted:
             self._series.recorder.finish(recording, result, seconds)
+        elif recording is not None:
+            self._series.recorder.abandon(recording)
         self._series.end(self, seconds)
 
     def abandon(self) -> None:

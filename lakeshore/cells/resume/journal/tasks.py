@@ -7,6 +7,7 @@ import inspect
 import itertools
 import sys
 import traceback
+from collections import Counter
 from collections.abc import Callable, Iterator
 from types import CodeType, CoroutineType, ModuleType
 from typing import Any, Final
@@ -21,6 +22,11 @@ _SINGLE: Final = ("Runner.run", "BaseEventLoop.run_until_complete", "wait_for")
 """These run one coroutine, such as a ``main``. Its own tasks are the ones to keep."""
 _FORWARDING: Final = ("to_thread", "wait_for")
 """The other coroutines of asyncio, such as ``sleep`` and ``acquire``, coordinate tasks and must run."""
+_MANY: Final = 200
+"""This many tasks of one function are recorded only if they may wait for something outside the process.
+
+All tasks of a ``gather`` begin before the first ends, so their durations would show too late that they are short.
+"""
 
 
 class Tasks:
@@ -30,6 +36,8 @@ class Tasks:
         self._open_series = open_series
         self._is_wanted = is_wanted
         self._series: dict[CodeType, Series | None] = {}
+        self._counts: Counter[CodeType] = Counter()
+        self._unrecorded: set[CodeType] = set()
 
     def sites(self) -> dict[str, Patch]:
         """Return the patches by module."""
@@ -40,10 +48,14 @@ class Tasks:
 
     def _create(self, original: Callable[..., Any], loop: Any, /, coro: Any, **options: Any) -> Any:
         __tracebackhide__ = True
-        if not _is_new(coro) or not self._is_wanted() or _is_single():
+        is_unrecorded = type(coro) is not CoroutineType or coro.cr_code in self._unrecorded
+        if is_unrecorded or not _is_new(coro) or not self._is_wanted() or _is_single():
             return original(loop, coro, **options)
         nested = list(_nested_in(coro))
         series = None if any(map(_coordinates, nested)) else self._series_for(coro.cr_code)
+        self._counts[coro.cr_code] += 1
+        if self._counts[coro.cr_code] == _MANY and (series is None or series.close_if_local(coro)):
+            self._unrecorded.add(coro.cr_code)
         if series is None:
             return original(loop, coro, **options)
         call = series.call(coro)

@@ -142,6 +142,51 @@ def test_whatever_is_undone_is_set_aside(job, has_snapshot):
     assert sorted(job.set_aside) == [("log", b"tail"), ("new", b"created"), ("table", b"replaced")]
 
 
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_the_lines_of_a_busy_log_are_counted_exactly(job, has_snapshot):
+    os.mkdir("other")
+    for name in ("own", "shared", "other/own"):
+        append(name, "old")
+    with job.attempt():
+        if has_snapshot:
+            job.save()
+        for n in range(50):
+            append("own", "é")
+            append("shared", "y")
+            if n == 30:
+                append_as_other_process("shared", "x")
+        with contextlib.chdir("other"):
+            append("own", "y")
+    with job.attempt():
+        assert files() == {
+            "own": b"old",
+            "other/own": b"old",
+            "shared": b"old" + 31 * b"y" + b"x" + 19 * b"y",
+        }
+
+
+def test_a_file_that_seeks_back_after_its_counted_writes_is_restored(job):
+    with job.attempt(), open("data", "wb", buffering=0) as file:
+        file.write(b"old")
+        job.save()
+        file.write(b"tail")
+        file.seek(0)
+        file.write(b"new")
+    with job.attempt():
+        assert files() == {"data": b"old"}
+
+
+def test_a_snapshot_knows_the_files_beyond_the_limit_of_the_log(job, monkeypatch):
+    monkeypatch.setattr(undo_log, "MOST_FILES", 2)
+    with job.attempt():
+        for n in range(9):
+            Path(str(n)).write_text("x")
+        job.save()
+    os.remove("8")
+    with pytest.raises(CannotResume, match="`8`"), job.attempt():
+        pass
+
+
 def test_what_cannot_be_set_aside_stays(job):
     with job.attempt():
         append("log", "paid")
