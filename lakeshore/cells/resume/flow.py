@@ -451,7 +451,7 @@ def _compiles(tree: ast.Module) -> bool:
 
 
 def _is_profiled() -> bool:
-    """Return whether a profiler is running. Of a function and its copies, `cProfile` would report only one."""
+    """Return whether a profiler is running. Of a function and its copies, `cProfile` reports only one."""
     monitoring = getattr(sys, "monitoring", None)  # since Python 3.12
     return sys.getprofile() is not None or bool(monitoring and monitoring.get_tool(monitoring.PROFILER_ID))
 

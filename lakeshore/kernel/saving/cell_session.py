@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import contextlib
 import functools
+import os
 import shutil
 import signal
 import time
@@ -278,10 +279,11 @@ class CellSession(Session):
             texts = bytecode.string_literals(code)
             if names is self.namespace:
                 needed.update(bytecode.globals_read(code), texts if dynamic.reads_any_global(code) else ())
+            needed.update(f"os.environ[{name!r}]" for name in os.environ.keys() & texts)
             for name in private.intersection(texts):
                 raise Obstacle(
                     f"the cell uses the environment variable {name}, which may be a credential and is not "
-                    "stored. Set it before the kernel starts"
+                    "stored. Read it from a file such as .env, or set it before the kernel starts"
                 )
         running = background.frames(self._image.activity.running())
         for name in sorted(needed & background.variables_of(running, self._image.shell_state.variables())):

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final, TypedDict
 
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
+from lakeshore.cells.resume.commits import modified_ns
 from lakeshore.cells.resume.databases import open_databases
 from lakeshore.cells.resume.files import backups, paths
 from lakeshore.cells.resume.files.events import Observer
@@ -80,8 +81,8 @@ class FileContents(Aspect):
         self._maps = MemoryMaps(self._started_ns)
         self._mapped: list[str] = []
         self._undecided: set[str] = set()
-        self._kept: set[str] = set()  # the recorded changes that a restart has not undone
-        self._settled: set[str] = set()  # the files that a rollback has dealt with
+        self._kept: set[str] = set()  # the recorded changes that were not undone
+        self._settled: set[str] = set()  # the recent files that need no note, or get another one
 
     @property
     def _attempt(self) -> int:
@@ -245,7 +246,8 @@ class FileContents(Aspect):
             rollback = Rollback(self._remains, aside)
             rollback.undo(changes)
             rollback.check(outputs)
-        self._settled = {*outputs, *(change.path for change in changes)}
+        self._kept = rollback.exposed
+        self._settled = {path for path, output in outputs.items() if modified_ns(path) == output.modified_ns}
         spoiled = self._remains.spoiled.intersection(saved["mapped"])
         if spoiled:
             raise CannotResume(f"it had mapped {paths.shown(spoiled)}, which has changed since")

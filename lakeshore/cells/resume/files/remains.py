@@ -23,7 +23,6 @@ class StoredRemains(TypedDict):
     first_lines: dict[str, list[str]]
     spoiled: list[str]
     absent: list[str]
-    doubtful: list[str]
 
 
 class Remains:
@@ -39,8 +38,6 @@ class Remains:
         The files that have been overwritten or removed, and had no backup.
     absent : set of str
         The temporary files that this machine lacks. Most are caches of libraries.
-    doubtful : set of str
-        The files that a program or a database has changed. Starting again would not restore them either.
     """
 
     def __init__(self, session: Session) -> None:
@@ -49,12 +46,11 @@ class Remains:
         self.first_lines: dict[str, list[str]] = {}
         self.spoiled: set[str] = set()
         self.absent: set[str] = set()
-        self.doubtful: set[str] = set()
         self._noticed: set[str] = set()
         self._has_warned = False
 
     def __bool__(self) -> bool:
-        return bool(self.leftovers or self.spoiled or self.absent or self.doubtful)
+        return bool(self.leftovers or self.spoiled or self.absent)
 
     def to_stored(self) -> StoredRemains:
         """Return the stored form."""
@@ -63,7 +59,6 @@ class Remains:
             first_lines=dict(self.first_lines),
             spoiled=list(self.spoiled),
             absent=list(self.absent),
-            doubtful=list(self.doubtful),
         )
 
     def inherit(self, stored: StoredRemains) -> None:
@@ -72,23 +67,16 @@ class Remains:
         self.first_lines.update(stored["first_lines"])
         self.spoiled.update(stored["spoiled"])
         self.absent.update(stored["absent"])
-        self.doubtful.update(stored["doubtful"])
 
     def forget(self, path: str) -> None:
         """Learn that the old content of a file no longer matters."""
-        for paths in (self.leftovers, self.spoiled, self.absent, self.doubtful):
+        for paths in (self.leftovers, self.spoiled, self.absent):
             paths.discard(path)
 
     def before_read(self, path: str) -> None:
         """React to a use of a file's content, or of the names in a directory."""
         self._need(path)
-        if path in self.doubtful:
-            self.doubtful.discard(path)
-            self._session.note(
-                f"{shown([path])} was changed after the cell's snapshot and could not be restored, so the "
-                "cell may repeat a change to it"
-            )
-        elif not is_folder(path):
+        if not is_folder(path):
             if path in self.leftovers:
                 self._warn_of(path)
         elif is_called_by_user():
@@ -150,10 +138,10 @@ class Remains:
 
     def explain(self) -> None:
         """Name the files that the cell has not written again by its end."""
-        wrong = self.spoiled | self.doubtful
-        if wrong:
+        if self.spoiled:
             self._session.note(
-                f"{shown(wrong)} changed after the cell's snapshot, and could not be restored when it resumed"
+                f"{shown(self.spoiled)} changed after the cell's snapshot, and could not be restored when it "
+                "resumed"
             )
 
     def _need(self, path: str) -> None:

@@ -34,6 +34,7 @@ class Rollback:
     def __init__(self, remains: Remains, aside: SetAside) -> None:
         self._aside = aside
         self._remains = remains
+        self.exposed: set[str] = set()  # what a program or a database has changed
         self._changed: set[str] = set()
         self._shared: set[str] = set()
         self._is_incomplete = False
@@ -71,7 +72,7 @@ class Rollback:
             if change.kind == "removed folder":
                 Path(path).mkdir(parents=True, exist_ok=True)
             elif change.kind == "exposed" and not is_unchanged:
-                self._remains.doubtful.add(path)
+                self.exposed.add(path)
             elif change.kind == "extended" and not is_unchanged:
                 self._shorten(change, is_only_ours=is_only_ours, is_new=first.kind == "created")
             elif change.kind == "replaced":
@@ -117,7 +118,7 @@ class Rollback:
         lost = []
         for path, output in outputs.items():
             now = version_of(path)
-            is_explained = path in remains.spoiled or path in remains.doubtful or path in self._shared
+            is_explained = path in remains.spoiled or path in self.exposed or path in self._shared
             if is_explained or now == Version(output.size_bytes, output.modified_ns):
                 continue
             if now is None and _is_scratch(path):

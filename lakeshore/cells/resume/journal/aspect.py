@@ -124,7 +124,7 @@ class Journal(Aspect):
                 self._lost_period = range(0)
 
     def depend_on(self, files: Collection[str], since: float) -> None:
-        """Learn which files have changed unobserved since a Unix time. Finished calls may have written them."""
+        """Learn which files have changed unobserved since a Unix time. Calls may have written them."""
         self._lost_period = range(int(since * 1e9), time.time_ns() - paths.CLOCK_NS)
         self._ledger.depend_on(files)
 

@@ -100,7 +100,7 @@ class Recorder:
         return None
 
     def is_local(self, item: object) -> bool:
-        """Return whether a call reaches only the parts of the standard library that work within the process."""
+        """Return whether a call reaches only the parts of the standard library that stay in the process."""
         with self._ledger.working(), tolerating("record a call"), contextlib.suppress(NotKept):
             inputs = Inputs(self._ledger.session.namespace, is_concurrent=False)
             _, found = inputs.acquire(self._shared, list(parts_of(item)), self._ledger.allowance())

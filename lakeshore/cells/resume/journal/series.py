@@ -61,7 +61,7 @@ class Series:
         return is_wanted and self.is_open and self._process == process_token()
 
     def close_if_local(self, item: object) -> bool:
-        """Record no more calls, and return True, if one with this item cannot wait for a server or a thread."""
+        """Record no more calls, and return True, if that of this item cannot wait for anything outside."""
         self.is_open = not self.recorder.is_local(item)
         return not self.is_open
 

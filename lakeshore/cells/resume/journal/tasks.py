@@ -25,7 +25,7 @@ _FORWARDING: Final = ("to_thread", "wait_for")
 _MANY: Final = 200
 """This many tasks of one function are recorded only if they may wait for something outside the process.
 
-All tasks of a ``gather`` begin before the first ends, so their durations would show too late that they are short.
+All tasks of a ``gather`` begin before the first ends, so their durations would be known too late.
 """
 
 
