@@ -3,7 +3,6 @@
 import contextlib
 import pickle
 import shutil
-import shutil
 import subprocess
 import sys
 import sysconfig
