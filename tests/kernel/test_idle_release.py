@@ -116,9 +116,17 @@ def test_ordinary_state_is_no_loss_but_a_table_in_memory_is(brief, folder):
     brief.ok("assert os.path.isdir(scratch.name)\nduckdb.sql('create temp table stops as from range(5)')")
     brief.kill()
     text = brief.run("duckdb.sql('select 1');").text
-    assert (text.count("trips"), text.count("duckdb.sql")) == (1, 1)
+    assert "trips" in text
+    assert "duckdb.sql" in text
+    assert "could not be copied" not in text
     brief.wait_until_saved()
     assert brief.survey().missing == {}
+
+
+def test_it_does_not_stay_for_what_a_crash_has_already_taken(brief, home):
+    brief.kill()
+    wait_until(lambda: not list(home.glob("kernels/*/address")), SECONDS)
+    assert "server" in brief.run("pass").text
 
 
 def test_the_check_ends_before_the_memory_does(tmp_path_factory, monkeypatch):

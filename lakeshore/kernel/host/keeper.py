@@ -74,7 +74,6 @@ class Keeper:
         self._address: Address | None = None
         self._is_discarded = False
         self._is_deposed = False
-        self._save_failure: str | None = None
         self._has_had_cell = False
 
     async def run(self) -> bool:
@@ -226,7 +225,7 @@ class Keeper:
             "begin": self._traffic.begin,
             "end": self._traffic.end,
             "saved": lambda *fields: self._on_saved(life, Save(*fields)),
-            "not_saved": self._on_not_saved,
+            "not_saved": lambda reason: self._on_not_saved(life, reason),
             "note": self._traffic.warn,
             "ask_relay": self._relay.ask,
             "leaving": life.on_leaving,
@@ -234,7 +233,8 @@ class Keeper:
         }
 
     def _on_saved(self, life: Life, save: Save) -> None:
-        self._save_failure = None
+        life.save = save
+        life.save_failure = None
         cell = self._ledger.running()
         if cell is not None and cell.stalls and recovery.is_within(save, cell):
             life.n_snapshots += 1
@@ -242,12 +242,12 @@ class Keeper:
                 cell.stalls = 0
                 self._ledger.commit(cell)
 
-    def _on_not_saved(self, reason: str) -> None:
-        if self._save_failure is None:
+    def _on_not_saved(self, life: Life, reason: str) -> None:
+        if life.save_failure is None:
             self._traffic.warn(
                 f"the kernel keeps running, but it is not being saved: {reason.removesuffix('.')}."
             )
-        self._save_failure = reason
+        life.save_failure = reason
 
     # The relay
 
@@ -411,23 +411,23 @@ class Keeper:
         if self._facts.is_closing:  # the user has shut it down, so nobody will answer its prompt
             self._obey("stop", 0)
             return
-        losses = self._known_losses()
-        if not losses and latest(self._saves) is not None:
+        losses = self._known_losses(life)
+        if not losses and life.save is not None:
             losses = await trial.failures(self._options, life.start, self._private / "trial")
-            losses |= self._known_losses()
+            losses |= self._known_losses(life)
         self._facts.stays_for = losses
         self._ledger.commit()
         self._idleness.note_work()
         if not losses:
             self._retire(life)
 
-    def _known_losses(self) -> dict[str, str]:
-        save = latest(self._saves)
+    def _known_losses(self, life: Life) -> dict[str, str]:
+        """Return what ending a process would lose. What an earlier one could not save is gone already."""
         if self._ledger.unfinished():
             return {"the running cell": "it is waiting for input"}
-        if self._save_failure or recovery.unsaved(self._ledger, save):
-            return {"the latest changes": self._save_failure or "they were not saved yet"}
-        return {} if save is None else save.missing
+        if life.save_failure or recovery.unsaved(self._ledger, latest(self._saves)):
+            return {"the latest changes": life.save_failure or "they were not saved yet"}
+        return {} if life.save is None else life.save.missing
 
     async def _maintain_files(self) -> None:
         while True:

@@ -11,6 +11,7 @@ from typing import Final
 from lakeshore.kernel.host.kernel_process import KernelProcess
 from lakeshore.kernel.host.recovery import Death
 from lakeshore.kernel.packets import Start
+from lakeshore.kernel.saving.head import Save
 from lakeshore.worker.outcome import how_ended
 
 _EXIT_SECONDS: Final = 10.0
@@ -26,6 +27,8 @@ class Life:
         How the previous process has ended.
     continues : bool
         Whether the cell that was running then gets another try.
+    save, save_failure
+        Its own latest save, and the reason if a later one has failed.
     is_replaced, is_retiring : bool
         Whether it was asked to end for the sake of other variables, or because it has no work.
     is_exiting : bool
@@ -44,6 +47,8 @@ class Life:
         self.started_at = time.monotonic()
         self.tasks: list[asyncio.Task[None]] = []
         self.n_snapshots = 0
+        self.save: Save | None = None
+        self.save_failure: str | None = None
         self.was_ready = False
         self.is_replaced = False
         self.is_retiring = False
