@@ -19,7 +19,7 @@ import functools
 import io
 import re
 import weakref
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import starmap
 from types import FunctionType
 from typing import Any, Final, NamedTuple
@@ -88,17 +88,17 @@ class Structures:
 
     def __init__(self, table: Table) -> None:
         self._table = table
-        self._examine = functools.cache(_examine)
+        self._examine: Callable[[Any], _Class] = functools.cache(_examine)
         self._chosen = (passes.current() or passes.Pass()).structured
         self._rebuilt: set[type] = set()  # their hooks are known to call the constructor, and may be slow
         self._trial: Probe | None = None
+        self._is_trying = False  # a trial starts no further one, since a pickler is not reentrant
         self._failed: dict[int, object] = {}
 
     def refine(self, obj: Any, reduced: Any, pickler: VariablePickler) -> Any:
         """Return how to save an instance. `reduced` is NotImplemented unless it has a reducer."""
         kind = type(obj)
-        is_trial = pickler is self._trial
-        if is_trial and _is_tied_to_process(obj):
+        if self._is_trying and _is_tied_to_process(obj):
             raise Culprit("only the hooks of its owner can make it again")
         if _is_exact(obj) or kind in pickler.dispatch_table or id(obj) in self._table.numbers:
             return reduced
@@ -106,28 +106,28 @@ class Structures:
         if cls.base is None and not attributes_of(obj):
             return reduced
         if reduced is NotImplemented and (cls.hooks or (cls.base and runs_code_on_loading(kind))):
-            return self._choose(obj, cls, is_trial)
+            return self._choose(obj, cls)
         has_plain_reducer = reduced is not NotImplemented and reduced[0] is NEW_OBJECT
-        return self._completed(obj, reduced, cls, {}) if has_plain_reducer and not is_trial else reduced
+        return self._completed(obj, reduced, cls, {}) if has_plain_reducer else reduced
 
-    def _choose(self, obj: Any, cls: _Class, is_trial: bool) -> Any:
+    def _choose(self, obj: Any, cls: _Class) -> Any:
         """Choose between structure and hooks. A trial takes the hooks, on which the object can fall back."""
         kind = type(obj)
         attributes = {**attributes_of(obj), **updates.slot_values(obj)}
         avoids_hooks = kind in self._rebuilt or _avoids_hooks(cls, attributes)
-        if id(obj) in self._chosen or (avoids_hooks and self._accepts(obj, cls, attributes, is_trial)):
+        if id(obj) in self._chosen or (avoids_hooks and self._accepts(obj, cls, attributes)):
             return structure(obj, cls.base)
         try:
             reduced = obj.__reduce_ex__(5)
         except (NotImplementedError, AssertionError, AttributeError):  # unlike others, these are no refusals
-            if not self._accepts(obj, cls, attributes, is_trial):
+            if not self._accepts(obj, cls, attributes):
                 raise
             return structure(obj, cls.base)
-        if is_trial or _has_more_than_attributes(kind, reduced, attributes):
-            return reduced if is_trial else self._completed(obj, reduced, cls, {})
+        if self._is_trying or _has_more_than_attributes(kind, reduced, attributes):
+            return self._completed(obj, reduced, cls, {})
         state = state_of(reduced)
         omitted = {name: value for name, value in attributes.items() if state.get(name, MISSING) is not value}
-        if omitted and self._accepts(obj, cls, omitted, is_trial):
+        if omitted and self._accepts(obj, cls, omitted):
             if reduced[0] is kind:
                 self._rebuilt.add(kind)
             return structure(obj, cls.base)
@@ -136,11 +136,13 @@ class Structures:
         is_only_loaded = cls.has_users_hooks and cls.hooks == {"__setstate__"}
         return self._completed(obj, reduced, cls, attributes if is_only_loaded else parts)
 
-    def _accepts(self, obj: object, cls: _Class, attributes: Mapping[str, Any], is_trial: bool) -> bool:
+    def _accepts(self, obj: object, cls: _Class, attributes: Mapping[str, Any]) -> bool:
         """Return whether an object can be saved by its structure, as far as these attributes decide it."""
         if cls.base is None or (cls.hooks and any(starmap(self._is_local, attributes.items()))):
             return False
-        if is_trial or (cls.base is object and not cls.hooks):  # the attributes are pickled in any case
+        if self._is_trying or (
+            cls.base is object and not cls.hooks
+        ):  # the attributes are pickled in any case
             return True
         if all(map(self._can_save, attributes.values())):
             self._chosen[id(obj)] = obj
@@ -150,14 +152,19 @@ class Structures:
         """Add some `parts` to a reduction, and the attributes that the hooks do not know."""
         make, arguments, state, list_items, dict_items, setter = (*reduced, *[None] * 6)[:6]
         is_made_by_call = isinstance(reduced, str) or (state is None and cls.known)
-        if setter or is_made_by_call or (type(state) is tuple and "__setstate__" not in cls.hooks):
+        if (
+            self._is_trying
+            or setter
+            or is_made_by_call
+            or (type(state) is tuple and "__setstate__" not in cls.hooks)
+        ):
             return reduced
         attributes = dict(attributes_of(obj))
         named = state_of(reduced)
         unknown = attributes.keys() - {*named, *named.get("__dict__", ())} - cls.known
-        wanted = {name for name in unknown if not _is_internal(type(obj), name)}.union(
-            parts if cls.base else ()
-        )
+        wanted = {name for name in unknown if not _is_internal(type(obj), name)}
+        if len(arguments) == 1 and not hasattr(type(obj), "__del__"):  # it is new, and owns no resource
+            wanted.update(parts)
         added = {
             name: value
             for name, value in attributes.items()
@@ -183,10 +190,15 @@ class Structures:
             table = copy.copy(self._table)
             table.self_pickled = None
             self._trial = Probe(table, arrays.Anchors(), hasher=NoHash())
-        if not try_to_read(self._trial, (value,)):
+        self._is_trying = True
+        try:
+            can_save = try_to_read(self._trial, (value,))
+        finally:
+            self._is_trying = False
+        if not can_save:
             self._failed[id(value)] = value
             self._trial = None
-        return self._trial is not None
+        return can_save
 
 
 def _is_tied_to_process(obj: Any) -> bool:

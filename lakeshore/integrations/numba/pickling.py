@@ -15,10 +15,10 @@ def _reduce(dispatcher: Any, pickler: Pickler) -> Any:
     if pickler.table.refine is None or function.__globals__ is not pickler.table.namespace:
         return None
     state = dispatcher._reduce_states()
-    used = {}
+    used: dict[str, Any] = {}
     for compiled in dispatcher.overloads.values():
         for block in getattr(compiled.type_annotation, "blocks", {}).values():
-            values = [getattr(statement, "value", None) for statement in block.body]
+            values: list[Any] = [getattr(statement, "value", None) for statement in block.body]
             used |= {each.name: each.value for each in values if type(each).__name__ == "Global"}
     if any(function.__globals__.get(name, value) is not value for name, value in used.items()):
         names = function.__globals__ | used

@@ -9,7 +9,8 @@ import multiprocessing.connection
 import multiprocessing.pool
 import subprocess
 import threading
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass
+from typing import Any, Final
 
 from lakeshore.cells import rebuild
 from lakeshore.cells.clients.idle import ended_executor
@@ -62,7 +63,8 @@ def _is_drained(pipe: Any) -> bool:
     return not has_bytes and not has_lines
 
 
-class _Exit(NamedTuple):
+@dataclass
+class _Exit:
     """Takes the place of the handle of a process that has ended."""
 
     pid: int
