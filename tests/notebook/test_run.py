@@ -236,6 +236,8 @@ def test_the_keys_in_variables_reach_the_job_and_are_not_stored(k):
         "headers = {'Authorization': 'Bearer ' + 'hush1' * 6, 'X-Lab': word}",
         RUN + "headers['Accept'] = '*'; copy = dict(headers); both = [word, api_key]; n = len(str(copy))",
         "assert (copy, both, n) == (headers, [word, api_key], len(str(headers)))",
+        RUN + "word = headers['Authorization'][7:]",
+        RUN + "assert headers['Authorization'].endswith(word)",
         "del os.environ['LAB_KEY'], word, api_key, headers, copy, both",
     )
     assert not [file for file in k.home.rglob("*") if file.is_file() and b"hush1hush1" in file.read_bytes()]

@@ -52,6 +52,8 @@ class _Memory:
         The reference from which each text was resolved. One that could not be resolved has a marker.
     stored : set of str
         The credentials that the store has anyway, because they are in a job's code or variables.
+    keys : set of str
+        Those that `shared_keys` has recognized. A later parcel may have one without its telling name.
     code : list of str or None
         In a job, the texts of the cells that are stored with it.
     """
@@ -59,6 +61,7 @@ class _Memory:
     texts: dict[str, str] = field(default_factory=dict)
     received: dict[str, Reference] = field(default_factory=dict)
     stored: set[str] = field(default_factory=set)
+    keys: set[str] = field(default_factory=set)
     code: list[str] | None = None
 
 
@@ -184,11 +187,14 @@ def digest_of(text: str) -> str:
 
 def shared_keys(probes: Mapping[str, Any]) -> dict[str, str | None]:
     """Return the `keys` of `Hidden` between a notebook and a job on the same machine."""
-    keys = search.keys_in(probes)
+    keys = search.keys_in(probes) | {
+        text for text, each in memory.received.items() if each.label == KEY and text != _marker(each)
+    }
     if memory.code is not None:  # the notebook only has those that it has handed over
         keys.intersection_update(memory.texts.values())
-    variables = search.private_environment() if keys else {}
-    return {text: variables.get(text) for text in keys}
+    memory.keys |= keys
+    variables = search.private_environment() if memory.keys else {}
+    return {text: variables.get(text) for text in memory.keys}
 
 
 def resolve(replacement: bytearray) -> str | bytes:
