@@ -54,11 +54,11 @@ def publish(tree: Tree) -> dict[str, str]:
 def _publish(tree: Tree, name: str, change: Change | None, placed: dict[str, Placed]) -> None:
     job = tree.job
     shared = job.project / name
-    if "share" in tree.appends.uses_of(name):
+    kind = None if change is None else change.kind
+    if kind != "written" and "share" in tree.appends.uses_of(name):
         placed[name] = Placed(job.id, state_of(shared), "shared")
         return
     source = (job.own if job.record.state == "running" else job.kept) / name
-    kind = None if change is None else change.kind
     if kind != "appended" and tree.appends.has_merged(name):
         _take_rows_back(tree, name, placed)
     state = state_of(shared)

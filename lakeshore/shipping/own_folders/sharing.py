@@ -63,7 +63,7 @@ class Sharing:
             ):
                 self._share(name)
             elif (
-                access == "write"
+                access in ("write", "append")
                 and "share" in self._tree.appends.uses_of(name)
                 and not os.path.lexists(path)
             ):
@@ -80,7 +80,8 @@ class Sharing:
         # Code that has found no database expects an empty one.
         if not name or path == ":memory:" or self._tree.appends.uses_of(name) & {"look", "write"}:
             return
-        if own != path or self._only_inserts(if_exists=False):  # a tracker opens the project's file directly
+        # A tracker opens the project's file directly. An earlier connection may have changed the job's own.
+        if own != path or (not self._tree.change_of(name) and self._only_inserts(if_exists=False)):
             self._share(name)
 
     def _only_inserts(self, *, if_exists: bool) -> bool:

@@ -62,7 +62,7 @@ class Writes:
             self._note(access, path)
         elif access == "look" and accesses.is_in_background():  # a program has reported it
             self._note("look", path)
-        elif access == "look" and not os.path.lexists(path):
+        elif access in ("look", "read") and not os.path.lexists(path):
             with accesses.unobserved():
                 caller = next(callers(), None)
                 if caller is not None and caller.is_users:

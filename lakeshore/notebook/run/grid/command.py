@@ -8,7 +8,7 @@ import itertools
 import math
 import shlex
 import sys
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Protocol
 
 from IPython.core.error import UsageError
@@ -162,18 +162,11 @@ class GridRun:
         members = Members.new([name] * len(points), None, [], reused=[reused[n] for n in sorted(reused)])
         ids = dict(zip(points, members.ids(), strict=True))
         seen: dict[str, Point] = {}
-        own_files = baseline(
-            self._plane,
-            self._cell,
-            self._shell.user_ns,
-            members,
-            self._grid.upstream.former_sizes,
-            self._notes,
-        )
-        with (
-            contextlib.nullcontext({}) if self._options.share_files else own_files as of_folder,
-            self._run.submitter() as submitter,
-        ):
+        own_files: contextlib.AbstractContextManager[Mapping[str, Any]] = contextlib.nullcontext({})
+        if not self._options.share_files:
+            sizes = self._grid.upstream.former_sizes
+            own_files = baseline(self._plane, self._cell, self._shell.user_ns, members, sizes, self._notes)
+        with own_files as of_folder, self._run.submitter() as submitter:
             for number, point in points.items():
                 with self._inputs_at(point) as (cell, inputs):
                     _check_stored(inputs)
