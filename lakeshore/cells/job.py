@@ -114,7 +114,7 @@ def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
         live_objects.current.groups.clear()
     may_run_again = error is not None and (cell["may_retry"] or isinstance(error, JobCancelled))
     if not may_run_again:
-        environment.discard(run.invocation_id or "")
+        environment.discard(run.invocation_id or "", may_be_requeued=error is not None)
         backups.discard(run.invocation_id or "")
     if error is not None:
         from_the_cell_on = error.__traceback__ and error.__traceback__.tb_next

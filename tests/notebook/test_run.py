@@ -243,6 +243,17 @@ def test_the_keys_in_variables_reach_the_job_and_are_not_stored(k):
     assert not [file for file in k.home.rglob("*") if file.is_file() and b"hush1hush1" in file.read_bytes()]
 
 
+def test_a_requeued_job_gets_the_keys_in_its_variables(k):
+    k.ok("import lakeshore, os; headers = {'Authorization': 'Bearer ' + 'hush2' * 6}")
+    assert k.run(RUN + "os.rmdir('ready'); assert 'hush2' in str(headers)").error
+    k.ok(
+        "os.mkdir('ready'); del headers\n%lakeshore worker stop",
+        "%lakeshore requeue _lakeshore",
+        "%lakeshore load _lakeshore",
+    )
+    assert not (k.folder / "ready").exists()
+
+
 def test_a_module_beside_the_notebook_has_the_notebooks_values(k):
     (k.folder / "lib").mkdir()
     (k.folder / "lib" / "mine.py").write_text(

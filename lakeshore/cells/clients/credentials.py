@@ -109,6 +109,7 @@ class Hidden:
                 if code is None or text in variables:
                     found[text] = label
         self._keys = keys or {}
+        self._suffixes: dict[str, str] = {}  # by digest
         self._requires_keys = memory.code is None  # the results of a job are of use without them
         variables |= self._keys
         unknown = found.keys() - variables.keys() - memory.received.keys() - memory.stored
@@ -165,6 +166,8 @@ class Hidden:
         is_required |= has_key and self._requires_keys
         pieces[1::2] = [self.references[each] for each in pieces[1::2]]
         self.used[name].update(pieces[1::2])
+        if has_key and not has_client:
+            self._suffixes |= {each.digest: environment.OF_VARIABLE for each in pieces[1::2]}
         # The pickler would search the strings of any other container again.
         return bytearray(json.dumps([pieces, stored, type(value) is bytes, is_required]).encode())
 
@@ -177,7 +180,7 @@ class Hidden:
     def for_private_file(self) -> environment.Changes:
         """Return the entries with which a job on this machine resolves the references."""
         digests = (each.digest for each in self.references.values() if each.digest in memory.texts)
-        return {HANDED_OVER + digest: memory.texts[digest] for digest in digests}
+        return {HANDED_OVER + each + self._suffixes.get(each, ""): memory.texts[each] for each in digests}
 
 
 def digest_of(text: str) -> str:
@@ -234,7 +237,8 @@ def _lack_of(reference: Reference) -> str:
 def take_from_environment() -> None:
     """Move the entries of a job's private file into memory, so that no program inherits them."""
     for name in [name for name in os.environ if name.startswith(HANDED_OVER)]:
-        memory.texts[name.removeprefix(HANDED_OVER)] = os.environ.pop(name)
+        digest = name.removeprefix(HANDED_OVER).removesuffix(environment.OF_VARIABLE)
+        memory.texts[digest] = os.environ.pop(name)
 
 
 def keep_for_next_attempt(job: str) -> None:

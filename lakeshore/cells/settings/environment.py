@@ -38,6 +38,8 @@ _LONG_WORD: Final = re.compile(r"[A-Za-z0-9+]{16}")
 _HAS_BOTH: Final = re.compile(r"(?=.*\d)(?=.*[A-Za-z])\S{20}")
 _OF_THE_PROCESS: Final = re.compile(r"LAKESHORE_|JPY_|PYDEVD_|_$|(?:OLD)?PWD$|MPLBACKEND$")
 """Variables that are specific to one process or its plane, and are not passed to the job."""
+OF_VARIABLE: Final = "_OF_VARIABLE"
+"""In a job's credentials file, the suffix of a key that a plain variable needs, such as a dict of headers."""
 _ROUNDS: Final = 100_000
 
 
@@ -166,7 +168,10 @@ def named_in(texts: Iterable[str]) -> Changes:
     return {name: os.environ[name] for name in sorted(names) if not _OF_THE_PROCESS.match(name)}
 
 
-def discard(id: str) -> None:
-    """Remove a job's credentials file."""
-    with contextlib.suppress(OSError, LakeshoreError):
-        (_folder() / id).unlink()
+def discard(id: str, *, may_be_requeued: bool = False) -> None:
+    """Remove a job's credentials file. A job that `may_be_requeued` keeps the keys of its variables."""
+    with contextlib.suppress(OSError, LakeshoreError, ValueError):
+        path = _folder() / id
+        private = json.loads(path.read_bytes())["private"] if may_be_requeued else {}
+        path.unlink()
+        add_private(id, {name: text for name, text in private.items() if name.endswith(OF_VARIABLE)})

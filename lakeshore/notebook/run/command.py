@@ -115,7 +115,7 @@ class Run:
         if self._submitter is not None and row["state"] == State.SUCCEEDED:
             self._submitter.note_success()
         self._session.unloaded.forget(id)
-        environment.discard(id)
+        environment.discard(id, may_be_requeued=row["state"] != State.SUCCEEDED)
         wanted = self._session.wanted[cell.key.tag]
         lacked = resend.lacked_paths(stored)
         if wanted.add(lacked):
