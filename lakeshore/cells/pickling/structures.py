@@ -140,10 +140,8 @@ class Structures:
         """Return whether an object can be saved by its structure, as far as these attributes decide it."""
         if cls.base is None or (cls.hooks and any(starmap(self._is_local, attributes.items()))):
             return False
-        if self._is_trying or (
-            cls.base is object and not cls.hooks
-        ):  # the attributes are pickled in any case
-            return True
+        if self._is_trying or (cls.base is object and not cls.hooks):
+            return True  # the attributes are pickled in any case
         if all(map(self._can_save, attributes.values())):
             self._chosen[id(obj)] = obj
         return id(obj) in self._chosen
@@ -152,12 +150,8 @@ class Structures:
         """Add some `parts` to a reduction, and the attributes that the hooks do not know."""
         make, arguments, state, list_items, dict_items, setter = (*reduced, *[None] * 6)[:6]
         is_made_by_call = isinstance(reduced, str) or (state is None and cls.known)
-        if (
-            self._is_trying
-            or setter
-            or is_made_by_call
-            or (type(state) is tuple and "__setstate__" not in cls.hooks)
-        ):
+        has_slots = type(state) is tuple and "__setstate__" not in cls.hooks
+        if self._is_trying or setter or is_made_by_call or has_slots:
             return reduced
         attributes = dict(attributes_of(obj))
         named = state_of(reduced)
