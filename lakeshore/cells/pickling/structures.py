@@ -148,7 +148,8 @@ class Structures:
 
     def _completed(self, obj: object, reduced: Any, cls: _Class, parts: Mapping[str, Any]) -> Any:
         """Add some `parts` to a reduction, and the attributes that the hooks do not know."""
-        make, arguments, state, list_items, dict_items, setter = (*reduced, *[None] * 6)[:6]
+        padded: Reduction = (*reduced, *[None] * 6)
+        make, arguments, state, list_items, dict_items, setter = padded[:6]
         is_made_by_call = isinstance(reduced, str) or (state is None and cls.known)
         has_slots = type(state) is tuple and "__setstate__" not in cls.hooks
         if self._is_trying or setter or is_made_by_call or has_slots:
