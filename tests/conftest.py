@@ -22,6 +22,7 @@ from typing import Any
 import hypothesis
 import pytest
 import suites
+from released.test_pickled_names import LOOKED_UP, PICKLED, pairs
 
 _HOME = Path(tempfile.mkdtemp(prefix="lakeshore-tests-"))
 _FOLDERS = {
@@ -238,6 +239,32 @@ def _no_handlers_of_libraries() -> Iterator[None]:
             if len(others) < len(handlers):
                 patch.setattr(logger, "handlers", others)
         yield
+
+
+@pytest.fixture(scope="session")
+def _unlisted_names() -> Iterator[set[tuple[str, str]]]:
+    """Collect the names of our own that pickles contain, unless they are pinned. All errors are public."""
+    from lakeshore.functions.pickler import Unpickler
+
+    listed = {*pairs(PICKLED), *pairs(LOOKED_UP)}
+    unlisted = set()
+    find_class = Unpickler.find_class
+
+    def recording(self: Any, module: str, name: str) -> Any:
+        if module.startswith("lakeshore.") and module != "lakeshore.errors" and (module, name) not in listed:
+            unlisted.add((module, name))
+        return find_class(self, module, name)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Unpickler, "find_class", recording)
+        yield unlisted
+
+
+@pytest.fixture(autouse=True)
+def _pickled_names_are_listed(_unlisted_names: set[tuple[str, str]]) -> Iterator[None]:
+    _unlisted_names.clear()
+    yield
+    assert not _unlisted_names, f"add {_unlisted_names} to tests/released/test_pickled_names.py"
 
 
 @pytest.fixture
