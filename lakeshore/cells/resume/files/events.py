@@ -124,12 +124,8 @@ class Observer:
         if not flags & os.O_APPEND:
             accesses.shortcuts.clear()
         elif was_appended and mode is not None:
-            shortcut = (
-                self.writers.count_opening
-                if is_logged
-                else functools.partial(self._adopt, mode, is_logged=False)
-            )
-            accesses.add_shortcut((given, mode, flags), shortcut)
+            ignore = functools.partial(self._adopt, mode, is_logged=False)
+            accesses.add_shortcut((given, mode, flags), self.writers.count_opening if is_logged else ignore)
 
     def _adopt(self, mode: str | None, *, is_logged: bool) -> None:
         if not is_logged:

@@ -24,6 +24,7 @@ _BUFFERS: Final = (io.BufferedWriter, io.BufferedRandom)
 _LAST_STANDARD_STREAM: Final = 2
 _GENERATIONS: Final = 3
 _MOST_YOUNG: Final = 20
+_MOST_COLLECTIONS: Final = 200
 _KNOWN: Final = frozenset({"name", "close"})
 """The attributes of a file that is already open, or already observed."""
 
@@ -63,6 +64,10 @@ class Writers:
         self.is_complete = False
         for file in _opening():
             vars(file)["write"] = MethodType(self._write, file)
+        # Few young objects make the next search fast. Python's own, deeper collections must still happen.
+        n_young, n_collections, _ = gc.get_count()
+        if n_young > _MOST_YOUNG and n_collections < _MOST_COLLECTIONS and gc.isenabled():
+            gc.collect(0)
 
     def adopt_open(self, streams: Iterable[object]) -> None:
         """Observe those of some streams that write to files."""
@@ -116,9 +121,7 @@ class Writers:
 
         def close() -> None:
             # This takes no lock, because the garbage collector may close a file at any time.
-            with contextlib.suppress(
-                OSError, ValueError, AttributeError
-            ):  # it is closed, or was never opened
+            with contextlib.suppress(OSError, ValueError, AttributeError):  # it is not open
                 if record := self.counted.get(file.name):
                     record.stamp.value = os.fstat(descriptor_of(file)).st_mtime_ns
             io.FileIO.close(file)
@@ -142,11 +145,8 @@ def _opening() -> list[io.FileIO]:
         young = gc.get_objects(generation)
         found = [obj for obj in young if type(obj) is kind and _KNOWN.isdisjoint(vars(obj))]
         if found:
-            break
-    if len(young) > _MOST_YOUNG and gc.isenabled():
-        young.clear()
-        gc.collect(0)  # otherwise, a loop would search the same objects for each file
-    return found
+            return found
+    return []
 
 
 def descriptor_of(file: io.FileIO) -> int:
