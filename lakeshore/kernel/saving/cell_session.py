@@ -37,7 +37,7 @@ from lakeshore.kernel.saving.budget import chosen_interval
 from lakeshore.kernel.saving.features import GRADIENT_MODES
 from lakeshore.kernel.saving.head import SUFFIX, Save, heads
 from lakeshore.kernel.saving.image import Image, Losses, facts_of, subject_of
-from lakeshore.kernel.saving.repeating import TRAINING, KernelFiles
+from lakeshore.kernel.saving.repeating import TRAINING, KernelFiles, attaches_to_job
 from lakeshore.kernel.saving.shell_state import RESULT
 from lakeshore.kernel.saving.store import CHECKPOINT, Damaged
 from lakeshore.operations.stored import SavingReport
@@ -162,7 +162,8 @@ class CellSession(Session):
             elif self.checkpoint is None:
                 for aspect in own:
                     aspect.start()
-            self._review_lost_work()
+            if not attaches_to_job(self.cell["code"]):
+                self._review_lost_work()
             self._lacks_earlier_cells = lacks_earlier_cells
             if lacks_earlier_cells:
                 self._pace.hurry(_FIRST_SECONDS)

@@ -24,6 +24,7 @@ TRAINING: Final = "checkpoint"
 """The key under which a cell remembers the state of its training call."""
 _TOUCHED: Final = "touched"
 _MOST_TOUCHED: Final = 100
+_RUNS_JOB: Final = re.compile(r"""get_ipython\(\)\.run_cell_magic\('lakeshore', ['"]run\b(?!.*--fresh)""")
 _WRITING_CALLS: Final = frozenset({"commit", "to_sql", "write_database", "insert_one", "insert_many"})
 _WRITING_SQL: Final = re.compile(r"(?i)\s*(insert\s+(\w+\s+){0,2}into|update\s+\S+\s+set|delete\s+from)\s")
 
@@ -77,7 +78,7 @@ def objections(
             yield f"It needs {subject}, so first run the cell that defines that."
 
     facts = {key: value for each in remembered for key, value in each.items()}
-    if facts.get(TRAINING):  # its training resumes, and the session names the files
+    if facts.get(TRAINING) or attaches_to_job(source):  # its work continues
         return
     versions = _versions_in(remembered)
     changed = {path for path, before in versions.items() if _has_other_data(path, before)}
@@ -90,6 +91,11 @@ def objections(
         yield "It may have changed a database."
     elif has_crashed and RUNS_PROGRAM in facts:  # one that a scheduler has stopped is meant to run again
         yield "It has run a program, which may have changed files."
+
+
+def attaches_to_job(source: str) -> bool:
+    """Return whether a cell only waits for a job, which has outlived the kernel and writes its own files."""
+    return bool(_RUNS_JOB.match(source))
 
 
 def _versions_in(remembered: list[Any]) -> dict[str, paths.Version | None]:

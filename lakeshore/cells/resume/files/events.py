@@ -191,7 +191,7 @@ class Observer:
     def _open(self, path: str, mode: str | None, flags: int) -> None:
         if flags & os.O_EXCL:
             self._remains.make_room(path)
-        exists = paths.version_of(path) is not None
+        exists = os.access(path, os.F_OK)
         if (exists and flags & os.O_EXCL) or not (exists or flags & os.O_CREAT):  # the call will fail
             return
         if flags & os.O_APPEND:

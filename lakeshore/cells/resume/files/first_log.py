@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import io
 import json
 import os
 import stat
+import weakref
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -46,7 +46,6 @@ class FirstLog(UndoLog):
     def __init__(self, folder: Path, announce: Callable[[], None], reads: Reads) -> None:
         super().__init__(folder, self._add_change, reads, _COPIED_BYTES)
         self._announce = announce
-        self._records = str(folder / _RECORDS)
         self._unwritten: list[_Line] = []
         self._has_begun = False
         self._uses: set[tuple[Use, str]] = set()
@@ -107,9 +106,14 @@ class FirstLog(UndoLog):
     def _add(self, line: _Line) -> None:
         self._unwritten.append(line)
         if self._has_begun:
-            with io.FileIO(self._records, "a") as file:
-                file.write("".join(f"{json.dumps(each)}\n" for each in self._unwritten).encode())
+            os.write(self._records, "".join(f"{json.dumps(each)}\n" for each in self._unwritten).encode())
             self._unwritten.clear()
+
+    @functools.cached_property
+    def _records(self) -> int:
+        descriptor = os.open(self.folder / _RECORDS, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        weakref.finalize(self, os.close, descriptor)
+        return descriptor
 
 
 @dataclass(slots=True)

@@ -247,7 +247,8 @@ class UndoLog:
 
     def _record(self, kind: Kind, path: str, file: LoggedFile) -> None:
         file.recorded.add(kind)
-        size_bytes, modified_ns = version_of(path) or (0, 0)
+        before = None if kind == "created" else version_of(path)
+        size_bytes, modified_ns = before or (0, 0)
         self._remember(Change(kind, path, size_bytes, modified_ns, str(self.folder), file.number))
 
     def _set_limit(self, path: str, file: LoggedFile, limit: int) -> None:

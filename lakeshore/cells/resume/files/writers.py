@@ -24,8 +24,8 @@ _BUFFERS: Final = (io.BufferedWriter, io.BufferedRandom)
 _LAST_STANDARD_STREAM: Final = 2
 _GENERATIONS: Final = 3
 _MOST_YOUNG: Final = 20
-_MOST_COLLECTIONS: Final = 200
-_KNOWN: Final = frozenset({"name", "close"})
+_MOST_COLLECTIONS: Final = 50
+_KNOWN: Final = frozenset({"name", "seek"})
 """The attributes of a file that is already open, or already observed."""
 
 
@@ -63,11 +63,7 @@ class Writers:
         """Observe only the writes of that file. This is enough for one that is appended to once more."""
         self.is_complete = False
         for file in _opening():
-            vars(file)["write"] = MethodType(self._write, file)
-        # Few young objects make the next search fast. Python's own, deeper collections must still happen.
-        n_young, n_collections, _ = gc.get_count()
-        if n_young > _MOST_YOUNG and n_collections < _MOST_COLLECTIONS and gc.isenabled():
-            gc.collect(0)
+            vars(file).update(write=MethodType(self._write, file), close=MethodType(_close, file))
 
     def adopt_open(self, streams: Iterable[object]) -> None:
         """Observe those of some streams that write to files."""
@@ -101,8 +97,7 @@ class Writers:
     def release(self) -> None:
         """Stop observing."""
         for file in list(self._files):
-            for name in _HOOKS:
-                vars(file).pop(name, None)
+            _unhook(file)
         self._files.clear()
 
     def _write(self, file: io.FileIO, data: Any, /) -> int | None:
@@ -124,7 +119,7 @@ class Writers:
             with contextlib.suppress(OSError, ValueError, AttributeError):  # it is not open
                 if record := self.counted.get(file.name):
                     record.stamp.value = os.fstat(descriptor_of(file)).st_mtime_ns
-            io.FileIO.close(file)
+            _close(file)
 
         def fileno() -> int:
             self.before_escape(file)
@@ -145,8 +140,24 @@ def _opening() -> list[io.FileIO]:
         young = gc.get_objects(generation)
         found = [obj for obj in young if type(obj) is kind and _KNOWN.isdisjoint(vars(obj))]
         if found:
-            return found
-    return []
+            break
+    # Few young objects make the next search fast. Python's own, deeper collections must still happen.
+    if len(young) > _MOST_YOUNG and gc.get_count()[1] < _MOST_COLLECTIONS and gc.isenabled():
+        young.clear()
+        gc.collect(0)
+    return found
+
+
+def _close(file: io.FileIO) -> None:
+    """Close a file without leaving a cycle for the garbage collector."""
+    _unhook(file)
+    io.FileIO.close(file)
+
+
+def _unhook(file: io.FileIO) -> None:
+    attributes = vars(file)
+    for name in _HOOKS:
+        attributes.pop(name, None)
 
 
 def descriptor_of(file: io.FileIO) -> int:
