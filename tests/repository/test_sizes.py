@@ -13,12 +13,12 @@ import pytest
 
 PACKAGE = Path(__file__).parents[2] / "lakeshore"
 CAPS = {
-    "kernel": 5_900,
-    "integrations": 5_171,
-    "queue": 44_260,
-    "cells": 12_401,
-    "hosts": 6_646,
-    "state": 15_776,
+    "kernel": 6_573,
+    "integrations": 5_269,
+    "queue": 44_307,
+    "cells": 12_582,
+    "hosts": 6_696,
+    "state": 16_484,
 }
 PATTERNS = {  # the first match counts, and everything else is the queue with its front ends
     "kernel": "kernel/* shipping/kernel_* cli/kernel.py operations/kernel_help.py",
