@@ -106,14 +106,14 @@ def _stop(kernel: Kernel, json: Json = False) -> None:
 
 @kernel_app.command("keep", help=_HELP["keep"])
 def _keep(
-    kernel: Kernel,
+    kernel: Annotated[str | None, Argument(metavar="KERNEL", help=_HELP["kernel"])] = None,
     all: Annotated[bool, Option("--all", help=_HELP["all"])] = False,
     undo: Annotated[bool, Option("--undo", help=_HELP["undo"])] = False,
     json: Json = False,
 ) -> None:
     from lakeshore.kernel.client import commands
 
-    text = commands.keep(commands.find(kernel), is_for_all=all, undoes=undo)
+    text = commands.keep(commands.find(kernel) if kernel else None, is_for_all=all, undoes=undo)
     output.answer({"kept": not undo}, text, json=json)
 
 

@@ -124,6 +124,13 @@ class Start(NamedTuple):
     is_trial: bool = False
 
 
+class Ending(NamedTuple):
+    """Whether the next process gets the variables of this one, and whether the user has asked for its end."""
+
+    keeps_variables: bool
+    is_requested: bool
+
+
 class Plan(NamedTuple):
     """What the kernel's process should do with a cell."""
 

@@ -67,8 +67,11 @@ def test_it_stays_for_programs_and_scratch_files_until_they_are_gone(brief, fold
     for text in (capsys.readouterr().out, brief.run("score = 1").text):
         assert "train.sh" in text
         assert "kernel stop" in text
+    brief.ok("import atexit\natexit.register(os.remove, 'train.sh')\natexit.register(os.mkdir, 'exited')")
     (folder / "go").touch()
     wait_until(lambda: not process.is_running(), SECONDS)
+    assert (folder / "exited").exists()
+    assert (folder / "train.sh").exists()
     seen = brief.run("score")
     assert seen.value == "1"
     assert "train.sh" not in seen.text

@@ -80,7 +80,7 @@ def age(days, *paths):
         os.utime(path, (time.time() - days * 86400,) * 2)
 
 
-def test_an_unused_kernel_is_only_deleted_well_after_a_warning(notebook, home, capsys):
+def test_an_unused_kernel_is_only_deleted_well_after_a_warning(notebook, home):
     old = notebook("old.ipynb")
     old.ok("model = 1")
     id = old.record.id
@@ -106,5 +106,5 @@ def test_an_unused_kernel_is_only_deleted_well_after_a_warning(notebook, home, c
     assert survives()
     nb.ok("%lakeshore kernel keep --all", f"%lakeshore kernel keep {id} --undo")
     assert survives()
-    assert app.run(["kernel", "keep", id, "--all", "--undo"]) == 0
+    assert app.run(["kernel", "keep", "--all", "--undo"]) == 0
     assert not survives()

@@ -85,6 +85,17 @@ def test_a_resumed_cell_names_what_it_repeats_and_sets_aside_what_it_undoes(nb, 
     assert nb.ok(f"sqlite3.connect('{copy}').execute('select n from t').fetchall()") == "[(0,), (1,)]"
 
 
+def test_a_resumed_cell_names_a_file_that_it_has_written_again_under_another_name(nb):
+    nb.ok("%env LAKESHORE_SNAPSHOT_EVERY=0")
+    pid = nb.process().pid
+    seen = nb.run(
+        "for n in range(3):\n    Path(f'{n}-{os.getpid()}').write_text('x')\n"
+        "    if n == 1: crash_once('loop')"
+    )
+    assert f"`1-{pid}`" in seen.text
+    assert nb.ok("os.environ['LAKESHORE_SNAPSHOT_EVERY']") == "'0'"
+
+
 def test_a_profiler_counts_all_calls(nb):
     nb.ok(
         "import cProfile, pstats\ndef step():\n    for n in range(2): abs(n)",

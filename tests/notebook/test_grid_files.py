@@ -195,6 +195,13 @@ def test_a_file_from_which_the_cell_continues_is_only_shared_on_request(kernel, 
     assert results(kernel) == [[1, 1], [1, 1]]
 
 
+def test_a_table_that_the_cell_appends_to_and_then_reads_is_named(kernel, here):
+    (here / "r.csv").write_text("9\n")
+    cell = "with open('r.csv', 'a') as file: print(n, file=file)\n"
+    sweep(kernel, cell + "Path('board.txt').write_text(Path('r.csv').read_text())")
+    assert "--share-files" in kernel.run("%lakeshore load {ids[1]}").text
+
+
 def test_load_brings_a_huge_file_that_a_program_has_overwritten(kernel, here):
     (here / "model").write_bytes(LARGE * 6)
     sweep(kernel, "Path('draft').write_text(str(n))\n!cp draft model")

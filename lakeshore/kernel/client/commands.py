@@ -194,8 +194,11 @@ def stop(record: KernelRecord) -> str:
     return text
 
 
-def keep(record: KernelRecord, *, is_for_all: bool, undoes: bool) -> str:
+def keep(record: KernelRecord | None, *, is_for_all: bool, undoes: bool) -> str:
     """Set whether a kernel, or all on its machine, are deleted when unused. Return a sentence about it."""
+    if record is None and not is_for_all:
+        raise ValueError("expected the id of a kernel, or --all for all kernels on this machine.")
+    record = record or KernelRecord(specs.LOCAL, None)
     with _site_of(record) as site:
         site.visit("expire" if undoes else "keep", "." if is_for_all else record.id)
     subject = f"all kernels on {record.host or 'this machine'}" if is_for_all else f"kernel {record.id}"

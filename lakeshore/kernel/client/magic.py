@@ -37,7 +37,8 @@ def outputs_of(options: argparse.Namespace, own: KernelRecord | None) -> Iterato
     elif action == "stop":
         yield printed(f"lakeshore: {commands.stop(_chosen(options, own))}")
     elif action == "keep":
-        text = commands.keep(_chosen(options, own), is_for_all=options.all, undoes=options.undo)
+        record = commands.find(options.kernel) if options.kernel else own
+        text = commands.keep(record, is_for_all=options.all, undoes=options.undo)
         yield printed(f"lakeshore: {text}")
     elif action == "export":
         yield printed(

@@ -65,7 +65,7 @@ class OwnCells:
             return []
         if options.action == "stop" and options.kernel is None:  # it may be the last cell of a Run All
             binding.line.order("close")
-            return [printed("lakeshore: the kernel will be saved and stopped when its cells have finished")]
+            return [printed("lakeshore: the kernel will be saved and stopped, unless another cell follows")]
         return await errand(self._front, lambda: list(outputs_of(options, binding.record)))
 
     async def _restore(self, ref: str | None, cell: Waiting) -> str:
@@ -108,7 +108,7 @@ class OwnCells:
                 "`%lakeshore kernel list`."
             )
         binding.line.order("restore")
-        return "the next cell gets the variables from before the restart. To undo this, run the command again"
+        return "the next cell gets the earlier variables. To undo this, run the command again"
 
 
 def _parse(line: str) -> argparse.Namespace | str:

@@ -229,7 +229,7 @@ class Keeper:
             "note": self._traffic.warn,
             "ask_relay": self._relay.ask,
             "leaving": life.on_leaving,
-            "last_save": life.on_last_save,
+            "last_save": lambda: life.on_last_save(is_closing=self._facts.is_closing),
         }
 
     def _on_saved(self, life: Life, save: Save) -> None:

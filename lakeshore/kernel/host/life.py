@@ -10,7 +10,7 @@ from typing import Final
 
 from lakeshore.kernel.host.kernel_process import KernelProcess
 from lakeshore.kernel.host.recovery import Death
-from lakeshore.kernel.packets import Start
+from lakeshore.kernel.packets import Ending, Start
 from lakeshore.kernel.saving.head import Save
 from lakeshore.worker.outcome import how_ended
 
@@ -74,11 +74,11 @@ class Life:
             self.process.signal(signal.SIGINT)
             self.process.shut_down()
 
-    async def on_last_save(self) -> bool:
-        """Shut down a process that has saved itself. Return whether the next one gets its variables."""
+    async def on_last_save(self, *, is_closing: bool) -> Ending:
+        """Shut down a process that has saved itself."""
         await self.on_leaving(None)
         self.exit()
-        return not self.is_replaced
+        return Ending(keeps_variables=not self.is_replaced, is_requested=is_closing or self.is_replaced)
 
     def cancel_review(self) -> None:
         """Stop checking whether the process may end."""

@@ -183,7 +183,7 @@ class Traffic:
     def end(self, number: int, status: str) -> None:
         """Record that a cell has finished. Its reply follows."""
         self._ended_at = time.monotonic()
-        self._running = self.prompt = None
+        self.prompt = None
         cell = self._ledger.cells.get(number)
         if cell is not None and cell.request is not None:
             cell.state = "ok" if status == "ok" else "error"

@@ -15,8 +15,8 @@ from ipykernel.ipkernel import IPythonKernel
 
 from lakeshore.cells.resume.files import temporary
 from lakeshore.kernel.options import KernelOptions
-from lakeshore.kernel.packets import Plan, Start
-from lakeshore.kernel.process import trial
+from lakeshore.kernel.packets import Ending, Plan, Start
+from lakeshore.kernel.process import restraints
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.process.long_cells import LongCells
 from lakeshore.kernel.process.termination import leave_if_affected, outlast_termination
@@ -48,7 +48,7 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             self._long_cells = LongCells(self, options.host, self._saver.progress)
         self.shell.execution_count = start.execution_count
         if start.is_trial:
-            trial.restrain()
+            restraints.restrain_trial()
             keeper.call("tried", self._saver.try_to_load())
             keeper.leave()
         restored = self._saver.restore() if start.restores else None
@@ -146,8 +146,11 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             self._is_leaving = True
             signal.signal(signal.SIGINT, signal.SIG_IGN)  # the keeper interrupts the kernel's programs
             self._saver.save_last(gives_way=lambda: self.shell.exit_now)
-            if self._keeper.call("last_save"):
+            ending = Ending(*self._keeper.call("last_save"))
+            if ending.keeps_variables:
                 temporary.disown()
+            if not ending.is_requested:
+                restraints.restrain_exit()
 
 
 def _is_subshell() -> bool:

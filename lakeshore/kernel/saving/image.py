@@ -326,7 +326,10 @@ class Image:
                     "disk space, and run `%lakeshore kernel stop`"
                 )
             else:
-                self.note(f"the whole save is kept. To return to it once the cause is fixed, run:{commands}")
+                self.note(
+                    "the last save has not come back as it was, so a copy of it is kept. To load that again, "
+                    f"as after reinstalling a package, run:{commands}"
+                )
 
     def _still_unloaded(self) -> list[Unloaded]:
         """Forget the unloaded variables that the user has assigned again, and return the others."""

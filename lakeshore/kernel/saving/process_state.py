@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NotRequired, TypedDict
 
+from lakeshore import settings
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.settings import environment, process_settings
@@ -75,7 +76,10 @@ class ProcessState:
         )
 
     def _changes(self) -> environment.Changes:
-        return environment.changes(self._environ, {*environment.of_services(), *accesses.set_by_imports()})
+        changes = environment.changes(self._environ, {*environment.of_services(), *accesses.set_by_imports()})
+        # Jobs do not get lakeshore's own settings, but a cell may have chosen them for its kernel.
+        chosen = (name for name in settings.DESCRIPTIONS if os.environ.get(name) != self._environ.get(name))
+        return changes | {name: os.environ.get(name) for name in chosen}
 
     def read(self) -> ProcessFacts:
         """Return the present state."""

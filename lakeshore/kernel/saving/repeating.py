@@ -13,7 +13,7 @@ from lakeshore.cells.request import Cell
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.files.contents import FileContents
-from lakeshore.cells.resume.files.recent import changed_since
+from lakeshore.cells.resume.files.recent import changed_since, may_write_database
 from lakeshore.cells.resume.process.user_code import Code, UserCode, codes_of_cell
 from lakeshore.cells.resume.session import BEGAN
 from lakeshore.kernel.saving.head import Save
@@ -25,8 +25,6 @@ TRAINING: Final = "checkpoint"
 _TOUCHED: Final = "touched"
 _MOST_TOUCHED: Final = 100
 _RUNS_JOB: Final = re.compile(r"""get_ipython\(\)\.run_cell_magic\('lakeshore', ['"]run\b(?!.*--fresh)""")
-_WRITING_CALLS: Final = frozenset({"commit", "to_sql", "write_database", "insert_one", "insert_many"})
-_WRITING_SQL: Final = re.compile(r"(?i)\s*(insert\s+(\w+\s+){0,2}into|update\s+\S+\s+set|delete\s+from)\s")
 
 
 class KernelFiles(FileContents):
@@ -87,7 +85,7 @@ def objections(
         changed |= changed_since(since, cast("Cell", {"code": source, "texts": texts}), namespace)
     if changed or len(versions) >= _MOST_TOUCHED:
         yield f"It may have changed {paths.shown(changed or versions)}."
-    elif code.identifiers & _WRITING_CALLS or any(map(_WRITING_SQL.match, texts)):
+    elif may_write_database(code):
         yield "It may have changed a database."
     elif has_crashed and RUNS_PROGRAM in facts:  # one that a scheduler has stopped is meant to run again
         yield "It has run a program, which may have changed files."

@@ -228,6 +228,9 @@ class Tree:
     def _notes(self) -> Iterator[str]:
         written = (name for name, change in self.job.record.changes.items() if change.kind == "written")
         unmerged = list(filter(self.appends.may_collect_results, written))
+        # Its rows are merged, but what it has computed from the file lacks those of the other jobs.
+        appended = (name for name, change in self.job.record.changes.items() if change.kind == "appended")
+        unmerged += [name for name in appended if self.appends.uses_of(name) >= {"append", "read"}]
         if unmerged:
             yield conflict_note(self.job, unmerged)
         shared = list(filter(self.is_shared, self.job.record.changes))

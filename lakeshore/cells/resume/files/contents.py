@@ -21,13 +21,14 @@ from lakeshore.cells.resume.files.events import Observer
 from lakeshore.cells.resume.files.first_log import FirstLog, LostAttempt
 from lakeshore.cells.resume.files.log_handlers import file_handlers
 from lakeshore.cells.resume.files.memory_maps import MemoryMaps
-from lakeshore.cells.resume.files.recent import changed_since
+from lakeshore.cells.resume.files.recent import changed_since, may_write_database
 from lakeshore.cells.resume.files.remains import Remains, StoredRemains
 from lakeshore.cells.resume.files.restart import Restart
 from lakeshore.cells.resume.files.rollback import Output, Rollback
 from lakeshore.cells.resume.files.set_aside import SetAside
 from lakeshore.cells.resume.files.undo_log import Change, UndoLog
 from lakeshore.cells.resume.obstacles import CannotResume
+from lakeshore.cells.resume.process.user_code import UserCode
 from lakeshore.context import run
 from lakeshore.patching import Patches
 from lakeshore.shipping import traces
@@ -105,7 +106,7 @@ class FileContents(Aspect):
                 may_be_undone = bool(self._tag) or self.session.cell["may_retry"]
                 if may_be_undone and self.session.sink.process == process_token():
                     observer.writers.flush()  # if the cell has failed, a retry has to undo this data too
-                    self._remains.explain()
+                    self._remains.explain(self._started_ns)
                 observer.writers.release()
                 observer.log = None  # a file that stays open may still report its writes
                 observer.forget_names()
@@ -149,6 +150,8 @@ class FileContents(Aspect):
                 f"the interrupted attempt may have changed {paths.shown(unrecorded | self._kept)}. That was "
                 "not undone, so the lines, rows and other changes that the cell repeats may be there twice"
             )
+        elif not self._tag and may_write_database(UserCode.of_cell(session)):  # it may be on a server
+            session.note("rows that the interrupted attempt has committed to a database may be there twice")
         return unrecorded
 
     def _on_early_access(self, access: accesses.Access, path: str) -> None:

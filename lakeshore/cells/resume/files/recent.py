@@ -8,14 +8,19 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from typing import Any, Final
 
+from lakeshore.analysis import bytecode
 from lakeshore.cells.inferred_inputs import infer_inputs
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resume.files import paths
+from lakeshore.cells.resume.process.user_code import UserCode
 from lakeshore.tracking import accesses, stamps
 from lakeshore.tracking.places import Listing, walk
 
+_WRITING_CALLS: Final = frozenset({"commit", "to_sql", "write_database", "insert_one", "insert_many"})
+_WRITING_SQL: Final = re.compile(r"(?i)\s*(insert\s+(\w+\s+){0,2}into|update\s+\S+\s+set|delete\s+from)\s")
 _SEARCH_SECONDS: Final = 10.0
 _WITHOUT_DATA: Final = (".py", "-shm")
 """Users edit their modules while a cell runs, and merely reading a database changes its shared memory."""
@@ -44,6 +49,12 @@ def changed_since(since: float, cell: Cell, namespace: dict[str, Any]) -> set[st
     skipped = walk([places.project, *sorted(places.folders)], places, enter, seconds=_SEARCH_SECONDS)
     found = filter(places.includes, changed.union(skipped))
     return {paths.target_of(path.removesuffix("-wal").removesuffix(".wal")) for path in found}
+
+
+def may_write_database(code: UserCode) -> bool:
+    """Return whether code has a call or an SQL statement that changes a database, which may have no file."""
+    texts = (text for each in code.codes for text in bytecode.string_literals(each.code))
+    return bool(code.identifiers & _WRITING_CALLS) or any(map(_WRITING_SQL.match, texts))
 
 
 def _has_new_data(path: str, since: float) -> bool:

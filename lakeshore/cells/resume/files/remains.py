@@ -136,8 +136,17 @@ class Remains:
             self._warn_of(path)
         return b""
 
-    def explain(self) -> None:
-        """Name the files that the cell has not written again by its end."""
+    def explain(self, started_ns: int) -> None:
+        """Name the files that the cell has not written again since this attempt started."""
+        versions = {path: version_of(path) for path in self.leftovers if not is_folder(path)}
+        stale = [
+            path for path, now in versions.items() if now and now.size_bytes and now.modified_ns < started_ns
+        ]
+        if stale and not self._has_warned:
+            self._session.note(
+                f"the interrupted attempt has left {shown(stale)}. If the cell has written the same data "
+                "under another name, it is there twice"
+            )
         if self.spoiled:
             self._session.note(
                 f"{shown(self.spoiled)} changed after the cell's snapshot, and could not be restored when it "

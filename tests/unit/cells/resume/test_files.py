@@ -277,10 +277,10 @@ def test_a_result_of_the_lost_part_is_named_if_the_cell_uses_it(job):
         Path("result").write_text("done")
     with job.attempt():
         job.save()
-    assert job.notes == []
+    assert "has left `result`" in job.notes.pop()
     with job.attempt():
         assert os.path.exists("result")
-    assert "`result`" in job.notes[0]
+    assert "found `result`" in job.notes[0]
 
 
 @pytest.mark.parametrize("use", ["read", "overwrite", "ignore"])

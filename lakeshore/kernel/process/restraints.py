@@ -1,4 +1,4 @@
-"""Keep the process that only tests a save from harming the kernel that is still running, or its files."""
+"""Keep code that the user has not asked for from harming files: a trial load, and an idle kernel's exit."""
 
 from __future__ import annotations
 
@@ -8,27 +8,38 @@ import stat
 import sys
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.files import handles
 
+_DELETIONS: Final = ("os.remove", "shutil.rmtree")
 
-def restrain() -> None:
+
+def restrain_trial() -> None:
     """Make this process the first to go if the memory runs out, and let it destroy no existing file."""
     live.is_trial.set(True)
     with contextlib.suppress(OSError):  # only Linux has it
         Path("/proc/self/oom_score_adj").write_text("1000")
+    _protect_files((*_DELETIONS, "os.rename", "os.truncate", "open"))
+
+
+def restrain_exit() -> None:
+    """Let the exit handlers complete files, but delete none, since the notebook will go on using them."""
+    _protect_files(_DELETIONS)
+
+
+def _protect_files(events: tuple[str, ...]) -> None:
     started_at = time.time() - 0.1  # the clock of a file system is coarser
 
     def guard(event: str, arguments: tuple[Any, ...]) -> None:
-        is_removal = event in ("os.remove", "os.rename", "os.truncate", "shutil.rmtree")
-        is_truncation = event == "open" and arguments[2] & os.O_TRUNC
-        # An open file gets its mode again, but with an opener that drops the flag.
-        if is_removal or (is_truncation and sys._getframe(1).f_globals is not vars(handles)):
+        if event not in events:
+            return
+        # A restored file gets its mode again, but with an opener that does not truncate it.
+        if event != "open" or (arguments[2] & os.O_TRUNC and sys._getframe(1).f_globals is not vars(handles)):
             for path in arguments[: 2 if event == "os.rename" else 1]:
                 if _has_older_data(path, started_at):
-                    raise PermissionError(f"loading it would overwrite or delete {path}")
+                    raise PermissionError(f"it would overwrite or delete {path}")
 
     sys.addaudithook(guard)
 
