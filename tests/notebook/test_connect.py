@@ -92,7 +92,7 @@ weights = np.loadtxt("weights.csv", delimiter=",")
 y = features.labels(X, weights)
 model = SGDClassifier(random_state=0)
 for epoch in range(4):
-    while epoch == 2 and not os.path.exists(os.path.expanduser("~/go")):
+    while epoch >= 2 and not os.path.exists(os.path.expanduser("~/go")):
         time.sleep(0.05)
     model.partial_fit(X[epoch::100], y[epoch::100], classes=[False, True])
     print(f"epoch {epoch} on {socket.gethostname()}")
