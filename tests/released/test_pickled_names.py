@@ -132,6 +132,7 @@ LOOKED_UP = {
     "context": "run",
     "joblib": "_shared_value",
     "notebook_jobs.relay": "attach",  # by the start-up file of a notebook job's kernel
+    "planes.workers": "exists",  # by a job function of the tests
 }
 
 
