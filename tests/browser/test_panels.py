@@ -105,7 +105,7 @@ def test_the_buttons_do_what_they_say_and_leave_a_record_alone(front: Front) -> 
     again.locator(f"{VISIBLE_RECORD}[data-state=cancelled]").wait_for()
     saved = front.save()
     kinds = [[set(out["data"]) for out in cell["outputs"]] for cell in saved["cells"] if cell["outputs"]]
-    assert kinds == [[{"text/html", "text/plain"}, {"image/png"}]] * 4
+    assert kinds == [[{"text/html", "text/plain"}] * 2] * 4
 
 
 HINTS = ("%lakeshore requeue", "frozen:", "detached:")

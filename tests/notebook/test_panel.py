@@ -159,7 +159,7 @@ def test_the_first_bundle_serves_every_reader(kernel: Kernel) -> None:
     (_, message), (_, stand_in), *rest = kernel.of("display_data")
     data = message["content"]["data"]
     assert not rest and message["content"]["transient"]["display_id"]
-    assert set(stand_in["content"]["data"]) == {"image/png"}, "nbval does not compare images"
+    assert stand_in["content"]["data"] == BLANK
     assert data["application/vnd.jupyter.widget-view+json"]["model_id"]
     assert data["text/html"].startswith('<div class="lakeshore-panel ') and "\n" not in data["text/html"]
     assert id in data["text/plain"] and "queued" in data["text/plain"]
@@ -173,7 +173,7 @@ def test_a_live_panel_has_a_record_to_be_saved_with(kernel: Kernel) -> None:
     id = kernel.ok("id = q.submit({'x': 1}); panel = show_jobs(plane, id, name='train'); print(id)").split()[
         -1
     ]
-    (opened,) = [m for _, m in kernel.of("display_data") if "image/png" in m["content"]["data"]]
+    (opened,) = [m for _, m in kernel.of("display_data") if m["content"]["data"] == BLANK]
     began = time.monotonic()
     kernel.ok("plane.claim('gpu', 'w')")
     stand_in = kernel.listen(lambda m: is_stand_in(m) and "running" in m["content"]["data"]["text/plain"])
@@ -182,7 +182,7 @@ def test_a_live_panel_has_a_record_to_be_saved_with(kernel: Kernel) -> None:
     assert 'data-state="running"' in data["text/html"]
     kernel.ok("plane.ack(id, 'w', frame=wire.end_frame(0))")
     kernel.listen(is_record)
-    last = kernel.listen(lambda m: m["content"].get("data") == {"image/png": BLANK} and m != opened)
+    last = kernel.listen(lambda m: m["content"].get("data") == BLANK and m != opened)
     assert last["content"]["transient"] == stand_in["content"]["transient"]
     n_stand_ins = len([m for _, m in kernel.of("update_display_data") if is_stand_in(m)])
     assert n_stand_ins <= 3 + (time.monotonic() - began) / HTML_SECONDS

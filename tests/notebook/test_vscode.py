@@ -49,6 +49,9 @@ class VSCode:
         message: dict[str, Any] = self.client.get_iopub_msg(timeout=timeout)
         outputs = self.cells.get(message["parent_header"].get("msg_id", ""))
         if outputs is not None and message["msg_type"] in ("display_data", "update_display_data"):
+            # Images get extra metadata. If an update changes the metadata, the cell's outputs may be lost.
+            assert not message["content"]["metadata"]
+            assert not any(mime.startswith("image/") for mime in message["content"]["data"])
             id = message["content"]["transient"].get("display_id")
             if message["msg_type"] == "display_data":
                 outputs[id] = message["content"]["data"]

@@ -10,8 +10,6 @@ from pathlib import Path
 import nbformat
 import pytest
 
-from lakeshore.notebook.render.panel import BLANK
-
 FOLDER = Path(__file__).parents[2] / "notebooks"
 NOTEBOOKS = sorted(FOLDER.glob("*.ipynb"))
 GUIDE = [
@@ -46,11 +44,6 @@ def source(cell):
 
 def outputs(path):
     return [out for cell in cells(path) if cell["cell_type"] == "code" for out in cell["outputs"]]
-
-
-def is_blank(out):
-    """Return whether the output is the transparent pixel that replaces a panel's placeholder."""
-    return {mime: "".join(data).strip() for mime, data in out["data"].items()} == {"image/png": BLANK}
 
 
 def texts(path):
@@ -89,7 +82,7 @@ class TestNotebook:
     def test_keeps_its_outputs_as_html_or_text(self, path):
         assert outputs(path)
         for out in outputs(path):
-            assert out["output_type"] == "stream" or "text/plain" in out["data"] or is_blank(out)
+            assert out["output_type"] == "stream" or "text/plain" in out["data"]
 
     def test_keeps_each_panel_as_a_final_record(self, path):
         panels = [out["data"] for out in outputs(path) if "lakeshore-panel" in str(out.get("data"))]

@@ -390,7 +390,7 @@ class WidgetSurface(Surface):
             self._view.offer_load()
         fallbacks = {"text/html": feed.opening(), "text/plain": feed.text()}
         self._display.show(widget_bundle(self._view) | fallbacks)
-        self._stand_in.show({"image/png": BLANK})
+        self._stand_in.show(BLANK)
         self._opened_at = time.monotonic()
         self._stand_in_at = self._opened_at + HTML_SECONDS
 
@@ -467,7 +467,7 @@ class WidgetSurface(Surface):
             self._stand_in.replace(self._hidden_record(feed), last=True)
         else:
             self._display.replace(record_bundle(feed), last=True)
-            self._stand_in.replace({"image/png": BLANK}, last=True)
+            self._stand_in.replace(BLANK, last=True)
         if self not in _ENDED:
             _ENDED.append(self)
         if len(_ENDED) > ENDED_VIEWS:

@@ -282,10 +282,11 @@ def _error(state: PanelState, share: float) -> str:
 # stylesheet.
 
 DIM: Final = "#767676"
-BLANK: Final = "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAQAAAC1HAwCAAAAC0lEQVR42mNgYAAAAAMAASsJTYQAAAAASUVORK5CYII="
-"""A transparent one-pixel PNG that replaces a stand-in at the end, since outputs cannot be removed.
+BLANK: Final = {"text/html": '<div class="lk-blank"></div>', "text/plain": ""}
+"""The content of a display that has nothing to show, since outputs cannot be removed.
 
-nbconvert warns about an output without data, and an empty string would show up when outputs are compared.
+nbconvert warns about an output without data. An image would not do either: if a display changes between an
+image and HTML, VS Code replaces all outputs of the cell with an outdated copy.
 """
 STATE_COLOURS: Final = {
     "queued": "#94700a",
@@ -359,14 +360,11 @@ td .lk-bar{display:inline-block;width:60px;margin:0 6px 2px 0;vertical-align:mid
 .lk-fig .lk-html :is(ul,ol,blockquote){margin:4px 0}
 .lakeshore-panel pre b{font-weight:600}
 .lakeshore-panel summary{cursor:pointer}
+.jp-OutputArea-child:has(>*>.lk-blank){display:none}
 """
 
 
-STYLE: Final = (
-    _RULES.replace("\n", "")
-    + chart_style.STYLE
-    + f".jp-OutputArea-child:has(>.jp-RenderedImage>img[src$='{BLANK}']){{display:none}}"
-)
+STYLE: Final = _RULES.replace("\n", "") + chart_style.STYLE
 """The whole stylesheet on one line. A page may contain several copies."""
 
 

@@ -26,7 +26,6 @@ _LONG_SECONDS: Final = 10.0
 """The widgets of shorter cells are closed first, since a saved notebook is unlikely to have them."""
 _BYTES_PER_SECOND: Final = 400_000
 """Every update has the whole output, so a longer output is updated less often."""
-_EMPTY: Final = {"image/png": BLANK}
 _CHILD: Final = ".jp-OutputArea-child"
 HIDING: Final = (
     f'<style class="lk-mirrored">{_CHILD}:not(:has(.lakeshore-cell)):has(+{_CHILD} .lk-mirrored)'
@@ -79,7 +78,7 @@ class Mirror:
             self._transcript = Transcript()
             self._has_new_outputs = True
         self._display = Display()
-        self._display.show(_EMPTY if self._has_ended else _EMPTY | widget_bundle(self._view))
+        self._display.show(BLANK if self._has_ended else BLANK | widget_bundle(self._view))
 
     def add(self, item: dict[str, Any]) -> None:
         """Record an item of the job's log."""
@@ -133,7 +132,7 @@ class Mirror:
                 self._has_new_outputs = True
         self._send()
         self._view.on_removed(self._on_removed)
-        self._display.replace(_EMPTY, last=True)
+        self._display.replace(BLANK, last=True)
         if len(_ended) >= ENDED_VIEWS:
             oldest = min(_ended, key=lambda mirror: mirror._is_needed)
             _ended.remove(oldest)
