@@ -29,6 +29,7 @@ from lakeshore.notebook import detached_workers
 from lakeshore.notebook.detached_workers import DetachedProcess
 from lakeshore.notebook.panels.surface import UI_THREAD, Display, surface
 from lakeshore.notebook.planes import flag, named_planes
+from lakeshore.notebook.render.status_line import note_html
 from lakeshore.notebook.tables import NO_MATH, Table
 from lakeshore.operations.holders import holders
 from lakeshore.operations.mismatch import inventories_of, inventory_cells
@@ -62,8 +63,7 @@ _TAIL_LINES = 200
 _JOB_LINE = re.compile(r"[\d:]+ (\w+) (\w+)")
 """Matches the daemon's log line for a job: the time, `start` or the outcome, and the job id."""
 _STYLE = (
-    "font-family:var(--jp-code-font-family,monospace);font-size:var(--jp-code-font-size,13px);"
-    "color:var(--jp-ui-font-color1,inherit);padding:2px 0"
+    "font-family:var(--jp-code-font-family,monospace);font-size:var(--jp-code-font-size,13px);padding:2px 0"
 )
 
 
@@ -695,7 +695,7 @@ class WorkerPanel:
             hint = self.hint
             if hint:
                 text = text.removesuffix(f"\n{hint}")
-                warning = f'<div style="color:var(--jp-warn-color0,#b45309)">{html.escape(hint)}</div>'
+                warning = note_html(hint)
         return (
             f'<div class="lakeshore-worker {NO_MATH}" role="status" style="{_STYLE}">'
             f"{symbol} {html.escape(text)}{as_of}{lifetime}{warning}</div>"

@@ -85,7 +85,9 @@ def _local_page(plane: Plane) -> RemotePlane:
 
 
 def _anchor(link: str, words: str) -> str:
-    return f'<a href="{html.escape(link)}" target="_blank" rel="noopener noreferrer">{html.escape(words)}</a>'
+    # VS Code shows a widget on white, but gives its links the colour of the theme.
+    attributes = 'target="_blank" rel="noopener noreferrer" style="color:inherit;text-decoration:underline"'
+    return f'<a href="{html.escape(link)}" {attributes}>{html.escape(words)}</a>'
 
 
 def _by_tunnel(client: RemotePlane) -> str:

@@ -12,7 +12,10 @@ from lakeshore_widgets.button import ImmediateButton
 
 _CSS = (
     ".lakeshore-view{border:1px solid rgba(128,128,128,.28);border-radius:6px;padding:8px 12px;"
-    "color:var(--jp-content-font-color1,var(--vscode-foreground,CanvasText))}"
+    "color:var(--lk-fg);background:var(--lk-bg)}"
+    # In every theme, VS Code gives widgets black text and puts them in a white box.
+    ".lakeshore-view :is(.jupyter-widgets,.widget-label,.jupyter-widget-label){color:inherit!important}"
+    ".cell-output-ipywidget-background:has(>.lakeshore-view,>*>.lakeshore-view){background:none!important}"
     ".lakeshore-view :is(.widget-html-content,.jupyter-widget-html-content){line-height:1.5;width:100%}"
     # As wide as the record that replaces it.
     ".jp-OutputArea-output .lakeshore-view{margin-right:20px!important}"
@@ -53,7 +56,7 @@ class View(ipywidgets.VBox):  # type: ignore[misc]  # ipywidgets has no types
     content : sequence of Widget
         The widgets to show above the buttons.
     css : str
-        A stylesheet, sent once.
+        A stylesheet, sent once. It sets the colours ``--lk-fg`` and ``--lk-bg`` for ``.lakeshore-view``.
     labels : mapping
         Maps the name of each button to its label and tooltip.
     """

@@ -277,9 +277,9 @@ def _error(state: PanelState, share: float) -> str:
     return f'<div style="{style}"><b>{message}</b>{body}</div>'
 
 
-# The stylesheet. Every colour is either a ``--jp-*`` or ``--vscode-*`` variable with a fallback, or readable
-# on both white and black (a contrast of about 4.5:1). No information depends only on colour or on the
-# stylesheet.
+# The stylesheet. Text inherits its colour, and other colours are readable on both white and black. Whatever
+# covers other content uses ``--lk-fg`` on ``--lk-bg``. These prefer VS Code's variables, because it defines
+# ``--jp-*`` with light values in every theme. No information depends only on colour or on the stylesheet.
 
 DIM: Final = "#767676"
 BLANK: Final = {"text/html": '<div class="lk-blank"></div>', "text/plain": ""}
@@ -298,15 +298,15 @@ STATE_COLOURS: Final = {
 """The colour of the dot before each state. It is set inline, since the stylesheet may be stripped."""
 
 _RULES: Final = """
-.lakeshore-panel{--lk-fg:var(--jp-content-font-color1,var(--vscode-foreground,CanvasText));
---lk-bg:var(--jp-layout-color0,var(--vscode-editor-background,Canvas));--lk-line:rgba(128,128,128,.28);
---lk-accent:#3b74d8;color:var(--lk-fg);background:var(--lk-bg);text-align:left;
+.lakeshore-panel,.lakeshore-view{--lk-fg:var(--vscode-foreground,var(--jp-content-font-color1,CanvasText));
+--lk-bg:var(--vscode-editor-background,var(--jp-layout-color0,Canvas))}
+.lakeshore-panel{--lk-line:rgba(128,128,128,.28);--lk-accent:#3b74d8;text-align:left;
 font:13px/1.5 var(--jp-ui-font-family,system-ui,sans-serif);font-variant-numeric:tabular-nums;
 box-sizing:border-box;max-width:100%;overflow-wrap:anywhere;contain:content}
 .lakeshore-panel *{box-sizing:border-box}
 .lk-record{border:1px solid var(--lk-line);border-radius:6px;padding:8px 12px;margin:2px 0}
 .lk-live{contain:none}
-.lk-live .lk-top{position:sticky;top:0;background:var(--lk-bg);z-index:1;padding-bottom:6px}
+.lk-live .lk-top{position:sticky;top:0;color:var(--lk-fg);background:var(--lk-bg);z-index:1;padding-bottom:6px}
 .lk-live .lk-top:not(:last-child){border-bottom:1px solid var(--lk-line)}
 .lk-live .lk-body{border-top:0;margin-top:0}
 .lk-state{white-space:nowrap}
@@ -315,7 +315,8 @@ box-sizing:border-box;max-width:100%;overflow-wrap:anywhere;contain:content}
 .lk-mute{opacity:.72}
 .lk-id,.lakeshore-panel :is(pre,code){
 font-family:var(--jp-code-font-family,ui-monospace,monospace);font-size:12px}
-.lakeshore-panel code{background:rgba(128,128,128,.14)!important;padding:1px 4px!important;border-radius:3px}
+.lakeshore-panel code{color:inherit;background:rgba(128,128,128,.14)!important;
+padding:1px 4px!important;border-radius:3px}
 .lakeshore-panel .lk-id{user-select:all;opacity:.72;background:none!important;padding:0!important;border:0;
 color:inherit;white-space:normal}
 .lakeshore-panel td .lk-state b{font-weight:400}

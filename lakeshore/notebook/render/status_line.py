@@ -11,11 +11,9 @@ from lakeshore.notebook.run.notes import Remark
 from lakeshore.notebook.tables import NO_MATH
 from lakeshore.states import State
 
-_LINE: Final = (
-    "font:12px/1.5 var(--jp-ui-font-family,system-ui,sans-serif);"
-    "color:var(--jp-ui-font-color2,var(--vscode-descriptionForeground,#666))"
-)
-_NOTE: Final = "color:var(--jp-warn-color0,#b45309)"
+# Text inherits its colour, because VS Code defines the ``--jp-*`` colours with light values in every theme.
+_LINE: Final = "font:12px/1.5 var(--jp-ui-font-family,system-ui,sans-serif);opacity:.85"
+_NOTE: Final = "border-left:3px solid #b45309;padding-left:8px"
 _COLOURS: Final = {State.SUCCEEDED: "#2e8b57", State.FAILED: "#d32f2f", State.RUNNING: "#3b74d8"}
 
 
