@@ -205,6 +205,27 @@ def test_effects_that_cannot_be_verified_are_named(shared, run):
     assert result_of(shared, seen) == 3
 
 
+LOOP = "for epoch in range(2):\n    m.append(epoch)\n    loss = sum(m)"
+SUPERSEDED = {
+    "a job": (f"{JOB}m = [n]\n{LOOP}", "m = [n, 0]"),
+    "plain cells": (f"m = [n]|{LOOP}", "m = [n, 0]"),
+    "a loop that creates it": ("for seed in (0, 1):\n    m = [n]\n    m.append(seed)", "m = [n, 0]"),
+    "a global": (f"def build():\n    global m\n    m = [n, 0]|m = [n]|{LOOP}", "build()"),
+}
+
+
+@pytest.mark.parametrize("case", SUPERSEDED)
+def test_notes_omit_the_work_that_the_cell_replaces(shared, run, case):
+    earlier, cell = SUPERSEDED[case]
+    run(f"import logging\nn = 2|{earlier}|for other in range(n): logging.info(other)")
+    notes = run(f"{SWEEP} n=[3]\nimport logging\n{cell}").text
+    assert "does not need `other`, so" in notes
+    assert "do not repeat `for other in" in notes
+    assert "append" not in notes
+    run("%lakeshore load")
+    assert shared.run("m").value == "[3, 0]"
+
+
 def test_only_the_cell_writes_to_a_log_outside_the_directory(shared, run, tmp_path):
     file = tmp_path / "log"
     run(f"import logging|log = logging.getLogger('far')|log.addHandler(logging.FileHandler({str(file)!r}))")

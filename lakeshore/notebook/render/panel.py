@@ -306,7 +306,8 @@ box-sizing:border-box;max-width:100%;overflow-wrap:anywhere;contain:content}
 .lakeshore-panel *{box-sizing:border-box}
 .lk-record{border:1px solid var(--lk-line);border-radius:6px;padding:8px 12px;margin:2px 0}
 .lk-live{contain:none}
-.lk-live .lk-top{position:sticky;top:0;color:var(--lk-fg);background:var(--lk-bg);z-index:1;padding-bottom:6px}
+.lk-live .lk-top{position:sticky;top:0;color:var(--lk-fg);background:var(--lk-bg);z-index:1;
+padding-bottom:6px}
 .lk-live .lk-top:not(:last-child){border-bottom:1px solid var(--lk-line)}
 .lk-live .lk-body{border-top:0;margin-top:0}
 .lk-state{white-space:nowrap}

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from IPython.core.error import UsageError
 
+from lakeshore.analysis.mutations import Intent
 from lakeshore.analysis.parsing import WORD
 from lakeshore.analysis.scopes import as_module, own_nodes
 from lakeshore.analysis.top_values import Path, name_of
@@ -97,6 +98,7 @@ class Upstream:
         # A global that the cell assigns before it calls the function that reads it is no input.
         early = names_in(shell, as_module(*reach.stand_ins(), *code.tree.body)).reads
         self._reads -= code.own.difference(code.reads, early)
+        self._own = code.own | Intent(code.tree.body, found.trees()).assigned_globals
 
         running = history.current
         record = Executed(running.count, 1, code.text, reads=self._reads, is_block=True)
@@ -316,14 +318,24 @@ class Upstream:
                 f"as in Run All, the jobs get {listed(sorted(undone))} without the changes by earlier "
                 "runs of this cell and by the cells below it"
             )
-        outdated = [
-            name for name in self.plan.outdated() if name in self._namespace and not name.startswith("_")
-        ]
+        outdated = list(filter(self._is_left_behind, self.plan.outdated()))
         if outdated:
             notes.append(
                 f"the cell does not need {listed(outdated)}, so `load` will not bring new values for them"
             )
         return notes + self._unverified()
+
+    def _is_left_behind(self, name: str) -> bool:
+        """Return whether the user may expect a new value for an outdated variable, and gets none."""
+        if name in self._own or name not in self._namespace or name.startswith("_"):
+            return False
+        writer = self._flow.final[name].writer
+        return writer is None or not self._is_superseded(writer.record)
+
+    def _is_superseded(self, record: Executed) -> bool:
+        """Return whether a statement works on an object that the cell creates anew, such as a model."""
+        created_and_changed = record.assigns & Intent(record.tree().body, ()).targets
+        return not (self._own - self._reads).isdisjoint(record.changes | created_and_changed)
 
     def _unverified(self) -> list[str]:
         """Return the sentences that name the dependent statements whose effects may have gone unseen."""
@@ -331,7 +343,7 @@ class Upstream:
         dependent = [node.record for node in self._flow.nodes if node.causes]
         repeated = set(self.repeated())
         calls = [each for each in dependent if each.calls_for_effect and not each.effect]
-        omitted = [each for each in calls if each not in repeated]
+        omitted = [each for each in calls if each not in repeated and not self._is_superseded(each)]
         if omitted:
             notes.append(
                 f"the jobs do not repeat {_titles(omitted)}, since no effect on the cell was seen. "
