@@ -263,6 +263,11 @@ def timestamp(at: float, *, utc: bool = False, tz: str | None = None) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))
 
 
+def zoned_timestamp(at: float) -> str:
+    """Format a Unix time as ``2026-05-04 12:30:00 CEST``, for a reader who may be in another time zone."""
+    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(_in_calendar(at)))
+
+
 def iso_timestamp(at: float) -> str:
     """Format a Unix time as ISO 8601: ``2026-05-04T12:30:00.250Z``."""
     milliseconds = math.floor(_in_calendar(at) * 1000)

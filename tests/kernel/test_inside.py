@@ -1,5 +1,7 @@
 """Jobs and the status line within a local kernel."""
 
+import re
+
 import pytest
 from kernel_uses import use_lakeshore
 from waiting import wait_until
@@ -28,6 +30,7 @@ def test_jobs_work_as_in_a_plain_kernel(notebook):
 
 def test_a_long_cell_gets_one_line_with_its_curves(notebook, folder, monkeypatch):
     monkeypatch.setenv("LAKESHORE_SNAPSHOT_EVERY", "1s")
+    monkeypatch.setenv("TZ", "JST-9")
     pytest.importorskip("tqdm")
     nb = notebook()
     nb.ok("import tqdm, tqdm.notebook\nfrom lakeshore import run")
@@ -46,9 +49,14 @@ def test_a_long_cell_gets_one_line_with_its_curves(notebook, folder, monkeypatch
         assert sum("lakeshore" in each["content"]["data"]["text/plain"] for each in added) == 1
         assert "succeeded on this machine" in displays(seen)[-1]["text/plain"]
         assert "loss" in displays(seen)[-1]["text/html"]
+        assert "lk-stale" not in displays(seen)[-1]["text/html"]
     assert seen.stdout == "".join(f"step {n} loss {1 / (n + 1):.4f}\n" for n in range(int(nb.ok("step")) + 1))
     cell = nb.send("while True: time.sleep(0.05)")
-    nb.read_until(cell, lambda seen: "saved " in seen.text)
+    saved = displays(nb.read_until(cell, lambda seen: "saved " in seen.text))[-1]
+    for text in saved.values():  # a notebook that is saved now is read later, and elsewhere
+        assert re.search(r"\d\d:\d\d JST", text)
+        assert not re.search(r"\b(running|ago)\b", text)
+    assert "lk-stale" in saved["text/html"]
     nb.manager.interrupt_kernel()
     assert "failed" in displays(nb.wait(cell))[-1]["text/plain"]
 

@@ -15,17 +15,20 @@ from lakeshore.metrics.reports import Reported
 from lakeshore.notebook.panels.plot_script import PlotScript
 from lakeshore.notebook.render.panel import cell_html
 from lakeshore.notebook.render.state import PanelState
-from lakeshore.notebook.render.status_line import block_html, line_html
+from lakeshore.notebook.render.status_line import block_html, line_html, stale_html
 from lakeshore.notebook.render.text import usage_text
 from lakeshore.notebook.run.notes import Remark
 from lakeshore.operations.saving import Saving
 from lakeshore.operations.stored import SavingReport
 from lakeshore.states import State
-from lakeshore.text import duration
+from lakeshore.text import duration, zoned_timestamp
 
 _PAUSE_SECONDS: Final = (0.9, 5.0)
 """The time between two updates: at first, and in a long cell."""
 _UPDATES_PER_AGE: Final = 100
+_STALE: Final = (
+    "this line is out of date, and the cell may have ended. To see its output, run `%lakeshore kernel output`"
+)
 
 
 class StatusLine:
@@ -68,20 +71,24 @@ class StatusLine:
             self._meter.measure()
 
     def _bundle(self, state: State, seconds: float) -> dict[str, str]:
-        panel = PanelState("", state=state, started_at=time.time() - seconds)
+        now = time.time()
+        panel = PanelState("", state=state, started_at=now - seconds)
         panel.metrics = self._reported.with_yielded({})
         panel.progress = self._reported.progress_or(None)
         panel.usage = self._meter.usage
         if panel.ended:
             parts = [f"{state} on {self._place} in {duration(seconds)}", usage_text(panel)]
-        else:
+        else:  # the notebook may be saved at any moment, so the text must stay true
             parts = [
-                f"{state} on {self._place} for {duration(int(seconds))}",
-                self._saving.text({"state": state}),
+                f"by {zoned_timestamp(now)}, the cell had run on {self._place} for {duration(int(seconds))}",
+                self._saving.text({"state": state}, is_lasting=True),
             ]
         line = " · ".join(filter(None, parts))
         notes = [*map(Remark, self._saving.remarks()), *self._saving.warnings()]
+        content = line_html(state, line, notes)
+        if not panel.ended:
+            content += stale_html(_STALE)
         return {
-            "text/html": block_html(line_html(state, line, notes)) + cell_html(panel, time.time()),
+            "text/html": block_html(content) + cell_html(panel, now),
             "text/plain": "\n".join(f"lakeshore: {each}" for each in (line, *notes)),
         }

@@ -46,7 +46,7 @@ from lakeshore.notebook.render.text import (
 )
 from lakeshore.notebook.render.values import Shown, clip
 from lakeshore.states import State
-from lakeshore.text import one_line
+from lakeshore.text import one_line, zoned_timestamp
 
 PANEL: Final = "lakeshore-panel mathjax_ignore tex2jax_ignore"
 """The CSS classes of every panel. They stop the front end from treating a job's ``$`` as math."""
@@ -121,7 +121,8 @@ def record_html(state: PanelState, now: float) -> str:
 def cell_html(state: PanelState, now: float) -> str:
     """Return the progress and the plots above the output of a ``%%lakeshore run`` cell, or ``""``."""
     plots = record_plots(state.metrics)
-    shown = (_bar(state, now, live=False) if state.state == State.RUNNING else "") + plots.html
+    bar = _bar(state, now, live=False, is_dated=True) if state.state == State.RUNNING else ""
+    shown = bar + plots.html
     if plots.n_hidden:  # a number without a curve is in the cell's output already
         shown += _numbers(filter(has_curve, plots.rest), 1)
         if state.id:  # a cell of a durable kernel is no job
@@ -164,11 +165,12 @@ def _head(state: PanelState, now: float) -> str:
     return f'<div class="lk-head">{" · ".join(parts)}</div>'
 
 
-def _bar(state: PanelState, now: float, *, live: bool) -> str:
+def _bar(state: PanelState, now: float, *, live: bool, is_dated: bool = False) -> str:
     """Return the progress and the resource use of a running job, or the peak use of a finished one."""
-    texts = [
-        f"<span>{escape(text)}</span>" for text in (progress_text(state, now), usage_text(state)) if text
-    ]
+    progress = progress_text(state, now)
+    if progress and is_dated:
+        progress += f" (as of {zoned_timestamp(now)})"
+    texts = [f"<span>{escape(text)}</span>" for text in (progress, usage_text(state)) if text]
     words = f'<div class="lk-mute lk-health">{SEPARATOR.join(texts)}</div>' if texts else ""
     if state.state != State.RUNNING:
         return words

@@ -15,6 +15,10 @@ from lakeshore.states import State
 _LINE: Final = "font:12px/1.5 var(--jp-ui-font-family,system-ui,sans-serif);opacity:.85"
 _NOTE: Final = "border-left:3px solid #b45309;padding-left:8px"
 _COLOURS: Final = {State.SUCCEEDED: "#2e8b57", State.FAILED: "#d32f2f", State.RUNNING: "#3b74d8"}
+_UNLESS_REPLACED: Final = (
+    "<style>@keyframes lk-fresh{from,to{visibility:hidden;height:0}}.lk-stale{animation:lk-fresh 10s}</style>"
+)
+"""Hides a note for ten seconds. Every update starts that time again, so only a frozen line shows the note."""
 
 
 def note_html(note: str) -> str:
@@ -22,6 +26,11 @@ def note_html(note: str) -> str:
     style = "" if isinstance(note, Remark) else _NOTE
     text = re.sub(r"`([^`]+)`", r"<code>\1</code>", html.escape(note))
     return f'<div style="{style}">{text}</div>'
+
+
+def stale_html(note: str) -> str:
+    """Return a warning that only appears once the line is no longer updated, as in a saved notebook."""
+    return f'{_UNLESS_REPLACED}<div class="lk-stale">{note_html(note)}</div>'
 
 
 def block_html(content: str) -> str:

@@ -15,7 +15,7 @@ from lakeshore.notebook.panels.busy_kernel import page_id
 from lakeshore.notebook.panels.surface import Display, WidgetSurface, publish, surface
 from lakeshore.notebook.render.panel import cell_html
 from lakeshore.notebook.render.state import PanelState
-from lakeshore.notebook.render.status_line import block_html, line_html, note_html, remark_html
+from lakeshore.notebook.render.status_line import block_html, line_html, note_html, remark_html, stale_html
 from lakeshore.notebook.render.text import usage_text
 from lakeshore.notebook.run.mirror import HIDING, Mirror, can_mirror
 from lakeshore.notebook.run.notes import Remark
@@ -29,15 +29,11 @@ from lakeshore.planes.contract import Plane
 from lakeshore.planes.place import is_this_machine
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import duration, timestamp, visible
+from lakeshore.text import duration, timestamp, visible, zoned_timestamp
 
 SHORT_SECONDS: Final = 2.0
 """Under ``%lakeshore auto``, a job that succeeds within this time has no status line."""
 STARTING: Final = "starting a worker"
-_UNLESS_REPLACED: Final = (
-    "<style>@keyframes lk-fresh{from,to{visibility:hidden;height:0}}.lk-stale{animation:lk-fresh 10s}</style>"
-)
-"""Hides a note for ten seconds. Every update starts that time again, so only a frozen line shows the note."""
 
 
 def show_remark(shell: Any, text: str) -> None:
@@ -217,7 +213,7 @@ class Status:
         peak = usage_text(panel) if panel.ended else ""
         saved = self.saving.text(self._row, is_lasting=self._is_detached or not self._is_live)
         may_age = self._is_live and self._row["state"] not in TERMINAL
-        updated = f"updated {timestamp(time.time())}" if may_age else ""
+        updated = f"updated {zoned_timestamp(time.time())}" if may_age else ""
         line = " · ".join(filter(None, (self._state_text(), saved, job, peak, self._detail, updated)))
         curves = cell_html(panel, time.time()) if self._is_live else ""
         notes = [*self._saving_notes(), *self.notes, *self._clicked]
@@ -225,7 +221,7 @@ class Status:
         if self.metrics is not None and self.metrics.hint:
             content += note_html(Remark(self.metrics.hint))
         if may_age and self._is_followed:
-            content += f'{_UNLESS_REPLACED}<div class="lk-stale">{note_html(self._how_to_refresh())}</div>'
+            content += stale_html(self._how_to_refresh())
         return {
             "text/html": block_html(content) + curves,
             "text/plain": "\n".join(f"lakeshore: {each}" for each in (line, *notes)),

@@ -276,6 +276,7 @@ def test_a_running_job_shows_its_load_and_a_finished_one_its_peak() -> None:
     for make in (render.panel_html, render.cell_html, render_text.record_text):
         for text in ("2.4 of 10, 24%", "about 7.0 s left", "CPU 180%", "memory 1.0 GiB", "GPU 93%"):
             assert text in make(state, NOW)
+    assert "left (as of " in render.cell_html(state, NOW)
     assert " left" not in render_text.progress_text(
         replace(state, progress=Progress(2, 10, is_captured=True)), NOW
     )
