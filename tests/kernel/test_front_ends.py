@@ -121,28 +121,34 @@ def test_restart_gives_an_empty_kernel_and_restore_undoes_it(notebook, folder):
     assert not (folder / "done").exists()
 
 
-def test_the_requests_of_vs_code(notebook, folder):
-    """It names the notebook in code, and restarts a kernel by killing it."""
+def test_an_open_notebook_is_renamed_and_moved(notebook, folder):
+    nb = notebook("Untitled.ipynb")
+    nb.ok("model = 1")
+    nb.path = nb.path.rename(folder / "train.ipynb")
+    untitled = notebook("Untitled.ipynb")
+    assert untitled.run("'model' in dir()").text == "False"
+    assert "train-output.ipynb" in nb.run("%lakeshore kernel export").text
+    nb.restart()
+    assert "train.ipynb" in nb.run("%lakeshore kernel list").text
 
-    def open_in_vs_code():
-        nb = notebook(None)
-        nb.path = folder / "train.ipynb"
-        nb.document = nbformat.read(nb.path, 4) if nb.path.exists() else nb.document
-        for code in ("_set_up = 1", f'import os\n__vsc_ipynb_file__ = "{nb.path}"'):
-            nb.client.execute(code, store_history=False, stop_on_error=False, reply=True, timeout=SECONDS)
-        return nb
+    nb.path.rename(folder / "train.ipynb~")  # some editors save in this way
+    nb.ok("model = 2")
+    assert nb.record.notebook == str(nb.path)
+    (folder / "runs").mkdir()
+    nb.path = nb.path.rename(folder / "runs" / "first.ipynb")
+    wait_until(lambda: nb.record.notebook == str(nb.path))
+    assert f"stopped kernel {nb.record.id}" in cli("kernel", "stop", nb.path)
+    nb.close()
+    assert "last-output.ipynb" in cli("kernel", "export", nb.path.rename(folder / "last.ipynb"))
 
-    nb = open_in_vs_code()
-    nb.ok("model = _set_up")
-    wait_until(lambda: nb.record.sources)
-    record = nb.record
-    nb.close()
-    record.parent += 1  # another window
-    record.save()
-    nb = open_in_vs_code()
-    assert nb.ok("model") == "1"
-    nb.close()
-    assert open_in_vs_code().ok("'model' in dir(), _set_up") == "(False, 1)"
+
+def test_a_renamed_notebook_is_not_sent_to_its_host(far_notebook, folder):
+    nb = far_notebook("Untitled.ipynb")
+    nb.ok("model = 1")
+    nb.path = nb.path.rename(folder / "train.ipynb")
+    (folder / "Untitled.ipynb").write_text("another")
+    assert nb.ok("open('Untitled.ipynb').read()") == "'another'"
+    assert "it is this notebook" in nb.run("open('train.ipynb')").text
 
 
 def test_listing_stopping_and_removing(notebook, folder, home):

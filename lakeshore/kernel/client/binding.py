@@ -8,6 +8,7 @@ import time
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from lakeshore.kernel.client.line import Line
+from lakeshore.kernel.client.notebook_file import NotebookFile
 from lakeshore.kernel.client.sites import Host
 from lakeshore.kernel.client.waker import Waker
 from lakeshore.kernel.packets import Request
@@ -28,6 +29,7 @@ class Binding:
         self.record = line.record
         self.line = line
         self._lock = lock
+        self._is_released = False
         self._waker = Waker(line)
         self._tasks = [tasks.create_task(self.line.run()), tasks.create_task(self._waker.run())]
         self.files: Mirror | None = None
@@ -38,6 +40,16 @@ class Binding:
             self._tasks.append(tasks.create_task(self.files.run()))
         if self.record.job is not None:
             self.line.order("attach")
+        self._notebook = NotebookFile(self.record)
+        self.follow_notebook()
+
+    def follow_notebook(self) -> None:
+        """Take note if the notebook has another path."""
+        if self._is_released:  # saving the record could undo its deletion
+            return
+        self._notebook.follow()
+        if self.files is not None:
+            self.files.follow_notebook()
 
     async def send_cell(self, request: Request) -> None:
         """Send a cell. Later requests of the shell channel wait until this returns."""
@@ -55,6 +67,9 @@ class Binding:
 
     async def release(self, *, closes: bool) -> None:
         """Let go of the kernel. If it `closes`, it ends after its cells. A useless one is deleted."""
+        self.follow_notebook()
+        self._is_released = True
+        self._notebook.close()
         record = self.record
         is_useless = record.notebook is None or (closes and not record.sources)
         if is_useless:

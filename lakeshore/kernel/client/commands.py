@@ -170,6 +170,8 @@ def find(ref: str) -> KernelRecord:
     if len(found) > 1:
         ids = ", ".join(each.id for each in found)
         raise ValueError(f"{ref!r} has several kernels. Pass one of their ids: {ids}.")
+    if notebook.owns(found[0]):  # it may have been renamed while it was closed
+        found[0].notebook = notebook.path
     return found[0]
 
 

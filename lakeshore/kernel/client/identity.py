@@ -6,7 +6,6 @@ kernel belongs to a notebook that is the same file, and that also has cells whic
 
 from __future__ import annotations
 
-import ast
 import contextlib
 import json
 import os
@@ -22,7 +21,6 @@ from lakeshore.planes.place import short_id
 
 _RANDOM_ID: Final = re.compile(r"(?!cell)[\w-]{8,64}")
 """Tools such as nbstripout number the cells, and VS Code sends a URI."""
-_VS_CODE: Final = re.compile(r"""^\s*__vsc_ipynb_file__\s*=\s*(r?["'].*["'])\s*$""", re.MULTILINE)
 _MOST_CELLS: Final = 2000
 
 
@@ -52,16 +50,17 @@ class Notebook(NamedTuple):
         if record.notebook is None:
             return False
         is_renamed = self.inode is not None and self.inode == record.inode
-        return (record.notebook == self.path or is_renamed) and self._has_cells_of(record)
+        return (record.notebook == self.path or is_renamed) and self.has_cells_of(record)
 
     def may_own(self, record: KernelRecord) -> bool:
         """Return whether a kernel is worth offering, although it is not known to be this notebook's."""
         if record.notebook is None or not record.sources:
             return False
-        is_moved = not Path(record.notebook).exists() and self._has_cells_of(record)
+        is_moved = not Path(record.notebook).exists() and self.has_cells_of(record)
         return record.notebook == self.path or is_moved
 
-    def _has_cells_of(self, record: KernelRecord) -> bool:
+    def has_cells_of(self, record: KernelRecord) -> bool:
+        """Return whether a kernel has run this notebook, or a copy of it."""
         if self.cell_ids and record.cell_ids:
             return not self.cell_ids.isdisjoint(record.cell_ids)
         # Many notebooks share a cell of imports, so one common cell proves little.
@@ -101,14 +100,6 @@ def path_from_server() -> str | None:
             return None  # a program that runs within that notebook has passed the variable on
     # The kernel starts in the notebook's directory. Some servers give a path relative to their own.
     return os.path.realpath(name if Path(name).is_absolute() else Path(name).name) if name else None
-
-
-def path_from_vs_code(request: Message) -> str | None:
-    """Return the notebook that the start-up code of VS Code names."""
-    found = _VS_CODE.search(request.content["code"])
-    with contextlib.suppress(ValueError, SyntaxError, TypeError):
-        return os.path.realpath(ast.literal_eval(found[1])) if found else None
-    return None
 
 
 def is_of_program(request: Message) -> bool:

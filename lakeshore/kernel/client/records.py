@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from lakeshore import settings
+from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.host.record_file import read_records, write_records
 from lakeshore.locks import Lock
 
@@ -32,7 +33,7 @@ class KernelRecord:
     cell_ids, sources : list of str
         The ids of the cells that it has run, and digests of their code.
     connection : str
-        The last connection file, which a front end uses again when it restarts the relay.
+        What the front end uses again when it restarts the relay: the connection file, or VS Code's session.
     parent : int
         The process that has started the last relay.
     generation, first_number : int
@@ -112,6 +113,12 @@ def all_records() -> list[KernelRecord]:
     paths = kernels_folder().glob("[!.]*.record")
     records = [KernelRecord(**fields) for path in paths for (fields,) in read_records(path)]
     return sorted(records, key=lambda record: -record.seen_at)
+
+
+def records_of(spec: Spec) -> list[KernelRecord]:
+    """Return the records of a kernelspec that have a notebook, in the same order."""
+    records = (each for each in all_records() if each.notebook)
+    return [each for each in records if (each.spec, each.host) == (spec.name, spec.host)]
 
 
 def forget_unused() -> None:

@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore.errors import LakeshoreError
-from lakeshore.kernel.client import identity
+from lakeshore.kernel.client import identity, vs_code
 from lakeshore.kernel.client.binding import Binding
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.kernel_info import kernel_info
 from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.client.own_cells import OwnCells, commands_in
-from lakeshore.kernel.client.records import KernelRecord, all_records, forget_unused
+from lakeshore.kernel.client.records import KernelRecord, forget_unused, records_of
 from lakeshore.kernel.client.sites import Site
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.packets import Request
@@ -26,9 +26,9 @@ from lakeshore.text import plural
 
 _INTERRUPT_DELAY: Final = 0.3
 """jupyter_client interrupts a kernel just before each shutdown, which must not stop the training."""
-_RESTART_SECONDS: Final = 10.0
-"""VS Code restarts a kernel by ending its process. The same parent then starts another within this time."""
-_WATCH_SECONDS: Final = 1.0
+_ATTACH_SECONDS: Final = 5.0
+"""How long VS Code's start waits to hear from an earlier kernel."""
+_WATCH_SECONDS: Final = 0.25
 _REATTACHED: Final = (
     "lakeshore: this notebook was reattached to its earlier kernel{busy}. To see the output that you have "
     "missed, run `%lakeshore kernel output`. To start empty, restart the kernel."
@@ -50,13 +50,17 @@ class Relay:
         self._own_cells = OwnCells(front, lambda: self.binding, self.switch_to)
         self._has_had_cell = False
         self._is_vs_code = False
-        self._set_up: list[str] = []  # the code that a front end has run before it named its notebook
+        self._set_up: list[str] = []  # the hidden code that a front end has sent before its first cell
+        self._owed: list[str] = []  # the part of it that the present kernel has not been sent
         self._is_leaving = False
         self._has_left = asyncio.Event()
         forget_unused()
         path = identity.path_from_server()
         self._notebook = None if path is None else Notebook.read(path)
-        self._bind(self._earlier(lambda record: record.connection == connection) or self._own_kernel())
+        restarted = self._earlier(lambda record: record.connection == connection)
+        if restarted and restarted.notebook and self._notebook and not self._notebook.has_cells_of(restarted):
+            self._notebook = Notebook.read(restarted.notebook)  # it may have been renamed
+        self._bind(restarted or self._own_kernel())
 
     def _count(self) -> int:
         self._number += 1
@@ -75,11 +79,8 @@ class Relay:
     # Which kernel
 
     def _earlier(self, is_meant: Callable[[KernelRecord], bool]) -> KernelRecord | None:
-        spec = self._site.spec
-        records = (each for each in all_records() if (each.spec, each.host) == (spec.name, spec.host))
-        return next(
-            (each for each in records if each.notebook and is_meant(each) and not each.is_attached), None
-        )
+        records = records_of(self._site.spec)
+        return next((each for each in records if is_meant(each) and not each.is_attached), None)
 
     def _own_kernel(self) -> KernelRecord | None:
         return None if self._notebook is None else self._earlier(self._notebook.owns)
@@ -90,47 +91,85 @@ class Relay:
         while record is None or lock is None:
             record = KernelRecord(self._site.spec.name, self._site.spec.host)
             lock = record.lock()
+        self._number = max(self._number, record.first_number + (1 << 24))  # the clock may have been set back
+        record.first_number = self._number
+        self._claim(record)
+        self.binding = Binding(Line(self._front, self._site, record, self._count), lock, self._tasks)
+        if self._is_vs_code:
+            self._owed = self._set_up.copy()
+
+    def _claim(self, record: KernelRecord) -> None:
         if self._notebook is not None and (self._notebook.inode is not None or record.notebook is None):
             record.notebook = self._notebook.path
             record.inode = self._notebook.inode
-        self._number = max(self._number, record.first_number + (1 << 24))  # the clock may have been set back
-        record.first_number = self._number
         record.connection = self._connection
         record.parent = os.getppid()
         record.save()
-        self.binding = Binding(Line(self._front, self._site, record, self._count), lock, self._tasks)
+
+    def _follow_notebook(self) -> None:
+        self.binding.follow_notebook()
+        record = self.binding.record
+        if self._notebook is not None and record.notebook is not None:
+            self._notebook = self._notebook._replace(path=record.notebook, inode=record.inode)
 
     async def switch_to(self, record: KernelRecord | None) -> None:
         """Leave the present kernel for another one, or for a new one."""
         left = self.binding
         left.record.connection = ""
+        left.record.parent = 0
         left.record.save()
         await left.release(closes=not left.record.sources)
         unanswered = [each for each in self._front.waiting.values() if each.has_left]
         self._front.fail(unanswered, "KernelChanged", "the notebook now uses another kernel.")
         self._bind(record)
 
+    async def _open_in_vs_code(self, path: str, request: Message) -> None:
+        self._is_vs_code = True
+        self._notebook = Notebook.read(path)
+        editor = vs_code.Editor(self._notebook, vs_code.session_of(request, self._connection))
+        self._connection = editor.session or self._connection
+        record = await editor.earlier_kernel(self._site.spec)
+        is_restart = record is not None and editor.restarts(record)
+        if record is None and self.binding.record.job is None:
+            self._claim(self.binding.record)
+            self.binding.line.changed.set()
+        else:
+            await self.switch_to(record)
+        if is_restart:
+            self.binding.restart()
+        await self.binding.line.flush(_ATTACH_SECONDS)
+
+    async def _take_set_up(self, exchange: Waiting) -> None:
+        """Answer hidden code that must not wait for a kernel, and keep it for the one that is chosen."""
+        request = exchange.request
+        path = vs_code.notebook_of(request)
+        if self._notebook is not None and not self._is_vs_code:
+            return
+        is_untouched = self._notebook is None and self._owed == self._set_up
+        self._set_up.append(request.content["code"])
+        if path is not None and self._notebook is None:
+            await self._open_in_vs_code(path, request)
+        elif is_untouched and (answer := vs_code.answer_to(request, self._site.spec)):
+            self._front.send(request.status("busy"), answer)
+        elif not (self._is_vs_code and vs_code.would_wait(self.binding.line)):
+            return
+        self._owed.append(request.content["code"])
+        self._front.send(*exchange.success())
+
+    def _send_set_up(self) -> None:
+        for code in self._owed:
+            self.binding.line.send(Request(Message.new("shell", "execute_request", code=code, silent=True)))
+        self._owed = []
+
     async def _reconsider(self, request: Message) -> None:
         """Correct the choice of the kernel by what the first requests reveal."""
-        path = identity.path_from_vs_code(request)
-        cell_id = identity.cell_id_of(request)
-        if path is not None and self._notebook is None:
-            self._is_vs_code = True
-            self._notebook = Notebook.read(path)
-            record = self._own_kernel()
-            is_recent = record is not None and time.time() < record.seen_at + _RESTART_SECONDS
-            is_restart = is_recent and record is not None and record.parent == os.getppid()
-            await self.switch_to(record)
-            if is_restart:
-                self.binding.restart()
-            for code in self._set_up:
-                self.binding.line.send(
-                    Request(Message.new("shell", "execute_request", code=code, silent=True))
-                )
-        elif self._notebook is None:
-            self._set_up.append(request.content["code"])
-        elif self._is_vs_code or request.content.get("silent"):
+        if self._notebook is None or request.content.get("silent"):
             return
+        cell_id = identity.cell_id_of(request)
+        if self._is_vs_code:
+            # It sends no ids. Those of the file identify the notebook even if its cells are not saved.
+            known = self.binding.record.cell_ids
+            known += self._notebook.cell_ids.difference(known)
         elif identity.is_of_program(request):
             self._notebook = None
             await self.switch_to(None)
@@ -186,7 +225,7 @@ class Relay:
         if message.kind != "execute_request" or message.read("header").get("subshell_id"):
             return False
         content = message.content
-        if content.get("silent") or identity.path_from_vs_code(message):
+        if content.get("silent") or vs_code.notebook_of(message):
             return False
         return bool(content.get("store_history", True)) or (
             self._notebook is None and identity.is_of_program(message)
@@ -196,10 +235,16 @@ class Relay:
         while True:
             exchange, behind = await self._shell.get()
             message = exchange.request
+            self._follow_notebook()
             if message.kind == "execute_request" and not self._has_had_cell:
+                if not exchange.is_cell:
+                    await self._take_set_up(exchange)
+                if exchange.is_complete:
+                    continue
                 await self._reconsider(message)
             request = Request(message, exchange.number, exchange.is_cell, behind)
             if not exchange.is_cell:
+                self._send_set_up()
                 self.binding.line.send(request)
             elif not exchange.is_complete:
                 try:
@@ -223,6 +268,7 @@ class Relay:
         record.is_restarted = False
         if is_changed and record.notebook is not None:
             self._tasks.create_task(asyncio.to_thread(record.save))
+        self._send_set_up()
         await self.binding.send_cell(request)
         self._front.repeat_prompt()
 
@@ -254,7 +300,8 @@ class Relay:
 
     async def _watch(self) -> None:
         parent = os.getppid()
-        while os.getppid() == parent or "JPY_PARENT_PID" not in os.environ:
+        while os.getppid() == parent or not (self._is_vs_code or "JPY_PARENT_PID" in os.environ):
+            self._follow_notebook()
             self.binding.record.touch()
             await asyncio.sleep(_WATCH_SECONDS)
         await self._leave(closes=False)
@@ -262,5 +309,6 @@ class Relay:
     async def _leave(self, *, closes: bool) -> None:
         if not self._is_leaving:
             self._is_leaving = True
-            await self.binding.release(closes=closes)
+            is_unused = self._is_vs_code and not self.binding.record.sources
+            await self.binding.release(closes=closes or is_unused)
             self._has_left.set()

@@ -41,7 +41,7 @@ class Waker:
             line.changed.clear()
             if line.has_keeper:
                 self._is_eager = False
-            elif line.status is not None and (self._is_eager or line.status.n_cells or self._needs()):
+            elif line.status is not None and (self._starts_early() or line.status.n_cells or self._needs()):
                 try:
                     await self._wake()
                 except (LakeshoreError, OSError, ValueError) as error:
@@ -49,6 +49,11 @@ class Waker:
                 await asyncio.sleep(_LOOK_SECONDS)
                 if self._needs():
                     line.changed.set()
+
+    def _starts_early(self) -> bool:
+        """Return whether to start without a cell. VS Code may yet name a notebook that has a kernel."""
+        is_asked = any(each.has_left for each in self._front.waiting.values())
+        return self._is_eager and (self._record.notebook is not None or is_asked)
 
     def _needs(self) -> list[Waiting]:
         """Return the requests of a user. Those that a page sends when it opens wait for the first of them."""

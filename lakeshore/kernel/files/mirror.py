@@ -63,6 +63,11 @@ class Mirror:
         self._is_due = True
         line.answer = self._answer
 
+    def follow_notebook(self) -> None:
+        """Apply the rules for the notebook's own file to the path that the record has now."""
+        path = self._record.notebook
+        self._sender.notebook = path and self._sender.tree.name_of(path)
+
     def _say(self, text: str) -> None:
         self._loop.call_soon_threadsafe(self._show, f"lakeshore: {visible(text)}")
 

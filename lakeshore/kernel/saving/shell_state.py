@@ -25,9 +25,7 @@ RESULT: Final = Kind.CELL.name_for("result:")
 """The prefix of the values of earlier cells in a parcel."""
 _LATEST: Final = ("_", "__", "___")
 _OF_IPYTHON: Final = re.compile(r"_{1,3}|_i{1,3}|_i?\d+|_[iod]h|In|Out|exit|quit|open|get_ipython")
-_OF_THE_PROCESS: Final = re.compile(
-    r"__(name|package|loader|spec|builtins?|session|vsc_ipynb_file|warningregistry)__"
-)
+_OF_THE_PROCESS: Final = re.compile(r"__(name|package|loader|spec|builtins?|session|warningregistry)__")
 _OF_AUTORELOAD: Final = ("enabled", "check_all", "autoload_obj", "modules", "skip_modules")
 
 
