@@ -215,15 +215,16 @@ SUPERSEDED = {
 
 
 @pytest.mark.parametrize("case", SUPERSEDED)
-def test_notes_omit_the_work_that_the_cell_replaces(shared, run, case):
+def test_notes_omit_the_work_that_the_cell_replaces(start, case):
+    k = start()  # once another test has set a seed, jobs repeat these loops for their possible draws
     earlier, cell = SUPERSEDED[case]
-    run(f"import logging\nn = 2|{earlier}|for other in range(n): logging.info(other)")
-    notes = run(f"{SWEEP} n=[3]\nimport logging\n{cell}").text
+    k.ok("import logging\nn = 2", *earlier.split("|"), "for other in range(n): logging.info(other)")
+    notes = k.run(f"{SWEEP} n=[3]\nimport logging\n{cell}").text
     assert "does not need `other`, so" in notes
     assert "do not repeat `for other in" in notes
     assert "append" not in notes
-    run("%lakeshore load")
-    assert shared.run("m").value == "[3, 0]"
+    k.ok("%lakeshore load")
+    assert k.run("m").value == "[3, 0]"
 
 
 def test_only_the_cell_writes_to_a_log_outside_the_directory(shared, run, tmp_path):
