@@ -4,6 +4,7 @@
     python3 tasks.py test        run the quick tests, which cover every feature; `test all` runs all tests
     python3 tasks.py test SUITE  run the slower tests of cells, libraries, hosts, browser or queue
     python3 tasks.py lint        run ruff and mypy --strict
+    python3 tasks.py extension   check the types and the format of the JupyterLab extension; this needs npm
     python3 tasks.py docs        build the guide into build/docs
     python3 tasks.py reference   update the generated text of the guide
     python3 tasks.py lab         open the notebooks in JupyterLab
@@ -151,7 +152,9 @@ def make_venv():
 
 def wanted():
     """Describe what an installation depends on, to tell when it is out of date."""
-    digest = hashlib.sha256((ROOT / "pyproject.toml").read_bytes()).hexdigest()
+    # Even an editable installation has a copy of the extension.
+    files = [ROOT / "pyproject.toml", *sorted(ROOT.glob("widgets/*/labextension/**/*.js*"))]
+    digest = hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()
     return {"pyproject": digest, "root": str(ROOT)}
 
 
@@ -337,6 +340,15 @@ def lint(_):
     return max([run([PYTHON, "-m", *step]) for step in steps])
 
 
+def extension(_):
+    """Check the JupyterLab extension against JupyterLab's own type declarations."""
+    if shutil.which("npm") is None and not (as_root() and apt_install("npm")):
+        raise TaskError("npm is not on the PATH. Install Node.js, and run this again.")
+    folder = str(ROOT / "widgets")
+    options = ["--no-package-lock", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
+    return run(["npm", "install", *options], cwd=folder) or run(["npm", "run", "check"], cwd=folder)
+
+
 def docs(arguments):
     """Build the guide; a warning is an error."""
     target = "build/docs"
@@ -369,6 +381,7 @@ TASKS = {
     "demo": demo,
     "test": test,
     "lint": lint,
+    "extension": extension,
     "docs": docs,
     "reference": reference,
     "lab": lab,

@@ -1,6 +1,8 @@
 """A front end for durable kernels. Like JupyterLab, it names its notebook and sends the ids of cells."""
 
 import contextlib
+import io
+import json
 import os
 import time
 import uuid
@@ -11,6 +13,7 @@ import psutil
 from jupyter_client import KernelManager
 from waiting import wait_until
 
+from lakeshore.kernel.client.pages.extension import KIND
 from lakeshore.kernel.client.records import all_records
 from lakeshore.kernel.client.sites import site_of
 from lakeshore.kernel.client.specs import Spec
@@ -34,7 +37,8 @@ class Seen:
 
 
 class Notebook:
-    def __init__(self, folder, name="train.ipynb", kernel="lakeshore"):
+    def __init__(self, folder, name="train.ipynb", kernel="lakeshore", saves=True):
+        self.saves = saves
         self.path = name and folder / name
         exists = name and self.path.exists()
         self.document = nbformat.read(self.path, 4) if exists else nbformat.v4.new_notebook()
@@ -48,7 +52,7 @@ class Notebook:
         self.client.wait_for_ready(SECONDS)
 
     def save(self):
-        if self.path:
+        if self.path and self.saves:
             nbformat.write(self.document, self.path)
 
     def send(self, code, **options):
@@ -126,6 +130,29 @@ class Notebook:
         """Signal what Jupyter has started: SIGSTOP is a closed laptop, and SIGKILL is a closed editor."""
         os.killpg(self.manager.provisioner.pgid, number)
 
+    def reload(self):
+        """Become another page of the same Jupyter."""
+        self.client.stop_channels()
+        session = self.manager.session.clone()
+        session.session = uuid.uuid4().hex
+        self.client = self.manager.client(session=session)
+        self.client.start_channels()
+        self.client.wait_for_ready(SECONDS)
+
+    def recall(self):
+        """Ask as the extension does. Return the runs, and the contents of their stored messages."""
+        request = self.client.session.msg(KIND, {"action": "recall", "shown": {}, "cursor": 0})
+        self.client.shell_channel.send(request)
+        contents = []
+        while True:
+            message = self.client.get_iopub_msg(timeout=SECONDS)
+            part = message["metadata"].get(KIND, {})
+            if "runs" in part:
+                return part["runs"], contents
+            data = io.BytesIO(b"".join(message["buffers"]))
+            for _, _, *sizes in part.get("index", ()):
+                contents.append(json.loads([data.read(size) for size in sizes][3]))
+
     def restart(self):
         self.manager.restart_kernel()
         self.client.wait_for_ready(SECONDS)
@@ -152,8 +179,8 @@ def notebooks(folder, home, kernel="lakeshore"):
     """Yield a function that opens a `Notebook`. Afterwards, end all local processes."""
     opened = []
 
-    def open_notebook(name="train.ipynb", kernel=kernel):
-        opened.append(Notebook(folder, name, kernel))
+    def open_notebook(name="train.ipynb", kernel=kernel, **options):
+        opened.append(Notebook(folder, name, kernel, **options))
         return opened[-1]
 
     try:

@@ -64,6 +64,20 @@ class Message:
         """The id of the request that has caused the message, or an empty string."""
         return str(self.read("parent").get("msg_id", ""))
 
+    @cached_property
+    def session(self) -> str:
+        """The client or the process that has sent the message."""
+        return str(self.read("header").get("session"))
+
+    @property
+    def is_own(self) -> bool:
+        """Whether this process has created the message."""
+        return self.session == _SESSION
+
+    def as_own(self) -> Message:
+        """Return a copy with the session of this process."""
+        return self.replacing("header", self.read("header") | {"session": _SESSION})
+
     @property
     def content(self) -> dict[str, Any]:
         """The content, which is parsed on each use."""

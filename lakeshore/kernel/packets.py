@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable
-from typing import Any, Final, NamedTuple
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple, TypedDict
 
 import msgpack
 
@@ -13,7 +13,10 @@ from lakeshore.kernel.messages import Message
 
 ORDERS: Final = "orders"
 """The channel of the messages that are meant for the keeper itself."""
+NOTES: Final = "notes"
+"""The channel of the journal's entries that only a reopened page needs. They are sent only in `Recalled`."""
 PING_SECONDS: Final = 2.0
+_PIECE_BYTES: Final = 1 << 20
 
 
 class Reset(NamedTuple):
@@ -68,6 +71,16 @@ class Output(NamedTuple):
     is_late: bool = False
 
 
+class Saving(TypedDict):
+    """The last save of a kernel. See `Save` and `Survey`. `failure` says why there is no newer one."""
+
+    saved_at: float | None
+    missing: dict[str, str]
+    n_unsaved: int
+    lacks_running_cell: bool
+    failure: str | None
+
+
 class Status(NamedTuple):
     """The state of the host's side, after all output so far.
 
@@ -81,12 +94,47 @@ class Status(NamedTuple):
         The ids of the requests that will still be answered, or None if no keeper is running.
     n_cells : int
         The number of cells that are running or queued.
+    saving : Saving or None
+        None only if the host runs an earlier release, which ignores a `Recall`.
     """
 
     received: int
     cursor: int
     open: list[str] | None
     n_cells: int
+    saving: Saving | None = None
+
+
+class Recall(NamedTuple):
+    """A page wants what it has missed. The answer is complete up to the live output that follows it.
+
+    Attributes
+    ----------
+    shown : dict or None
+        The seq up to which the page has each run's output. None asks only how the runs have ended.
+    breaks : list of int
+        The seqs after which the page may need to divide printed text.
+    """
+
+    generation: int
+    shown: dict[str, int] | None = None
+    breaks: Sequence[int] = ()
+
+
+class Recalled(NamedTuple):
+    """A piece of the answer to a `Recall`. The last piece is the one without outputs.
+
+    Attributes
+    ----------
+    unanswered : list of Request
+        The cells that are running or queued.
+    live_from : int or None
+        The seq at which the present process has started, if there is one. Earlier widgets are dead.
+    """
+
+    outputs: list[Output]
+    unanswered: Sequence[Request] = ()
+    live_from: int | None = None
 
 
 class Refusal(NamedTuple):
@@ -140,9 +188,24 @@ class Plan(NamedTuple):
     was_queued: bool = False
 
 
-Packet = Reset | Hello | Ping | Request | Output | Status | Refusal | Question | Answer
+Packet = Reset | Hello | Ping | Request | Output | Status | Refusal | Question | Answer | Recall | Recalled
 _KINDS: Final = {kind.__name__: kind for kind in Packet.__args__}
 _TEXT: Final = {"unicode_errors": "surrogatepass"}
+
+
+def divided(outputs: Iterable[Output]) -> Iterator[list[Output]]:
+    """Divide outputs into pieces that are small enough not to hold up an event loop."""
+    piece = []
+    size_bytes = 0
+    for output in outputs:
+        piece.append(output)
+        size_bytes += output.message.size_bytes
+        if size_bytes > _PIECE_BYTES:
+            yield piece
+            piece = []
+            size_bytes = 0
+    if piece:
+        yield piece
 
 
 def packed(value: object) -> bytes:

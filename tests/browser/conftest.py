@@ -191,7 +191,7 @@ def jupyter_server(root: Path, home: Path, timeout: float = 120.0) -> Iterator[s
     env = {**os.environ, "JUPYTERLAB_SETTINGS_DIR": str(home / "settings")}
     for variable in ("JUPYTERLAB_WORKSPACES_DIR", "JUPYTER_RUNTIME_DIR", "IPYTHONDIR", "LAKESHORE_HOME"):
         folder = home / variable.lower()
-        folder.mkdir(mode=0o700)
+        folder.mkdir(mode=0o700, exist_ok=True)
         env[variable] = str(folder)
     url, log = f"http://127.0.0.1:{port}", home / "lab.log"
     command = [

@@ -13,7 +13,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
-from kernel_front import GATE, SECONDS, notebooks
+from kernel_front import GATE, SECONDS, Seen, notebooks
 from kernel_uses import use_lakeshore
 from lab_machine import ROOT, SYSTEM_PYTHON
 from slurm_cluster import Cluster, needs_slurm
@@ -70,7 +70,31 @@ def test_run_all_waits_for_the_allocation_which_ends_when_the_kernel_is_idle(lab
     assert nb.wait(second).value == "'0,1'"
     until(lambda: not lab.jobs())
     until(lambda: not list(lab.agent.glob(f"logs/slurm-{allocation}[.-]*")))
+    job = nb.record.job
+    nb.close()
+    nb = on_cluster("--gres=gpu:2", idle=3)
+    runs, contents = nb.recall()
+    assert [run["status"] for run in runs] == ["ok", "ok"]
+    assert {"text/plain": "'0,1'"} in [each.get("data") for each in contents]
+    assert (nb.record.job, list(lab.jobs())) == (job, [])
     assert nb.ok(f"first, {ALLOCATION} > first") == f"({allocation}, True)"
+
+
+def test_a_reopened_page_sees_why_its_cells_wait_and_can_interrupt_them(lab, on_cluster):
+    lab.admin("scontrol update PartitionName=gpu State=DOWN")
+    nb = on_cluster("--gres=gpu:1")
+    cell = nb.send("trained = True")
+    nb.read_until(cell, lambda seen: "the partition is down" in seen.text)
+    nb.close()
+    nb = on_cluster("--gres=gpu:1")
+    assert [run["status"] for run in nb.recall()[0]] == ["open"]
+    nb.seen[cell] = Seen()
+    nb.read_until(cell, lambda seen: "the partition is down" in seen.text)
+    nb.manager.interrupt_kernel()
+    assert nb.read_until(cell, lambda seen: seen.is_idle).error == "KeyboardInterrupt"
+    assert [run["status"] for run in nb.recall()[0]] == ["error"]
+    lab.admin("scontrol update PartitionName=gpu State=UP")
+    assert nb.ok("'trained' in dir()") == "False"
 
 
 def test_files_on_the_node_keep_the_allocation_and_tab_requests_none(lab, on_cluster):

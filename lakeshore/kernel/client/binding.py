@@ -30,8 +30,8 @@ class Binding:
         self.line = line
         self._lock = lock
         self._is_released = False
-        self._waker = Waker(line)
-        self._tasks = [tasks.create_task(self.line.run()), tasks.create_task(self._waker.run())]
+        self.waker = Waker(line)
+        self._tasks = [tasks.create_task(self.line.run()), tasks.create_task(self.waker.run())]
         self.files: Mirror | None = None
         if isinstance(line.site, Host) and not line.site.is_in_place:
             from lakeshore.kernel.files import mirror
@@ -91,6 +91,6 @@ class Binding:
             return
         await self.line.flush(_PARTING_SECONDS)
         if is_useless and self.record.host is not None:
-            await self._waker.withdraw()
+            await self.waker.withdraw()
         while is_useless and self.line.has_keeper:  # noqa: ASYNC110 - so that its files are closed by then
             await asyncio.sleep(0.02)

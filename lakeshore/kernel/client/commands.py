@@ -82,26 +82,41 @@ class KernelSummary:
 
 
 def add(host: str | None, *, name: str | None, take_over: bool, **options: Any) -> Spec:
-    """Set up a host and install its kernelspec. The options are those of `lakeshore.connect`."""
+    """Install a kernelspec and the JupyterLab extension. The options are those of `lakeshore.connect`."""
     if host is None and options.get("slurm") is None:
-        raise ValueError(
-            "expected a host, as in `kernel add gpubox`. On a SLURM login node, pass --slurm instead. The "
-            'kernel for this machine, "Python (lakeshore)", is installed with the package.'
-        )
+        spec = _local_spec(name, options)
+    else:
+        spec = _host_spec(host, name, options)
+        with Host(spec) as site:
+            site.prepare(take_over=take_over)
+    try:
+        spec.install()
+        specs.install_extension()
+    except OSError as error:
+        raise DispatchError(
+            f"cannot write {error.filename or spec.folder} ({error.strerror or error}). Fix that, and try "
+            "again."
+        ) from None
+    return spec
+
+
+def _local_spec(name: str | None, options: dict[str, Any]) -> Spec:
+    spec = Spec(specs.name_for(name) if name else specs.LOCAL, idle=options.get("idle"))
+    for option, value in options.items():
+        if value != getattr(spec, option):
+            raise ValueError(
+                f"--{option.replace('_', '-')} needs a host, as in `kernel add gpubox`, or --slurm. A kernel "
+                "for this machine takes only --name and --idle."
+            )
+    return spec
+
+
+def _host_spec(host: str | None, name: str | None, options: dict[str, Any]) -> Spec:
     address = SshAddress.read(host or LOCAL)
     cd = options.pop("cd", None) or address.directory
     if address.is_local and cd is not None:
         cd = str(Path(cd).expanduser().absolute())
-    spec = Spec(specs.name_for(name or (address.host if host else "slurm")), address.name, cd=cd, **options)
-    with Host(spec) as site:
-        site.prepare(take_over=take_over)
-    try:
-        spec.install()
-    except OSError as error:
-        raise DispatchError(
-            f"cannot write {spec.folder} ({error.strerror}). Fix that, and try again."
-        ) from None
-    return spec
+    return Spec(specs.name_for(name or (address.host if host else "slurm")), address.name, cd=cd, **options)
 
 
 def added_text(spec: Spec) -> str:
@@ -111,7 +126,7 @@ def added_text(spec: Spec) -> str:
 
 def footer(rows: list[KernelSummary]) -> str:
     """Return the lines below the table of kernels: their notes, and the kernelspecs."""
-    names = ", ".join([specs.LOCAL, *(spec.name for spec in specs.installed())])
+    names = ", ".join(sorted({specs.LOCAL, *(spec.name for spec in specs.installed())}))
     return "\n".join([*(note for row in rows for note in row.notes()), f"kernelspecs: {names}"])
 
 
@@ -209,12 +224,12 @@ def keep(record: KernelRecord | None, *, is_for_all: bool, undoes: bool) -> str:
 
 def remove(target: str) -> str:
     """Delete a kernelspec or a kernel, and return a sentence that says so."""
-    if target == specs.LOCAL:
+    if target == specs.LOCAL and target not in (each.name for each in specs.installed()):
         raise ValueError(
             "the kernelspec lakeshore is a part of the package. Pass a host, or the id of a kernel."
         )
     known = specs.installed()
-    named = [each for each in known if each.name == specs.name_for(target)]
+    named = [each for each in known if each.name in (target, specs.name_for(target))]
     named = named or [each for each in known if each.host == target]
     for spec in named:
         shutil.rmtree(spec.folder)

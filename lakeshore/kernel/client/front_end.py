@@ -10,7 +10,7 @@ import os
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +18,7 @@ import zmq
 import zmq.asyncio
 
 from lakeshore.kernel.messages import Exchange, Message, Signer
+from lakeshore.kernel.packets import Request
 
 _MOST_SIGNATURES: Final = 1 << 16
 _SUBSCRIBE_SECONDS: Final = 1.0
@@ -31,22 +32,41 @@ class Waiting(Exchange):
 
     Attributes
     ----------
+    routes : list
+        The addresses of its sender, and of the reopened pages that show its cell.
     has_left : bool
         Whether it may have reached the host. Otherwise it is certain not to run.
     """
 
-    def __init__(self, request: Message, route: list[bytes]) -> None:
+    def __init__(self, request: Message, *routes: list[bytes]) -> None:
         super().__init__(request)
-        self.route = route
+        self.routes = list(routes)
         self.arrived_at = time.monotonic()
         self.number = 0
         self.is_cell = False
         self.serial: float = math.inf
         self.has_left = False
 
+    @classmethod
+    def of_earlier(cls, request: Request) -> Waiting:
+        """Return the exchange of a cell that an earlier relay has sent."""
+        cell = cls(request.message)
+        cell.number = request.number
+        cell.serial = 0
+        cell.is_cell = cell.has_left = True
+        return cell
+
 
 class FrontEnd:
-    """Receives the messages of all clients of a connection file, and routes the answers back."""
+    """Receives the messages of all clients of a connection file, and routes the answers back.
+
+    Attributes
+    ----------
+    prompt : Message or None
+        The input request that waits for an answer.
+    on_output : callable
+        Gets each message for the clients, and returns the one to send.
+    """
 
     def __init__(self, connection_file: Path) -> None:
         info = json.loads(connection_file.read_bytes())
@@ -75,7 +95,9 @@ class FrontEnd:
         self._count = 1
         self._progress: Message | None = None
         self._answer: asyncio.Future[str] | None = None
-        self._earlier_prompt: Message | None = None
+        self._is_prompt_shown = False
+        self.prompt: Message | None = None
+        self.on_output: Callable[[Message], Message] = lambda message: message
 
     async def messages(self, channel: str) -> AsyncIterator[Waiting]:
         """Yield the messages of a channel, except forged and replayed ones, and the answers to `ask`."""
@@ -96,6 +118,8 @@ class FrontEnd:
             self._seen[mark] = None
             if len(self._seen) > _MOST_SIGNATURES:
                 self._seen.popitem(last=False)
+            if channel == "stdin":
+                self.prompt = None
             if channel == "stdin" and self._answer is not None and not self._answer.done():
                 self._answer.set_result(message.content["value"])
                 continue
@@ -109,17 +133,35 @@ class FrontEnd:
             exchange = self.waiting.get(message.parent_id)
             if message.kind == "execute_reply":
                 message = self._with_count(message)
+            outgoing = self.on_output(message)
             if message.channel == "iopub":
-                self._transmit([f"kernel.{message.kind}".encode()], message)
+                self._transmit([f"kernel.{message.kind}".encode()], outgoing)
             elif exchange is not None:
-                self._transmit(exchange.route, message)
-            elif message.kind in ("input_request", "execute_reply"):
-                self._earlier_prompt = None if message.is_reply else message
+                self.reply(exchange, outgoing)
+            if message.kind == "input_request":
+                self.prompt = message
+                self._is_prompt_shown = bool(exchange and exchange.routes)
                 self.repeat_prompt()
+            elif message.is_reply and self.prompt and self.prompt.parent_id == message.parent_id:
+                self.prompt = None
             if exchange is not None and (message.is_reply or message.kind == "status"):
                 exchange.note(message)
                 if exchange.is_complete:
                     del self.waiting[message.parent_id]
+
+    def reply(self, exchange: Waiting, message: Message) -> None:
+        """Send a message only to the clients of an exchange."""
+        for route in exchange.routes:
+            self._transmit(route, message)
+
+    def add_routes(self, adoption: Waiting) -> None:
+        """Send the prompts and the reply of a cell also to a page that has adopted the id of its request."""
+        cell = self.waiting.get(adoption.request.id)
+        if cell is not None:
+            cell.routes += [route for route in adoption.routes if route not in cell.routes]
+        if self.prompt is not None and self.prompt.parent_id == adoption.request.id:
+            self.reply(adoption, self.prompt)
+            self._is_prompt_shown = True
 
     def _with_count(self, reply: Message) -> Message:
         """Give a cell that the kernel has not run the last count. JupyterLab would otherwise show [*]."""
@@ -145,18 +187,21 @@ class FrontEnd:
                 self._transmit([event[1:]], Message.new("iopub", "iopub_welcome", subscription=topic))
 
     def _transmit(self, route: list[bytes], message: Message) -> None:
-        self._sockets[message.channel].send_multipart([*route, *self._signer.frames(message)])
+        # JupyterLab takes another session for a restart, and drops the widget messages that it has queued.
+        self._sockets[message.channel].send_multipart([*route, *self._signer.frames(message.as_own())])
 
     def repeat_prompt(self) -> None:
         """Show the prompt of a cell from before the notebook was reopened, in a cell that waits behind it."""
-        cell = self.first_cell()
-        if cell is not None and self._earlier_prompt is not None:
-            self._transmit(cell.route, self._earlier_prompt.replacing("parent", cell.request.read("header")))
-            self._earlier_prompt = None
+        cell = next((each for each in self.waiting.values() if each.is_cell and each.routes), None)
+        if cell is not None and self.prompt is not None and not self._is_prompt_shown:
+            self.reply(cell, self.prompt.replacing("parent", cell.request.read("header")))
+            self._is_prompt_shown = True
 
-    def first_cell(self) -> Waiting | None:
-        """Return the oldest cell whose end the front end cannot know of."""
-        cells = (each for each in self.waiting.values() if each.is_cell)
+    def first_cell(self, page: str | None = None) -> Waiting | None:
+        """Return the oldest cell whose end the front end cannot know of, among all or those of a session."""
+        cells = (
+            each for each in self.waiting.values() if each.is_cell and page in (None, each.request.session)
+        )
         return next((cell for cell in cells if cell.needs_reply and cell.needs_idle), None)
 
     def fail(self, exchanges: Iterable[Waiting], name: str, text: str) -> None:

@@ -8,6 +8,7 @@ import sys
 from importlib.metadata import version
 from typing import Any
 
+from lakeshore.kernel.client.pages.extension import KIND
 from lakeshore.kernel.messages import PROTOCOL
 
 
@@ -15,7 +16,7 @@ from lakeshore.kernel.messages import PROTOCOL
 def kernel_info() -> dict[str, Any]:
     """Return what the ipykernel of this environment would answer, without the time that its import takes."""
     ipython = version("ipython")
-    has_subshells = int(version("ipykernel").partition(".")[0]) >= 7
+    subshells = ["kernel subshells"] if int(version("ipykernel").partition(".")[0]) >= 7 else []
     return {
         "status": "ok",
         "protocol_version": PROTOCOL,
@@ -32,5 +33,5 @@ def kernel_info() -> dict[str, Any]:
         },
         "banner": f"Python {sys.version}\nIPython {ipython}, in a durable kernel of lakeshore\n",
         "help_links": [],
-        "supported_features": ["kernel subshells", "debugger"] if has_subshells else ["debugger"],
+        "supported_features": [*subshells, "debugger", KIND],
     }

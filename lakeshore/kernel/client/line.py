@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import socket
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import Final
 
@@ -27,6 +29,8 @@ from lakeshore.kernel.packets import (
     Packet,
     Ping,
     Question,
+    Recall,
+    Recalled,
     Refusal,
     Request,
     Reset,
@@ -40,6 +44,8 @@ _PATIENCE_SECONDS: Final = 30.0
 """How long a new cell waits for a link that has worked before."""
 _MOST_SILENT_PINGS: Final = 30
 _LONGEST_PAUSE: Final = 10.0
+_FILES_SECONDS: Final = 10.0
+"""A kernel that has asked for a file this recently is likely to ask for more."""
 
 
 class Line:
@@ -49,6 +55,8 @@ class Line:
     ----------
     status : Status or None
         The host's state, or None while that is unknown.
+    cursor : int or None
+        The seq of the last output, once that is known.
     folder : str
         The kernel's directory on its machine, once there is a status.
     number_when_running : int
@@ -66,10 +74,13 @@ class Line:
         self.count = count
         self._writer: asyncio.StreamWriter | None = None
         self._unconfirmed: dict[int, Request] = {}
-        self._cursor: int | None = None if record.job else 0
+        self.cursor: int | None = None if record.job else 0
         self._n_silent_pings = 0
         self._has_new_cell = asyncio.Event()
         self._answering: set[asyncio.Task[None]] = set()
+        self._answered_at = -math.inf
+        self._recalls: deque[tuple[Recall, Callable[[Recalled], None]]] = deque()  # only the first is sent
+        self._recalled: list[Output] = []
         self.status: Status | None = None
         self.folder = ""
         self.number_when_running = count()
@@ -80,6 +91,36 @@ class Line:
     def has_keeper(self) -> bool:
         """Whether the line leads to a running kernel."""
         return self.status is not None and self.status.open is not None
+
+    @property
+    def is_responsive(self) -> bool:
+        """Whether the host has been heard from in the last few seconds."""
+        return self._n_silent_pings < 3
+
+    @property
+    def is_serving_files(self) -> bool:
+        """Whether the kernel is reading files from this machine."""
+        return bool(self._answering) or time.monotonic() < self._answered_at + _FILES_SECONDS
+
+    def recall(self, recall: Recall, on_answer: Callable[[Recalled], None]) -> None:
+        """Ask for stored output. The whole answer is passed on before any later output is delivered."""
+        self._recalls.append((recall, on_answer))
+        if len(self._recalls) == 1:
+            self._start_recall()
+
+    def _start_recall(self) -> None:
+        self._recalled = []
+        if self._recalls:
+            self._put(self._recalls[0][0])
+
+    def _take_recalled(self, piece: Recalled) -> None:
+        self._recalled += [Output(*each) for each in piece.outputs]
+        if not piece.outputs:
+            _, on_answer = self._recalls.popleft()
+            on_answer(
+                Recalled(self._recalled, [Request(*each) for each in piece.unanswered], piece.live_from)
+            )
+            self._start_recall()
 
     def send(self, request: Request) -> None:
         """Send a request now, or as soon as the host can be reached."""
@@ -182,6 +223,8 @@ class Line:
                     await self._deliver(packet)
                 elif isinstance(packet, Status):
                     self._take_status(packet)
+                elif isinstance(packet, Recalled):
+                    self._take_recalled(packet)
                 elif isinstance(packet, Reset):
                     self._greet(writer, packet)
                 elif isinstance(packet, Question):
@@ -218,13 +261,14 @@ class Line:
         self._writer = writer
         self.folder = reset.folder
         self.front.show_progress(None)
-        self._put(Hello(reset.round, self._cursor))
+        self._put(Hello(reset.round, self.cursor))
+        self._start_recall()
         for request in list(self._unconfirmed.values()):
             self._transmit(request)
 
     async def _deliver(self, output: Output) -> None:
         message = output.message
-        self._cursor = output.seq
+        self.cursor = output.seq
         if message.kind == "execute_input" and not self.record.has_run:
             self.record.has_run = True
             self.record.save()
@@ -235,11 +279,13 @@ class Line:
 
     def _take_status(self, status: Status) -> None:
         self.status = status
-        self._cursor = max(self._cursor or 0, status.cursor)
+        self.cursor = max(self.cursor or 0, status.cursor)
         self._unconfirmed = {
             serial: each for serial, each in self._unconfirmed.items() if serial > status.received
         }
         self.changed.set()
+        while self._recalls and status.saving is None:
+            self._take_recalled(Recalled([]))
         if status.open is not None:
             known = set(status.open)
             for id, exchange in list(self.front.waiting.items()):
@@ -253,4 +299,5 @@ class Line:
         try:
             data = await errand(self.front, self.answer, question.data)
         finally:
+            self._answered_at = time.monotonic()
             self._put(Answer(question.id, data))

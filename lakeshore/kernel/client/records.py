@@ -62,6 +62,11 @@ class KernelRecord:
         return kernels_folder() / f"{self.id}.record"
 
     @property
+    def saved_cells(self) -> Path:
+        """The file that says which runs the saved notebook has."""
+        return self._path.with_suffix(".cells")
+
+    @property
     def seen_at(self) -> float:
         """When a relay last had the kernel."""
         try:
@@ -83,6 +88,7 @@ class KernelRecord:
         """Forget the kernel."""
         with _saving:
             self._path.unlink(missing_ok=True)
+            self.saved_cells.unlink(missing_ok=True)
             self._path.with_suffix(".lock").unlink(missing_ok=True)
 
     def lock(self) -> BinaryIO | None:

@@ -18,6 +18,9 @@ from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.kernel_info import kernel_info
 from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.client.own_cells import OwnCells, commands_in
+from lakeshore.kernel.client.pages.extension import KIND, Extension
+from lakeshore.kernel.client.pages.history import History
+from lakeshore.kernel.client.pages.summary import Summaries
 from lakeshore.kernel.client.records import KernelRecord, forget_unused, records_of
 from lakeshore.kernel.client.sites import Site
 from lakeshore.kernel.messages import Message
@@ -47,6 +50,10 @@ class Relay:
         self._tasks = tasks
         self._number = int(time.time() * 10) << 24  # above those of all earlier relays
         self._shell: asyncio.Queue[tuple[Waiting, int]] = asyncio.Queue()
+        self._history = History(lambda: self.binding)
+        self._extension = Extension(front, lambda: self.binding, self._history)
+        self._summaries = Summaries(front, lambda: self.binding, self._history)
+        front.on_output = self._on_output
         self._own_cells = OwnCells(front, lambda: self.binding, self.switch_to)
         self._has_had_cell = False
         self._is_vs_code = False
@@ -202,6 +209,8 @@ class Relay:
             exchange.number = self._count()
             if message.kind == "kernel_info_request":
                 self._front.send(*exchange.ending(**kernel_info()))
+            elif message.kind == KIND:
+                self._extension.serve(exchange)
             elif message.kind == "interrupt_request":
                 self._plan_interrupt()
                 self._front.send(*exchange.ending(status="ok"))
@@ -211,9 +220,16 @@ class Relay:
                 self._front.send(*exchange.ending(status="aborted"))
             elif channel == "shell":
                 exchange.is_cell = self._is_cell(message)
+                if exchange.is_cell:
+                    self._history.note_cell(exchange)
                 self._shell.put_nowait((exchange, (self._front.first_cell() or exchange).number))
             else:
                 self.binding.line.send(Request(message, exchange.number))
+
+    def _on_output(self, message: Message) -> Message:
+        self._history.note_output(message)
+        self._summaries.note_output(message)
+        return self._extension.stamped(message)
 
     def _is_optional(self, message: Message) -> bool:
         """Return whether a request is no reason to start the kernel. Tab must not submit a SLURM job."""
@@ -260,8 +276,11 @@ class Relay:
         if commands:
             await self._own_cells.run(commands, cell)
             return
-        if not self._has_had_cell:
-            self._introduce(cell)
+        is_up_to_date = cell.request.session in self._extension.pages and self.binding.record.sources
+        if not is_up_to_date:
+            if not self._has_had_cell:
+                self._introduce(cell)
+            self._summaries.before_cell(cell)
         self._has_had_cell = True
         record = self.binding.record
         is_changed = identity.note_cell(record, cell.request) or record.is_restarted

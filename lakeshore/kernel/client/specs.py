@@ -1,11 +1,13 @@
-"""The kernelspecs of hosts: https://jupyter-client.readthedocs.io/en/stable/kernels.html#kernel-specs."""
+"""The user's kernelspecs: https://jupyter-client.readthedocs.io/en/stable/kernels.html#kernel-specs."""
 
 from __future__ import annotations
 
 import json
 import re
+import shutil
 import sys
 from dataclasses import asdict, dataclass, field
+from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
@@ -46,6 +48,8 @@ class Spec:
     @property
     def display_name(self) -> str:
         """The name in a front end's list of kernels."""
+        if self.name == LOCAL:
+            return "Python (lakeshore)"
         return f"Python ({self.name.removeprefix(f'{LOCAL}-')}, lakeshore)"
 
     def install(self) -> None:
@@ -60,11 +64,19 @@ class Spec:
         save_json(self.folder / "kernel.json", document)
 
 
+def install_extension() -> None:
+    """Copy the JupyterLab extension to where a Jupyter in any environment finds it."""
+    source = files("lakeshore_widgets") / "labextension"
+    target = Path(jupyter_data_dir(), "labextensions", "jupyter-lakeshore")
+    # The copies must not inherit the times, by which browsers validate their cache.
+    shutil.copytree(str(source), target, copy_function=shutil.copyfile, dirs_exist_ok=True)
+
+
 def name_for(label: str) -> str:
     """Return the name of the kernelspec for a host, in the characters that Jupyter allows."""
     return f"{LOCAL}-{re.sub(r'[^a-z0-9._-]', '-', label.lower().removeprefix(f'{LOCAL}-'))}"
 
 
 def installed() -> list[Spec]:
-    """Return the kernelspecs of all hosts."""
+    """Return the kernelspecs that ``kernel add`` has written."""
     return [Spec.read(file.parent) for file in sorted(Path(jupyter_data_dir()).glob(f"kernels/*/{_OPTIONS}"))]

@@ -13,6 +13,7 @@ from lakeshore.ids import new_id
 from lakeshore.kernel.client.errands import errand
 from lakeshore.kernel.client.front_end import Waiting
 from lakeshore.kernel.client.line import UNREACHABLE, Line
+from lakeshore.kernel.messages import Message
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.planes.contract import JobRow
 from lakeshore.states import TERMINAL, State
@@ -23,7 +24,13 @@ _QUIET_SECONDS: Final = 3.0
 
 
 class Waker:
-    """Watches one line. Opening a notebook starts an empty local kernel, but takes no GPU on a host."""
+    """Watches one line. Opening a notebook starts an empty local kernel, but takes no GPU on a host.
+
+    Attributes
+    ----------
+    has_job : bool
+        Whether a job is known to be waiting, so that the kernel will start without this machine.
+    """
 
     def __init__(self, line: Line) -> None:
         self._line = line
@@ -32,6 +39,8 @@ class Waker:
         self._record = record = line.record
         self._is_eager = record.host is None and (record.is_restarted or not record.has_run)
         self._mourned: str | None = None
+        self._abandoned = (0, "", "")
+        self.has_job = False
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -40,6 +49,7 @@ class Waker:
             await line.changed.wait()
             line.changed.clear()
             if line.has_keeper:
+                self.has_job = False
                 self._is_eager = False
             elif line.status is not None and (self._starts_early() or line.status.n_cells or self._needs()):
                 try:
@@ -58,7 +68,12 @@ class Waker:
     def _needs(self) -> list[Waiting]:
         """Return the requests of a user. Those that a page sends when it opens wait for the first of them."""
         shell = (each for each in self._front.waiting.values() if each.request.channel == "shell")
-        return [each for each in shell if each.has_left and each.request.kind != "comm_info_request"]
+        return [each for each in shell if each.has_left and not self._is_of_opening(each.request)]
+
+    def _is_of_opening(self, request: Message) -> bool:
+        if request.kind == "history_request" and self._record.notebook is not None:
+            return request.content.get("hist_access_type") == "tail"
+        return request.kind == "comm_info_request"
 
     async def _wake(self) -> None:
         record = self._record
@@ -72,6 +87,7 @@ class Waker:
             )
             await self._line.flush(_QUIET_SECONDS)
         if not row or row["state"] in TERMINAL:
+            self.has_job = False
             is_wanted = self._is_eager or self._needs() or not row or row["state"] == State.SUCCEEDED
             if self._line.has_keeper or not is_wanted:
                 return
@@ -81,6 +97,7 @@ class Waker:
             await errand(self._front, self._site.submit, record.job, self._options())
         self._line.number_when_running = number
         delay = await errand(self._front, self._site.provide_worker, self._site.queue_of(record.id))
+        self.has_job = True
         cell = self._front.first_cell()
         is_long = cell is not None and time.monotonic() > cell.arrived_at + _QUIET_SECONDS
         if delay and is_long and not self._line.has_keeper:
@@ -114,6 +131,12 @@ class Waker:
     def _abandon(self, before: int, name: str, text: str) -> None:
         """Fail requests, and see to it that no later job runs them."""
         self._line.order("abandon", before)
+        self._abandoned = (before, name, text)
+        self.fail_abandoned()
+
+    def fail_abandoned(self) -> None:
+        """Fail the requests that no job will run. Those of an earlier relay may become known only later."""
+        before, name, text = self._abandoned
         self._front.fail([each for each in self._needs() if each.number < before], name, text)
 
     async def withdraw(self) -> None:

@@ -122,8 +122,8 @@ class Mirror:
 
     async def send_for(self, cell: Waiting) -> None:
         """Return when the host has the files for a cell, or the cell has failed."""
-        if self._latest and _page_of(self._latest) != _page_of(cell):  # a reloaded page has missed these
-            self._unsaid += self._said_late
+        if self._latest and self._latest.request.session != cell.request.session:
+            self._unsaid += self._said_late  # a reloaded page has missed these
         self._said_late = []
         self._show()
         self._latest = cell
@@ -223,7 +223,3 @@ class Mirror:
                 self._unsaid.append("lakeshore: some of the kernel's files may only be on the host so far.")
         sys.stderr.writelines(f"{text}\n" for text in (*self._said_late, *self._unsaid))
         self._channel.close()
-
-
-def _page_of(cell: Waiting) -> str | None:
-    return cell.request.read("header").get("session")

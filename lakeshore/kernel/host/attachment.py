@@ -10,13 +10,16 @@ from collections.abc import Callable
 from typing import Final
 
 from lakeshore.kernel.host.journal import LIMIT_BYTES, Journal
+from lakeshore.kernel.host.recall import Past
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.packets import (
+    NOTES,
     PING_SECONDS,
     Answer,
     Hello,
     Ping,
     Question,
+    Recall,
     Request,
     Status,
     receive,
@@ -36,11 +39,14 @@ class Attachment:
         on_hello: Callable[[], object],
         on_request: Callable[[Request], object],
         status: Callable[[], Status],
+        past: Callable[[], Past],
     ) -> None:
         self._journal = journal
         self._on_hello = on_hello
         self._on_request = on_request
         self._status = status
+        self._past = past
+        self._recalling: asyncio.Task[None] | None = None  # meanwhile, new output waits in the journal
         self._writer: asyncio.StreamWriter | None = None
         self._sent = 0
         self._heard_at = -math.inf
@@ -69,6 +75,7 @@ class Attachment:
                     if self._writer is not None:
                         self._writer.transport.abort()
                     self._writer = writer
+                    self._recalling = None
                     self._expected_until = -math.inf
                     self._sent = self._journal.cursor if packet.cursor is None else packet.cursor
                     self._on_hello()  # stored requests were sent before the ones that follow now
@@ -77,6 +84,8 @@ class Attachment:
                 self._catch_up(writer)
                 if isinstance(packet, Request):
                     self._on_request(packet)
+                elif isinstance(packet, Recall):
+                    self._recalling = asyncio.create_task(self._recall(writer, packet, self._past()))
                 elif isinstance(packet, Answer) and packet.id in self._questions:
                     self._questions.pop(packet.id).set_result(packet.data)
                 elif isinstance(packet, Hello | Ping) and self._sent >= self._journal.cursor:
@@ -86,8 +95,21 @@ class Attachment:
             if writer is self._writer:
                 self._writer = None
 
+    async def _recall(self, writer: asyncio.StreamWriter, recall: Recall, past: Past) -> None:
+        """Answer a request, while others such as an interrupt are still being served."""
+        try:
+            for piece in await asyncio.to_thread(past.answer, recall):
+                send(writer, piece)
+        finally:
+            if writer is self._writer:
+                self._recalling = None
+                self._catch_up(writer)
+
+    def _may_send(self, writer: asyncio.StreamWriter) -> bool:
+        return self._recalling is None and writer.transport.get_write_buffer_size() < 4 * LIMIT_BYTES
+
     def _catch_up(self, writer: asyncio.StreamWriter) -> None:
-        if self._sent < self._journal.cursor and _has_room(writer):
+        if self._sent < self._journal.cursor and self._may_send(writer):
             for output in self._journal.after(self._sent):
                 send(writer, output)
             self._sent = self._journal.cursor
@@ -97,8 +119,9 @@ class Attachment:
         is_current = self._sent >= self._journal.cursor
         self._journal.cursor = max(self._journal.cursor, self._sent)  # another node's clock may be ahead
         output = self._journal.add(message)
-        if self._writer is not None and is_current and self.is_attached and _has_room(self._writer):
-            send(self._writer, output)
+        if self._writer is not None and is_current and self.is_attached and self._may_send(self._writer):
+            if message.channel != NOTES:
+                send(self._writer, output)
             self._sent = output.seq
 
     async def ask(self, data: bytes) -> bytes | None:
@@ -113,7 +136,3 @@ class Attachment:
             await asyncio.wait([answer], timeout=PING_SECONDS)
         self._questions.pop(id, None)
         return answer.result() if answer.done() else None
-
-
-def _has_room(writer: asyncio.StreamWriter) -> bool:
-    return writer.transport.get_write_buffer_size() < 4 * LIMIT_BYTES

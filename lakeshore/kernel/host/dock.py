@@ -9,12 +9,25 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from lakeshore.kernel.host import inbox
+from lakeshore.kernel.host import inbox, recovery
 from lakeshore.kernel.host.address import Address, Streams
 from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.ledger import Ledger
+from lakeshore.kernel.host.recall import Past
 from lakeshore.kernel.options import KernelFolder
-from lakeshore.kernel.packets import Hello, Packet, Ping, Refusal, Request, Reset, Status, receive, send
+from lakeshore.kernel.packets import (
+    Hello,
+    Packet,
+    Ping,
+    Recall,
+    Refusal,
+    Request,
+    Reset,
+    Status,
+    receive,
+    send,
+)
+from lakeshore.kernel.saving.head import latest
 
 READY: Final = "docked"
 _FIRST_PAUSE: Final = 0.02
@@ -95,11 +108,20 @@ class Dock:
             except OSError as error:
                 reason = f"{self._folder.path} cannot be written to ({error.strerror})"
                 send(self._to_relay, Refusal(packet.serial, reason))
-        if isinstance(packet, Hello | Ping):
-            self._send_journal()
-            n_cells = len(Ledger(self._folder.ledger).unfinished())
-            n_cells += sum(request.is_cell for request in inbox.read(self._folder, removes=False))
-            send(self._to_relay, Status(self._received, self._cursor or 0, None, n_cells))
+        if not isinstance(packet, Hello | Ping | Recall):
+            return
+        # A hidden keeper moves cells from the inbox to the ledger and the journal, so read in that order.
+        stored = [request for request in inbox.read(self._folder, removes=False) if request.is_cell]
+        ledger = Ledger(self._folder.ledger)
+        self._send_journal()
+        if isinstance(packet, Recall):
+            outputs = Journal(self._folder.journal).outputs
+            sent = [output for output in outputs if output.seq <= (self._cursor or 0)]
+            for piece in Past(sent, ledger.unanswered() + stored, None).answer(packet):
+                send(self._to_relay, piece)
+        n_cells = len(ledger.unfinished()) + len(stored)
+        saving = recovery.saving(ledger, latest(self._folder.saves(ledger.facts.variables)))
+        send(self._to_relay, Status(self._received, self._cursor or 0, None, n_cells, saving))
 
     def _send_journal(self) -> None:
         """Send what a keeper has written that has ended, or that a firewall hides."""

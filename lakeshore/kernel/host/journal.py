@@ -9,7 +9,7 @@ from typing import Final
 from lakeshore.kernel.host.record_file import RecordFile, read_records
 from lakeshore.kernel.host.thinning import joined, within, without_superseded
 from lakeshore.kernel.messages import Message
-from lakeshore.kernel.packets import Output
+from lakeshore.kernel.packets import NOTES, Output
 
 LIMIT_BYTES: Final = 64 * 1024 * 1024
 """A journal that exceeds this size is reduced to half of it."""
@@ -50,7 +50,7 @@ class Journal:
 
     def after(self, cursor: int) -> list[Output]:
         """Return few messages with the same effect as all those after a cursor."""
-        missed = [output for output in self.outputs if output.seq > cursor]
+        missed = [each for each in self.outputs if each.seq > cursor and each.message.channel != NOTES]
         return [output._replace(is_late=True) for output in joined(without_superseded(missed))]
 
 

@@ -24,6 +24,7 @@ from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.kernel_process import KernelProcess
 from lakeshore.kernel.host.ledger import Ledger
 from lakeshore.kernel.host.life import Life
+from lakeshore.kernel.host.recall import Past
 from lakeshore.kernel.host.recovery import Death
 from lakeshore.kernel.host.traffic import LOSS, Traffic
 from lakeshore.kernel.options import KernelFolder, KernelOptions
@@ -67,10 +68,11 @@ class Keeper:
         self._ledger = Ledger(self._folder.ledger)
         self._facts = self._ledger.facts
         self._journal = Journal(self._folder.journal)
-        self._relay = Attachment(self._journal, self._read_inbox, self._on_request, self._status)
+        self._relay = Attachment(self._journal, self._read_inbox, self._on_request, self._status, self._past)
         self._traffic = Traffic(self._ledger, self._journal, self._relay.publish)
         self._idleness = Idleness(options)
         self._life: Life | None = None
+        self._live_from = self._journal.cursor
         self._address: Address | None = None
         self._is_discarded = False
         self._is_deposed = False
@@ -123,6 +125,7 @@ class Keeper:
             code = await life.process.wait()
             life.cancel_review()
             self._life = None
+            self._live_from = self._journal.cursor
             self._facts.stays_for = {}
             self._traffic.disconnect()
             death = life.death(code)
@@ -253,7 +256,12 @@ class Keeper:
 
     def _status(self) -> Status:
         n_cells = len(self._ledger.unfinished())
-        return Status(self._facts.received, self._journal.cursor, list(self._traffic.open), n_cells)
+        failure = None if self._life is None else self._life.save_failure
+        saving = recovery.saving(self._ledger, latest(self._saves), failure)
+        return Status(self._facts.received, self._journal.cursor, list(self._traffic.open), n_cells, saving)
+
+    def _past(self) -> Past:
+        return Past(self._journal.outputs.copy(), self._ledger.unanswered(), self._live_from)
 
     def _read_inbox(self) -> None:
         with contextlib.suppress(OSError):  # an outage of a network file system must not end the kernel

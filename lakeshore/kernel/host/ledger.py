@@ -142,6 +142,10 @@ class Ledger:
         """Return the running cell and the queued ones."""
         return [cell for cell in self.cells.values() if not cell.is_finished]
 
+    def unanswered(self) -> list[Request]:
+        """Return the requests of the cells whose messages are not complete."""
+        return [cell.request for cell in self.cells.values() if cell.request is not None]
+
     def running(self) -> Cell | None:
         """Return the cell that has started and not finished."""
         return next((cell for cell in self.cells.values() if cell.state == "running"), None)

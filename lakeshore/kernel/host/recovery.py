@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from lakeshore.kernel.host.ledger import Cell, Ledger
+from lakeshore.kernel.packets import Saving
 from lakeshore.kernel.saving.head import Save
 from lakeshore.text import timestamp
 from lakeshore.worker.children.crashes import MOST_CRASHES
@@ -31,6 +32,18 @@ def unsaved(ledger: Ledger, save: Save | None) -> list[Cell]:
 def is_within(save: Save | None, cell: Cell | None) -> bool:
     """Return whether a save was taken while a cell was running."""
     return save is not None and cell is not None and save.cell == cell.number and save.line is not None
+
+
+def saving(ledger: Ledger, save: Save | None, failure: str | None = None) -> Saving:
+    """Describe what a crash would lose now."""
+    cell = ledger.running()
+    return Saving(
+        saved_at=None if save is None else save.saved_at,
+        missing={} if save is None else save.missing,
+        n_unsaved=len(unsaved(ledger, save)),
+        lacks_running_cell=cell is not None and not is_within(save, cell),
+        failure=failure,
+    )
 
 
 def may_continue(cell: Cell, death: Death) -> bool:

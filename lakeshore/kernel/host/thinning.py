@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator
 from itertools import groupby
@@ -49,12 +50,18 @@ def _is_replaced(message: Message, replaced: set[Hashable]) -> bool:
     return is_replaced
 
 
-def joined(outputs: Iterable[Output]) -> Iterator[Output]:
-    """Join consecutive texts of a stream. Jupyter Server discards output that has too many messages."""
+def joined(outputs: Iterable[Output], breaks: Iterable[int] = ()) -> Iterator[Output]:
+    """Join consecutive texts of a stream. Jupyter Server discards output that has too many messages.
+
+    Text up to a seq in `breaks` is not joined with later text.
+    """
+    ascending = sorted(breaks)
 
     def stream_of(output: Output) -> Hashable:
         message = output.message
-        return (message.parent_id, message.content["name"]) if message.kind == "stream" else None
+        if message.kind != "stream":
+            return None
+        return message.parent_id, message.content["name"], bisect_left(ascending, output.seq)
 
     for stream, group in groupby(outputs, stream_of):
         if stream is None:

@@ -11,7 +11,8 @@ from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.kernel_process import KernelProcess
 from lakeshore.kernel.host.ledger import Cell, Ledger
 from lakeshore.kernel.messages import Exchange, Message
-from lakeshore.kernel.packets import Plan, Request
+from lakeshore.kernel.packets import NOTES, Plan, Request
+from lakeshore.kernel.runs import marker_of
 
 LOSS: Final = "KernelDied"
 """The name of the error with which a cell fails if work was lost."""
@@ -63,6 +64,7 @@ class Traffic:
         if message.kind == "input_reply":
             if self.prompt is not None and self._process is not None:
                 self._process.send(message)
+                self._publish(_echo(self.prompt, message))
             self.prompt = None
             return
         exchange = self.open[message.id] = _Open(message, self._ledger.cells.get(request.number))
@@ -120,6 +122,9 @@ class Traffic:
 
     def _emit(self, messages: Iterable[Message]) -> None:
         for message in messages:
+            exchange = self.open.get(message.parent_id)
+            if exchange and exchange.cell and exchange.cell.request and not exchange.has_started:
+                self._publish(marker_of(exchange.cell.request))
             self._publish(message)
             self._note(message)
 
@@ -226,10 +231,17 @@ class Traffic:
             self._ledger.facts.failed = cell.number
             if exchange.is_sent:
                 self._withdrawn.add(exchange.request.id)
-            page = exchange.request.read("header").get("session")
+            page = exchange.request.session
             is_first = page not in told
             told.add(page)
             self._emit(
                 exchange.failure(name, text, cell.count) if is_first else exchange.ending(status="aborted")
             )
         self._ledger.remove(*cells)  # no later report needs to list them
+
+
+def _echo(prompt: Message, reply: Message) -> Message:
+    """Return the line with which JupyterLab replaces an answered prompt."""
+    typed = "········" if prompt.content.get("password") else reply.content.get("value")
+    echo = Message.new(NOTES, "stream", name="stdin", text=f"{prompt.content['prompt']} {typed}\n")
+    return echo.replacing("parent", prompt.read("parent"))

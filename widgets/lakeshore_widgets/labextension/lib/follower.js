@@ -1,0 +1,247 @@
+// Brings one notebook up to date whenever it connects to its kernel, and reports what the user saves.
+/** @import { JupyterFrontEnd } from "@jupyterlab/application" */
+/** @import { CodeCell } from "@jupyterlab/cells" */
+/** @import { NotebookPanel } from "@jupyterlab/notebook" */
+/** @import { Verdict } from "./placement.js" */
+/** @import { Message, Missed, Run, SavedCell } from "./protocol" */
+/** @import { Relay } from "./relay.js" */
+/** @import { ShownRun } from "./shown.js" */
+import { Notices } from "./notices.js";
+import { fileTimeOf, LoadedFile, match, sourceOf } from "./placement.js";
+import { runOf } from "./relay.js";
+import { Replay } from "./replay.js";
+import { codeCells, Shown } from "./shown.js";
+import { Widgets } from "./widgets.js";
+
+/** The kernel puts this where it has dropped output. See lakeshore/kernel/host/thinning.py. */
+const OMITTED = "lakeshore: some output is missing here";
+
+export class Follower {
+  /** @type {Relay | undefined} */
+  #relay;
+  /** @type {{dispose(): void} | undefined} */
+  #recalling;
+  /** @type {Widgets | undefined} */
+  #widgets;
+  /** @type {Parameters<Widgets["correct"]>[0]} */
+  #widgetStates = {};
+  /** @type {Map<string, Run>} The runs that a notification has named, but that are in no cell. */
+  #unplaced = new Map();
+  /** @type {Record<string, SavedCell>} */
+  #saving = {};
+
+  /**
+   * @param {JupyterFrontEnd} app
+   * @param {NotebookPanel} panel
+   */
+  constructor(app, panel) {
+    this.app = app;
+    this.panel = panel;
+    this.file = new LoadedFile(panel);
+    this.shown = new Shown(panel.content);
+  }
+
+  /** @param {Relay} relay */
+  connect(relay) {
+    const { panel, shown } = this;
+    if (!this.#relay) this.#watchDocument();
+    this.#relay = relay;
+    for (const cell of codeCells(panel.content)) {
+      const future = cell.outputArea.future;
+      if (future && !future.isDisposed) this.#noteTraffic(future.msg); // it was sent while the kernel started
+    }
+    relay.kernel.anyMessage.connect((_, { msg }) => this.#noteTraffic(msg), panel);
+    relay.kernel.iopubMessage.connect((_, message) => shown.note(message), panel);
+    relay.kernel.connectionStatusChanged.connect((_, status) => {
+      if (status === "connected") this.recall();
+      else shown.noteDisconnection();
+    }, panel);
+    this.recall();
+  }
+
+  /** @param {Message} message */
+  #noteTraffic({ header, metadata, content }) {
+    if (header.msg_type === "execute_request" && metadata.cellId)
+      this.shown.add(header.msg_id, metadata.cellId);
+    if (header.msg_type === "comm_msg" && content.data?.method === "update_states") {
+      this.#widgetStates = content.data.states;
+      this.#widgets?.correct(this.#widgetStates);
+    }
+  }
+
+  #watchDocument() {
+    const { panel } = this;
+    const { model } = panel.context;
+    panel.context.saveState.connect((_, state) => {
+      if (state === "started") this.#beginSave();
+      if (state === "completed") this.#endSave();
+    }, panel);
+    panel.content.model?.cells.changed.connect((_, { type }) => {
+      // A moved cell is removed and then added.
+      if (type === "remove") queueMicrotask(() => panel.isDisposed || this.#discard((run) => !run.cell));
+    }, panel);
+    panel.disposed.connect(() => model.dirty && this.#discard((run) => run.isFinished));
+  }
+
+  #beginSave() {
+    const runs = [...this.shown.runs.values()].filter((run) => run.isFinished || run.isAttached || !run.cell);
+    this.#saving = Object.fromEntries(runs.map((run) => [run.cellId, this.shown.describe(run)]));
+  }
+
+  #endSave() {
+    const cells = { ...this.#saving };
+    for (const cell of Object.values(cells)) {
+      if (!cell.is_discarded) cell.file_time = fileTimeOf(this.panel);
+    }
+    for (const { id, status } of this.#unplaced.values()) {
+      if (status === "open") continue;
+      cells[id] = {
+        run: id,
+        seq: this.shown.seq,
+        is_finished: true,
+        is_discarded: true,
+        file_time: null,
+        displays: [],
+      };
+    }
+    this.#report(cells);
+  }
+
+  /**
+   * Report unsaved runs that the user does not want, so that they do not replace what the file has.
+   * @param {(run: ShownRun) => boolean} isUnwanted
+   */
+  #discard(isUnwanted) {
+    /** @type {Record<string, SavedCell>} */
+    const cells = {};
+    for (const run of [...this.shown.runs.values()].filter(isUnwanted)) {
+      if (run.savedSeq !== null || this.#saving[run.cellId]?.run === run.id) continue;
+      cells[run.cellId] = {
+        run: run.id,
+        seq: 0,
+        is_finished: false,
+        is_discarded: true,
+        file_time: null,
+        displays: [],
+      };
+    }
+    this.#report(cells);
+  }
+
+  /** @param {Record<string, SavedCell>} cells */
+  #report(cells) {
+    if (!this.#relay || this.#relay.kernel.isDisposed || Object.keys(cells).length === 0) return;
+    this.#relay.send({ action: "saved", cells }).dispose();
+  }
+
+  /**
+   * Get the missed output, and show it.
+   * @param {string[]} chosen The runs that the user wants, whatever their cells show.
+   */
+  recall(chosen = []) {
+    const relay = this.#relay;
+    if (!relay?.isConnected) return;
+    const { runs } = this.shown;
+    const complete = [...runs.values()].filter((run) => run.gap === null);
+    const gap = [...runs.values()].find((run) => run.gap !== null)?.gap ?? 0;
+    const shown = [
+      ...complete.map((run) => [run.id, Number.MAX_SAFE_INTEGER]),
+      ...chosen.map((id) => [id, 0]),
+    ];
+    const notices = new Notices(this.app, this.panel, (ids) => this.recall(ids));
+    this.#recalling?.dispose();
+    this.#recalling = relay.recall(Object.fromEntries(shown), gap, async (missed) => {
+      try {
+        await this.#show(relay, missed, chosen, notices);
+      } catch (error) {
+        notices.noteFault(error);
+      }
+      notices.show();
+    });
+  }
+
+  /**
+   * @param {Relay} relay
+   * @param {Missed} missed
+   * @param {string[]} chosen
+   * @param {Notices} notices
+   */
+  async #show(relay, missed, chosen, notices) {
+    const widgets = new Widgets(relay, missed.messages);
+    this.#widgets = widgets;
+    widgets.correct(this.#widgetStates);
+    await widgets.open(codeCells(this.panel.content), missed.live_from ?? Infinity);
+
+    const replay = new Replay(relay, this.shown);
+    const saved = new Map(missed.saved.map((cell) => [cell.run, cell]));
+    const messages = new Map(missed.runs.map((run) => [run.id, /** @type {Message[]} */ ([])]));
+    for (const message of widgets.others) messages.get(runOf(message))?.push(message);
+    for (const [run, cell] of match(missed.runs, codeCells(this.panel.content))) {
+      const place = { run, cell, saved: saved.get(run.id), messages: messages.get(run.id) ?? [] };
+      const verdict = cell && chosen.includes(run.id) ? "replay" : this.#judge(place);
+      notices.note(run, cell, verdict);
+      await this.#apply(verdict, place, replay);
+    }
+    await replay.play(widgets.others.splice(0));
+    await widgets.resumeCapture();
+  }
+
+  /**
+   * @param {Place} place
+   * @returns {Verdict}
+   */
+  #judge({ run, cell, saved, messages }) {
+    const shown = this.shown.runs.get(run.id);
+    if (shown) return shown.gap !== null && shown.isAttached ? "replay" : "leave";
+    return this.#unplaced.has(run.id) ? "leave" : this.file.judge(run, cell, saved, messages);
+  }
+
+  /**
+   * @param {Verdict} verdict
+   * @param {Place} place
+   * @param {Replay} replay
+   */
+  async #apply(verdict, place, replay) {
+    const { run, saved } = place;
+    if (verdict === "ask" || verdict === "mention") this.#unplaced.set(run.id, run);
+    const cell = verdict === "restore" ? this.#restoreCode(run, place.cell) : place.cell;
+    if (verdict === "continue" && cell && saved) {
+      const shown = this.shown.add(run.id, cell.model.id);
+      shown.isFinished = true;
+      shown.savedSeq = saved.seq;
+      shown.displays = saved.displays;
+    } else if (cell && (verdict === "restore" || verdict === "replay")) {
+      this.#unplaced.delete(run.id);
+      await replay.adopt(run, cell, this.#irreplaceable(place));
+      if (sourceOf(cell) !== run.code)
+        await replay.warn(run, "this output is from before the cell was edited.");
+    }
+  }
+
+  /**
+   * @param {Run} run
+   * @param {CodeCell | undefined} cell
+   */
+  #restoreCode(run, cell) {
+    const notebook = this.panel.content;
+    if (!cell) {
+      notebook.model?.sharedModel.addCell({ cell_type: "code", id: run.cell ?? undefined, source: run.code });
+      return codeCells(notebook).at(-1);
+    }
+    if (sourceOf(cell) !== run.code) cell.model.sharedModel.setSource(run.code);
+    return cell;
+  }
+
+  /**
+   * Return how much of a run its cell has, if the kernel has dropped a part of that.
+   * @param {Place} place
+   */
+  #irreplaceable({ run, saved, messages }) {
+    if (!messages.some(({ content }) => content.name === "stderr" && content.text.includes(OMITTED))) return;
+    const shown = this.shown.runs.get(run.id);
+    if (shown?.gap) return { seq: shown.gap, displays: shown.displays };
+    return this.file.hasTime(saved?.file_time) ? saved : undefined;
+  }
+}
+
+/** @typedef {{run: Run, cell?: CodeCell, saved?: SavedCell, messages: Message[]}} Place */

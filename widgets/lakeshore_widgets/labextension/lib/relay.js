@@ -1,0 +1,117 @@
+// The connection to the relay of a lakeshore kernel. Only this file uses a private name of JupyterLab.
+/** @import { Kernel } from "@jupyterlab/services" */
+/** @import { Ending, Message, Missed, Piece, Request } from "./protocol" */
+
+export const KIND = "lakeshore_page_1";
+const decoder = new TextDecoder();
+
+/** @param {Message} message */
+export const runOf = (message) => message.parent_header.msg_id ?? "";
+
+/** @type {(message: Message) => number} */
+export const seqOf = (message) => message.metadata.lakeshore_seq ?? 0;
+
+export class Relay {
+  #nSent = 0;
+  #session = "";
+
+  /** @param {Kernel.IKernelConnection & {_handleMessage?: (message: Message) => Promise<void>}} kernel */
+  constructor(kernel) {
+    this.kernel = kernel;
+  }
+
+  get canInject() {
+    return typeof this.kernel._handleMessage === "function";
+  }
+
+  get isConnected() {
+    return !this.kernel.isDisposed && this.kernel.connectionStatus === "connected";
+  }
+
+  /**
+   * Send a request. Its future gets all messages whose parent has that id, until it is disposed.
+   * @param {Request} content
+   * @returns {Kernel.IShellFuture<any, any>}
+   */
+  send(content, id = `${this.kernel.clientId}-${this.#nSent++}`) {
+    const { clientId: session, username } = this.kernel;
+    const date = new Date().toISOString();
+    const header = { msg_id: id, msg_type: KIND, session, username, date, version: "5.3" };
+    const message = { channel: "shell", header, parent_header: {}, metadata: {}, content };
+    return this.kernel.sendShellMessage(/** @type {any} */ (message), false, false);
+  }
+
+  /**
+   * Ask for the missed output. JupyterLab handles later messages only after `onMissed`, which keeps the order.
+   * @param {Record<string, number>} shown
+   * @param {number} cursor
+   * @param {(missed: Missed) => Promise<void>} onMissed
+   */
+  recall(shown, cursor, onMissed) {
+    /** @type {Message[][]} */
+    const pieces = [];
+    const future = this.send({ action: "recall", shown, cursor });
+    future.onIOPub = async (/** @type {Message} */ message) => {
+      /** @type {Piece | Ending | undefined} */
+      const part = message.metadata[KIND];
+      if (!part) return;
+      if ("index" in part) {
+        pieces.push(unpack(part, message.buffers?.[0] ?? new ArrayBuffer(0)));
+        return;
+      }
+      this.#session = message.header.session;
+      await onMissed({ ...part, messages: pieces.flat(), seq: seqOf(message) });
+      future.dispose();
+    };
+    return future;
+  }
+
+  /**
+   * Have JupyterLab handle a message as if it had just arrived.
+   * @param {Message} message
+   */
+  async inject(message) {
+    const header = { ...message.header, session: this.#session };
+    await this.kernel._handleMessage?.({ ...message, header }).catch(console.warn);
+  }
+}
+
+/**
+ * Make a message on the iopub channel.
+ * @param {string} type
+ * @param {Message["content"]} content
+ * @param {string} [run]
+ * @returns {Message}
+ */
+export function newMessage(type, content, run) {
+  const header = { msg_id: "", msg_type: type, session: "" };
+  return { channel: "iopub", header, parent_header: { msg_id: run }, metadata: {}, content, buffers: [] };
+}
+
+/**
+ * @param {Piece} piece
+ * @param {ArrayBuffer | ArrayBufferView} data
+ * @returns {Message[]}
+ */
+function unpack(piece, data) {
+  const view = ArrayBuffer.isView(data) ? data : new DataView(data);
+  let offset = view.byteOffset;
+  /** @param {number} size */
+  function take(size) {
+    offset += size;
+    return new Uint8Array(view.buffer, offset - size, size);
+  }
+  return piece.index.map(([channel, seq, ...sizes]) => {
+    const parts = sizes.map(take);
+    const texts = parts.slice(0, 4).map((part) => decoder.decode(part));
+    const [header, parent_header, metadata, content] = texts.map((text) => JSON.parse(text));
+    return {
+      channel: channel === "notes" ? "iopub" : channel,
+      header,
+      parent_header,
+      metadata: { ...metadata, lakeshore_seq: seq },
+      content,
+      buffers: parts.slice(4).map((part) => new DataView(part.slice().buffer)),
+    };
+  });
+}

@@ -1,0 +1,130 @@
+// Puts stored output into cells. The page adopts each request under its original id, so JupyterLab's own code
+// shows the stored messages, and all later ones.
+/** @import { CodeCell } from "@jupyterlab/cells" */
+/** @import { Message, Run } from "./protocol" */
+/** @import { Relay } from "./relay.js" */
+/** @import { Shown, ShownRun } from "./shown.js" */
+import { sourceOf } from "./placement.js";
+import { newMessage, runOf, seqOf } from "./relay.js";
+import { OUTPUT_TYPES } from "./shown.js";
+
+const REPLAYED_TYPES = [...OUTPUT_TYPES, "update_display_data", "clear_output", "execute_reply"];
+const LONGEST_BLOCK_MS = 300;
+
+export class Replay {
+  /** @type {Map<string, {run: Run, after: number}>} */
+  #adopted = new Map();
+
+  /**
+   * @param {Relay} relay
+   * @param {Shown} shown
+   */
+  constructor(relay, shown) {
+    this.relay = relay;
+    this.shown = shown;
+  }
+
+  /**
+   * Make a cell show a run.
+   * @param {Run} run
+   * @param {CodeCell} cell
+   * @param {{seq: number, displays: ShownRun["displays"]}} [kept] Its output so far, if that must stay.
+   */
+  async adopt(run, cell, kept) {
+    const { model, outputArea } = cell;
+    const outputs = kept ? model.outputs.toJSON() : [];
+    const isTrusted = model.trusted || !kept;
+    const earlier = outputArea.future;
+    earlier?.dispose(); // it may have the same id
+    model.sharedModel.transact(() => model.clearExecution(), false);
+    model.trusted = isTrusted;
+    const future = this.relay.send({ action: "adopt" }, run.id);
+    outputArea.future = future;
+    const shownRun = this.shown.add(run.id, model.id);
+    this.#adopted.set(run.id, { run, after: kept?.seq ?? -Infinity });
+    setRunning(cell, true);
+    if (sourceOf(cell) !== run.code) Reflect.set(model, "isDirty", true);
+
+    let count = run.count;
+    future.registerMessageHook((/** @type {Message} */ message) => {
+      if (message.header.msg_type === "execute_input") count = message.content.execution_count;
+      return true;
+    });
+    const showPrompt = future.onStdin;
+    future.onStdin = (message) => {
+      this.#removePrompts(cell);
+      return showPrompt(message);
+    };
+    const finish = () => {
+      const present = shownRun.cell;
+      if (!present || (present.outputArea.future ?? future) !== future) return;
+      present.model.sharedModel.transact(() => (present.model.executionCount = count), false);
+      setRunning(present, false);
+      this.#removePrompts(present);
+    };
+    future.done.catch(() => (count = null)).then(finish);
+
+    for (const [index, output] of outputs.entries()) {
+      const transient = { display_id: kept?.displays.find((display) => display[1] === index)?.[0] };
+      await this.relay.inject(newMessage(output.output_type, { ...output, transient }, run.id));
+    }
+  }
+
+  /**
+   * Remove the prompts that another page has answered.
+   * @param {CodeCell} cell
+   */
+  #removePrompts(cell) {
+    for (const prompt of cell.outputArea.widgets.filter((each) =>
+      each.hasClass("jp-OutputArea-stdin-item"),
+    )) {
+      prompt.dispose();
+      this.relay.kernel.removeInputGuard();
+    }
+  }
+
+  /**
+   * @param {Run} run
+   * @param {string} text
+   */
+  warn(run, text) {
+    return this.relay.inject(newMessage("stream", { name: "stderr", text: `lakeshore: ${text}\n` }, run.id));
+  }
+
+  /**
+   * Show the messages in their cells, and end the runs that have finished.
+   * @param {Message[]} messages
+   */
+  async play(messages) {
+    const displays = new Set();
+    let pausedAt = performance.now();
+    for (const message of messages.filter((each) => REPLAYED_TYPES.includes(each.header.msg_type))) {
+      const display = message.content.transient?.display_id;
+      const isWanted = seqOf(message) > (this.#adopted.get(runOf(message))?.after ?? Infinity);
+      if (isWanted && display) displays.add(display);
+      if (isWanted || displays.has(display)) await this.relay.inject(message);
+      else if (!this.#adopted.has(runOf(message))) this.shown.note(message);
+      if (performance.now() > pausedAt + LONGEST_BLOCK_MS && !document.hidden) {
+        await new Promise((resolve) => setTimeout(resolve)); // the user may want to interrupt the kernel
+        pausedAt = performance.now();
+      }
+    }
+    const idle = new Set(messages.filter((each) => each.content.execution_state === "idle").map(runOf));
+    for (const { run } of this.#adopted.values()) {
+      if (run.status === "lost") await this.warn(run, "the kernel no longer knows how this cell ended.");
+      if (run.status !== "open" || idle.has(run.id)) {
+        await this.relay.inject(newMessage("status", { execution_state: "idle" }, run.id));
+      }
+    }
+  }
+}
+
+/**
+ * Show or remove `[*]`. Cells have an execution state since JupyterLab 4.3.
+ * @param {CodeCell} cell
+ * @param {boolean} isRunning
+ */
+function setRunning(cell, isRunning) {
+  if (cell.model.executionState) cell.model.executionState = isRunning ? "running" : "idle";
+  else cell.setPrompt(isRunning ? "*" : `${cell.model.executionCount ?? ""}`);
+}
