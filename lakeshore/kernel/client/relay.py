@@ -57,8 +57,7 @@ class Relay:
         self._own_cells = OwnCells(front, lambda: self.binding, self.switch_to)
         self._has_had_cell = False
         self._is_vs_code = False
-        self._set_up: list[str] = []  # the hidden code that a front end has sent before its first cell
-        self._owed: list[str] = []  # the part of it that the present kernel has not been sent
+        self._set_up = vs_code.SetUp()
         self._is_leaving = False
         self._has_left = asyncio.Event()
         forget_unused()
@@ -103,7 +102,7 @@ class Relay:
         self._claim(record)
         self.binding = Binding(Line(self._front, self._site, record, self._count), lock, self._tasks)
         if self._is_vs_code:
-            self._owed = self._set_up.copy()
+            self._set_up.repeat()
 
     def _claim(self, record: KernelRecord) -> None:
         if self._notebook is not None and (self._notebook.inode is not None or record.notebook is None):
@@ -147,26 +146,10 @@ class Relay:
         await self.binding.line.flush(_ATTACH_SECONDS)
 
     async def _take_set_up(self, exchange: Waiting) -> None:
-        """Answer hidden code that must not wait for a kernel, and keep it for the one that is chosen."""
-        request = exchange.request
-        path = vs_code.notebook_of(request)
-        if self._notebook is not None and not self._is_vs_code:
-            return
-        is_untouched = self._notebook is None and self._owed == self._set_up
-        self._set_up.append(request.content["code"])
-        if path is not None and self._notebook is None:
-            await self._open_in_vs_code(path, request)
-        elif is_untouched and (answer := vs_code.answer_to(request, self._site.spec)):
-            self._front.send(request.status("busy"), answer)
-        elif not (self._is_vs_code and vs_code.would_wait(self.binding.line)):
-            return
-        self._owed.append(request.content["code"])
-        self._front.send(*exchange.success())
-
-    def _send_set_up(self) -> None:
-        for code in self._owed:
-            self.binding.line.send(Request(Message.new("shell", "execute_request", code=code, silent=True)))
-        self._owed = []
+        if self._notebook is None and (path := vs_code.notebook_of(exchange.request)):
+            await self._open_in_vs_code(path, exchange.request)
+        if self._notebook is None or self._is_vs_code:
+            self._set_up.take(exchange, self.binding.line, is_named=self._is_vs_code)
 
     async def _reconsider(self, request: Message) -> None:
         """Correct the choice of the kernel by what the first requests reveal."""
@@ -260,7 +243,7 @@ class Relay:
                 await self._reconsider(message)
             request = Request(message, exchange.number, exchange.is_cell, behind)
             if not exchange.is_cell:
-                self._send_set_up()
+                self._set_up.send(self.binding.line)
                 self.binding.line.send(request)
             elif not exchange.is_complete:
                 try:
@@ -287,7 +270,7 @@ class Relay:
         record.is_restarted = False
         if is_changed and record.notebook is not None:
             self._tasks.create_task(asyncio.to_thread(record.save))
-        self._send_set_up()
+        self._set_up.send(self.binding.line)
         await self.binding.send_cell(request)
         self._front.repeat_prompt()
 

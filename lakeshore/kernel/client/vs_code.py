@@ -21,11 +21,13 @@ from typing import Final, NamedTuple
 
 import psutil
 
+from lakeshore.kernel.client.front_end import Waiting
 from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.client.records import KernelRecord, records_of
 from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.messages import Message
+from lakeshore.kernel.packets import Request
 
 _NAMING: Final = re.compile(r"""^\s*__vsc_ipynb_file__\s*=\s*(r?["'].*["'])\s*$""", re.MULTILINE)
 _QUESTION: Final = re.compile(
@@ -50,7 +52,7 @@ def notebook_of(request: Message) -> str | None:
     return None
 
 
-def answer_to(request: Message, spec: Spec) -> Message | None:
+def _answer_to(request: Message, spec: Spec) -> Message | None:
     """Return the output of one of the two questions, or None if the request needs a kernel."""
     question = _QUESTION.fullmatch(request.content["code"].strip())
     if question is None or request.content.get("user_expressions"):
@@ -68,10 +70,40 @@ def answer_to(request: Message, spec: Spec) -> Message | None:
     return Message.new("iopub", "stream", request, name="stdout", text=f"{question['prefix'] or ''}{value}\n")
 
 
-def would_wait(line: Line) -> bool:
+def _would_wait(line: Line) -> bool:
     """Return whether further set-up code, such as the user's own, would wait for a cell or for a host."""
     is_busy = line.status is not None and line.status.n_cells > 0
     return is_busy or (line.record.host is not None and not line.has_keeper)
+
+
+class SetUp:
+    """The hidden code that a front end has sent before its first cell."""
+
+    def __init__(self) -> None:
+        self._codes: list[str] = []
+        self._owed: list[str] = []  # what the present kernel has not been sent
+
+    def take(self, exchange: Waiting, line: Line, *, is_named: bool) -> None:
+        """Keep the code of a request, and answer it if it must not wait for a kernel."""
+        request = exchange.request
+        is_untouched = not is_named and self._owed == self._codes  # other code could change the answers
+        self._codes.append(request.content["code"])
+        answer = _answer_to(request, line.site.spec) if is_untouched else None
+        if answer is not None:
+            line.front.send(request.status("busy"), answer)
+        if answer is not None or (is_named and (notebook_of(request) or _would_wait(line))):
+            self._owed.append(request.content["code"])
+            line.front.send(*exchange.success())
+
+    def repeat(self) -> None:
+        """Let another kernel get all of the code."""
+        self._owed = self._codes.copy()
+
+    def send(self, line: Line) -> None:
+        """Send what the kernel must run before its next request."""
+        for code in self._owed:
+            line.send(Request(Message.new("shell", "execute_request", code=code, silent=True)))
+        self._owed = []
 
 
 def session_of(request: Message, connection_file: str) -> str | None:
@@ -106,4 +138,5 @@ class Editor(NamedTuple):
             if meant is None or not meant.is_attached:
                 return meant
             await asyncio.sleep(0.1)
-        return None
+        # Another window has that kernel, and this one may have had its own.
+        return next((each for each in records_of(spec) if self._owns(each) and not each.is_attached), None)
