@@ -1,11 +1,13 @@
 """Take the screenshots of the README and the guide, from real jobs in JupyterLab.
 
 The README's pictures show its own cells. Some of them train on scikit-learn's copy of "Optical Recognition
-of Handwritten Digits" by E. Alpaydin and C. Kaynak (https://doi.org/10.24432/C50P49, CC BY 4.0).
+of Handwritten Digits" by E. Alpaydin and C. Kaynak (https://doi.org/10.24432/C50P49, CC BY 4.0). The picture
+of a reopened notebook needs root and sshd, like the tests of `connect`.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import shutil
@@ -13,12 +15,16 @@ import sys
 import tempfile
 from pathlib import Path
 
-from playwright.sync_api import sync_playwright
+from playwright.sync_api import Browser, expect, sync_playwright
 
 DOCS = Path(__file__).parent
-sys.path.insert(0, str(DOCS.parent))
+sys.path[:0] = [str(DOCS.parent), str(DOCS.parent / "tests")]
 
-from tests.browser.conftest import CHROMIUM_ARGS, Front, jupyter_server  # noqa: E402 - needs the path
+from lab_machine import SYSTEM_PYTHON, LabMachine  # noqa: E402 - these need the path
+
+from lakeshore.kernel.client.specs import Spec  # noqa: E402
+from tests.browser.conftest import CHROMIUM_ARGS, Front, jupyter_server  # noqa: E402
+from tests.browser.reopening import Jupyter  # noqa: E402
 
 TRAIN = """\
 def train(lr, width):
@@ -32,6 +38,16 @@ SWEEP = """\
 %%lakeshore submit gpu --name digits
 sweep = [train(lr, width) for lr in (0.001, 0.003, 0.01, 0.03) for width in (16, 128)]
 """
+REOPENED = (
+    "import random, time\n\nweight = 0.0",
+    """\
+for epoch in range(1, 121):
+    error = weight - random.gauss(3.0, 0.1)
+    weight -= 0.04 * error
+    time.sleep(1)
+    print(f"epoch {epoch}/120  loss={error**2:.3f}  val_loss={(weight - 3) ** 2:.3f}", end="\\r")""",
+    "round(weight, 1)",
+)
 HOLD = """output => {
     if (!(output.querySelector('[role=progressbar]')?.ariaValueNow >= 50)) return false;
     output.after(output.cloneNode(true));
@@ -75,19 +91,41 @@ def take(front: Front) -> None:
         front.execute("%lakeshore worker stop")
 
 
+def take_reopened(browser: Browser, root: Path, home: Path) -> None:
+    """Run a notebook on another machine, quit Jupyter, and take a picture after returning."""
+    with contextlib.closing(LabMachine()) as machine:
+        os.environ.update(LAKESHORE_SSH=machine.ssh, JUPYTER_DATA_DIR=str(home / "jupyter"))
+        Spec("lakeshore-gpubox", "gpubox", python=SYSTEM_PYTHON).install()
+        with contextlib.closing(Jupyter(browser, root, home)) as jupyter:
+            path = jupyter.write("project", *REOPENED, kernel="lakeshore-gpubox")
+            tab = jupyter.open(path)
+            tab.run_all()
+            expect(tab.output(1)).to_contain_text("epoch")
+            jupyter.close_tabs()
+            jupyter.quit()
+            jupyter.start()
+            tab = jupyter.open(path)
+            tab.page.set_viewport_size({"width": 1400, "height": 680})
+            expect(tab.output(1)).to_contain_text(re.compile(r"epoch 7\d"))
+            tab.page.locator(".jp-NotebookPanel").screenshot(path=DOCS / "reopened.png")
+
+
 def main() -> None:
     """Start JupyterLab and a browser, and take the pictures."""
     with (
         tempfile.TemporaryDirectory() as root,
         tempfile.TemporaryDirectory() as home,
-        jupyter_server(Path(root), Path(home)) as url,
         sync_playwright() as driver,
     ):
         path = os.environ.get("CHROMIUM") or shutil.which("chromium")
         browser = driver.chromium.launch(executable_path=path, args=CHROMIUM_ARGS)
         page = browser.new_page(viewport={"width": 1040, "height": 1000}, device_scale_factor=2)
         page.set_default_timeout(120_000)
-        take(Front(page, url, Path(root)))
+        expect.set_options(timeout=120_000)
+        with jupyter_server(Path(root), Path(home)) as url:
+            take(Front(page, url, Path(root)))
+        page.close()
+        take_reopened(browser, Path(root), Path(home))
         browser.close()
 
 

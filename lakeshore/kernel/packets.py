@@ -16,7 +16,7 @@ ORDERS: Final = "orders"
 NOTES: Final = "notes"
 """The channel of the journal's entries that only a reopened page needs. They are sent only in `Recalled`."""
 PING_SECONDS: Final = 2.0
-_PIECE_BYTES: Final = 1 << 20
+PIECE_BYTES: Final = 2 << 20
 
 
 class Reset(NamedTuple):
@@ -200,7 +200,7 @@ def divided(outputs: Iterable[Output]) -> Iterator[list[Output]]:
     for output in outputs:
         piece.append(output)
         size_bytes += output.message.size_bytes
-        if size_bytes > _PIECE_BYTES:
+        if size_bytes > PIECE_BYTES:
             yield piece
             piece = []
             size_bytes = 0

@@ -7,7 +7,7 @@ from typing import Final
 from lakeshore.operations import connect
 
 ACTIONS: Final = {
-    "add": "set up a host, and add it to Jupyter's list of kernels",
+    "add": "add a host, or this Python environment, to Jupyter's list of kernels",
     "list": "list the kernels, with their state and their use of the disk",
     "stop": "interrupt a kernel's cells, save its variables, and free its memory and its GPU",
     "keep": "keep a kernel from being deleted when it has not run for 30 days",
@@ -18,6 +18,7 @@ ACTIONS: Final = {
     "restore": "bring back the variables from before a restart, a kept save, or another notebook's kernel",
 }
 OPTIONS: Final = connect.HELP | {
+    "host": "the host, as you would pass it to ssh; omit it for this machine, or with --slurm for its cluster",
     "name": "the name in Jupyter's list, for a second set of options on one host (default: the host)",
     "idle": "save and end a kernel that has been idle for this long (default: 1h, or 20m on SLURM)",
     "kernel": "the id of a kernel, or the path of its notebook",

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from lakeshore.kernel.host.thinning import joined, without_superseded
 from lakeshore.kernel.messages import Message
-from lakeshore.kernel.packets import Output, Recall, Recalled, Request, divided
+from lakeshore.kernel.packets import PIECE_BYTES, Output, Recall, Recalled, Request, divided
 from lakeshore.kernel.runs import latest_runs
 
 _OUTLINE: Final = ("run", "execute_input", "execute_reply", "status")
@@ -30,7 +30,7 @@ class Past(NamedTuple):
             chosen = [each for each in outline if each.message.parent_id in ids]
         else:
             missed = list(self._missed({id: recall.shown.get(id, 0) for id in ids}))
-            chosen = list(joined(without_superseded(missed), breaks=recall.breaks))
+            chosen = list(joined(without_superseded(missed), recall.breaks, PIECE_BYTES))
         return [*map(Recalled, divided(chosen)), Recalled([], self.unanswered, self.live_from)]
 
     def _missed(self, shown: dict[str, int]) -> Iterator[Output]:

@@ -50,7 +50,9 @@ def _is_replaced(message: Message, replaced: set[Hashable]) -> bool:
     return is_replaced
 
 
-def joined(outputs: Iterable[Output], breaks: Iterable[int] = ()) -> Iterator[Output]:
+def joined(
+    outputs: Iterable[Output], breaks: Iterable[int] = (), n_characters: int = _JOINED_CHARACTERS
+) -> Iterator[Output]:
     """Join consecutive texts of a stream. Jupyter Server discards output that has too many messages.
 
     Text up to a seq in `breaks` is not joined with later text.
@@ -72,7 +74,7 @@ def joined(outputs: Iterable[Output], breaks: Iterable[int] = ()) -> Iterator[Ou
         for output in run:
             content = output.message.content
             text += content["text"]
-            if output is run[-1] or len(text) > _JOINED_CHARACTERS:
+            if output is run[-1] or len(text) > n_characters:
                 yield Output(output.message.replacing("content", content | {"text": text}), output.seq)
                 text = ""
 

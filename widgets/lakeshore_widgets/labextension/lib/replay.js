@@ -9,7 +9,7 @@ import { newMessage, runOf, seqOf } from "./relay.js";
 import { OUTPUT_TYPES } from "./shown.js";
 
 const REPLAYED_TYPES = [...OUTPUT_TYPES, "update_display_data", "clear_output", "execute_reply"];
-const LONGEST_BLOCK_MS = 300;
+const LONGEST_BLOCK_MS = 1000;
 
 export class Replay {
   /** @type {Map<string, {run: Run, after: number}>} */
@@ -34,15 +34,17 @@ export class Replay {
     const { model, outputArea } = cell;
     const outputs = kept ? model.outputs.toJSON() : [];
     const isTrusted = model.trusted || !kept;
-    const earlier = outputArea.future;
-    earlier?.dispose(); // it may have the same id
-    model.sharedModel.transact(() => model.clearExecution(), false);
+    outputArea.future?.dispose(); // it may have the same id
+    // Clearing even an empty cell makes the browser lay the page out again.
+    if (model.outputs.length || model.executionCount) {
+      model.sharedModel.transact(() => model.clearExecution(), false);
+    }
     model.trusted = isTrusted;
     const future = this.relay.send({ action: "adopt" }, run.id);
     outputArea.future = future;
     const shownRun = this.shown.add(run.id, model.id);
     this.#adopted.set(run.id, { run, after: kept?.seq ?? -Infinity });
-    setRunning(cell, true);
+    if (run.status === "open") setRunning(cell, true);
     if (sourceOf(cell) !== run.code) Reflect.set(model, "isDirty", true);
 
     let count = run.count;
