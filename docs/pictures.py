@@ -41,11 +41,11 @@ sweep = [train(lr, width) for lr in (0.001, 0.003, 0.01, 0.03) for width in (16,
 REOPENED = (
     "import random, time\n\nweight = 0.0",
     """\
-for epoch in range(1, 121):
+for epoch in range(1, 11):
     error = weight - random.gauss(3.0, 0.1)
-    weight -= 0.04 * error
-    time.sleep(1)
-    print(f"epoch {epoch}/120  loss={error**2:.3f}  val_loss={(weight - 3) ** 2:.3f}", end="\\r")""",
+    weight -= 0.3 * error
+    time.sleep(8)
+    print(f"epoch {epoch}/10  loss={error**2:.3f}  val_loss={(weight - 3) ** 2:.3f}")""",
     "round(weight, 1)",
 )
 HOLD = """output => {
@@ -105,8 +105,9 @@ def take_reopened(browser: Browser, root: Path, home: Path) -> None:
             jupyter.quit()
             jupyter.start()
             tab = jupyter.open(path)
-            tab.page.set_viewport_size({"width": 1400, "height": 680})
-            expect(tab.output(1)).to_contain_text(re.compile(r"epoch 7\d"))
+            tab.page.set_viewport_size({"width": 1150, "height": 810})
+            expect(tab.output(1)).to_contain_text("epoch 6")
+            expect(tab.output(1)).to_contain_text("6 of 10")
             tab.page.locator(".jp-NotebookPanel").screenshot(path=DOCS / "reopened.png")
 
 

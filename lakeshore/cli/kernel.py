@@ -46,7 +46,7 @@ kernel_app = typer.Typer(
 
 @kernel_app.command("add", help=_HELP["add"])
 def _add(
-    host: connect.Host = None,
+    host: Annotated[str | None, Argument(metavar="HOST", help=_HELP["host"])] = None,
     name: Annotated[str | None, Option("--name", metavar="NAME", help=_HELP["name"])] = None,
     queue: connect.Queue = "gpu",
     python: connect.Python = None,

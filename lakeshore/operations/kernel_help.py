@@ -18,7 +18,7 @@ ACTIONS: Final = {
     "restore": "bring back the variables from before a restart, a kept save, or another notebook's kernel",
 }
 OPTIONS: Final = connect.HELP | {
-    "host": "the host, as you would pass it to ssh; omit it for this machine, or with --slurm for its cluster",
+    "host": "the host, as you would pass it to ssh; omit it for this machine or its SLURM cluster",
     "name": "the name in Jupyter's list, for a second set of options on one host (default: the host)",
     "idle": "save and end a kernel that has been idle for this long (default: 1h, or 20m on SLURM)",
     "kernel": "the id of a kernel, or the path of its notebook",

@@ -184,7 +184,7 @@ def test_unsaved_cells_and_prompts_return(jupyter):
     printed, result = comparable(tab.save())[1][-1]
     assert printed.text == "One? a\nKey? ········\nTwo? b\nThree? c\n"
     assert result.data["text/plain"] == "('a', 7, 'b', 'c')"
-    assert not any(b"hunter2" in each.read_bytes() for each in jupyter.home.glob("*/kernels/*/journal"))
+    assert not any(b"One? a" in each.read_bytes() for each in jupyter.home.glob("*/kernels/*/journal"))
 
 
 def test_what_another_program_has_written_stays(jupyter):

@@ -55,5 +55,7 @@ class Journal:
 
 
 def _is_stored(output: Output) -> bool:
-    """Only code causes output that is worth a place on disk. A widget's echo may contain a password."""
+    """Only code causes output that is worth a place on disk. What the user types may be a password."""
+    if output.message.channel == NOTES and output.message.kind == "stream":
+        return False
     return output.message.read("parent").get("msg_type") == "execute_request"

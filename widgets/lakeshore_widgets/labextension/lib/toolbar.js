@@ -7,8 +7,11 @@ import { lumino } from "./shared.js";
 
 const POLL_MS = 1000;
 const MOST_UNANSWERED = 5;
-const STYLE =
-  "align-items: center; gap: 5px; padding: 0 8px; white-space: pre; font-size: var(--jp-ui-font-size1)";
+// Only the verdict takes room. The rest lies over the toolbar's spacer, so it never displaces the kernel's name.
+const ITEM_STYLE = `position: relative; overflow: visible; align-items: center; min-width: 8.5em;
+  white-space: pre; font-size: var(--jp-ui-font-size1)`;
+const FACTS_STYLE = "position: absolute; right: 100%; overflow: hidden; text-overflow: ellipsis";
+const DOT_STYLE = "width: 8px; height: 8px; margin-right: 5px; border-radius: 50%";
 
 /** @typedef {{text: string, details: string[], isWarning?: boolean}} Part */
 
@@ -20,12 +23,13 @@ const STYLE =
  */
 export function showState(panel, relay, onSwitch) {
   const item = new lumino.Widget();
-  const dot = item.node.appendChild(document.createElement("span"));
-  const label = item.node.appendChild(document.createElement("span"));
-  dot.ariaHidden = "true";
-  dot.textContent = "●";
   item.addClass("lakeshore-state");
-  item.node.style.cssText = STYLE;
+  item.node.style.cssText = ITEM_STYLE;
+  const [facts, dot, verdict] = [FACTS_STYLE, DOT_STYLE, ""].map((style) => {
+    const span = item.node.appendChild(document.createElement("span"));
+    span.style.cssText = style;
+    return span;
+  });
   /** @type {State | undefined} */
   let state;
   /** @type {{dispose(): void} | undefined} */
@@ -35,11 +39,14 @@ export function showState(panel, relay, onSwitch) {
 
   /** @param {State} next */
   function draw(next) {
-    const parts = [hostPart(next), ...(next.saving ? [savePart(next.saving)] : []), closingPart(next)];
-    const text = parts.map((part) => part.text).join(" · ");
-    if (label.textContent !== text) label.textContent = text;
+    const known = next.saving ? [hostPart(next), savePart(next.saving)] : [hostPart(next)];
+    const closing = closingPart(next);
+    const parts = [...known, closing];
+    facts.style.maxWidth = `${panel.toolbar.node.querySelector(".jp-Toolbar-spacer")?.clientWidth ?? 0}px`;
+    facts.textContent = known.map((part) => `${part.text} · `).join("");
+    verdict.textContent = closing.text;
     item.node.title = parts.flatMap((part) => part.details).join("\n");
-    dot.style.color = `var(--jp-${parts.some((part) => part.isWarning) ? "warn" : "success"}-color1)`;
+    dot.style.background = `var(--jp-${parts.some((part) => part.isWarning) ? "warn" : "success"}-color1)`;
     isInserted ||=
       panel.toolbar.insertAfter("spacer", "lakeshore", item) || panel.toolbar.addItem("lakeshore", item);
   }
@@ -66,7 +73,9 @@ export function showState(panel, relay, onSwitch) {
   const timer = setInterval(poll, POLL_MS);
   relay.kernel.anyMessage.connect((_, { msg }) => {
     const isCell = msg.header.msg_type === "execute_request" && msg.metadata.cellId;
-    if (state && isCell) draw({ ...state, is_sending: true });
+    if (!state || state.is_sending || !isCell) return;
+    state.is_sending = true;
+    draw(state);
   }, item);
   for (const owner of [panel, relay.kernel]) owner.disposed.connect(() => item.dispose(), item);
   item.disposed.connect(() => clearInterval(timer));
