@@ -21,7 +21,7 @@ class Run:
     ----------
     page : str
         The session of the client that has sent it.
-    number, generation : int
+    number, behind, generation : int
         See `Request`.
     file_time : float or None
         When the notebook's file had last been written. While that stays, the run is newer than the file.
@@ -36,6 +36,7 @@ class Run:
     cell: str | None
     code: str
     number: int
+    behind: int
     generation: int
     file_time: float | None
     is_of_notebook: bool
@@ -55,6 +56,7 @@ class Run:
             cell=cell if isinstance(cell, str) else None,
             code=message.content["code"],
             number=request.number,
+            behind=request.behind,
             generation=request.generation,
             file_time=metadata.get(FILE_TIME),
             is_of_notebook="deletedCells" in metadata,

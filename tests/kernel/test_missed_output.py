@@ -15,16 +15,18 @@ def test_the_next_cell_names_what_a_page_has_missed(notebook, folder):
     nb = notebook()
     nb.ok("lr = 0.1")
     nb.document.cells[0].execution_count = 1
+    nb.run("typo")
+    del nb.document.cells[1]
     nb.send("model = None")
     nb.send("1 / 0")
     nb.wait(nb.send("model = 'trained'"))
     nb.reload()
     text = nb.run("model").text
     assert (
-        "[2] `model = None` finished\n  [3] `1 / 0` failed with ZeroDivisionError: division by zero" in text
+        "[3] `model = None` finished\n  [4] `1 / 0` failed with ZeroDivisionError: division by zero" in text
     )
     assert "%lakeshore kernel output" in text
-    assert "lr = 0.1" not in text
+    assert "lr = 0.1" not in text and "typo" not in text
     assert nb.run("pass").text == ""
 
     nb.send(f"{GATE}\nraise MemoryError('too large')")

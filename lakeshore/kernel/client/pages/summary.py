@@ -85,12 +85,18 @@ def _not_in_file(runs: list[Run], path: str) -> list[Run]:
             has_error = any(each["output_type"] == "error" for each in cell.get("outputs", ()))
             ends.add(("".join(cell["source"]), cell.get("execution_count"), has_error))
     written_at = file_time(path)
+    sources = {source for source, _, _ in ends}
+    seen_before = {run.page: run.behind for run in runs}
 
     def is_saved(run: Run) -> bool:
         has_end = (run.code, run.count, run.status == "error") in ends
         return has_end and run.status in ("ok", "error") and run.file_time != written_at
 
-    missed = [run for run in runs if not is_saved(run)]
+    def is_history(run: Run) -> bool:
+        """Return whether the user has seen its end, and has since edited or deleted its cell."""
+        return run.number < seen_before[run.page] and run.code not in sources
+
+    missed = [run for run in runs if not (is_saved(run) or is_history(run))]
     return [] if all(run.status == "aborted" for run in missed) else missed
 
 

@@ -60,13 +60,24 @@ export class Follower {
   }
 
   /** @param {Message} message */
-  #noteTraffic({ header, metadata, content }) {
+  #noteTraffic(message) {
+    const { header, metadata, content } = message;
+    const unplaced = this.#unplaced.get(runOf(message));
+    if (unplaced && header.msg_type === "error") {
+      const notices = this.#newNotices();
+      notices.note({ ...unplaced, error: content.ename }, undefined, "mention");
+      notices.show();
+    }
     if (header.msg_type === "execute_request" && metadata.cellId)
       this.shown.add(header.msg_id, metadata.cellId);
     if (header.msg_type === "comm_msg" && content.data?.method === "update_states") {
       this.#widgetStates = content.data.states;
       this.#widgets?.correct(this.#widgetStates);
     }
+  }
+
+  #newNotices() {
+    return new Notices(this.app, this.panel, (ids) => this.recall(ids));
   }
 
   #watchDocument() {
@@ -148,7 +159,7 @@ export class Follower {
       ...complete.map((run) => [run.id, Number.MAX_SAFE_INTEGER]),
       ...chosen.map((id) => [id, 0]),
     ];
-    const notices = new Notices(this.app, this.panel, (ids) => this.recall(ids));
+    const notices = this.#newNotices();
     this.#recalling?.dispose();
     this.#recalling = relay.recall(Object.fromEntries(shown), gap, async (missed) => {
       try {
