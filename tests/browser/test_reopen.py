@@ -177,6 +177,8 @@ def test_unsaved_cells_and_prompts_return(jupyter):
     expect(tab.item).to_contain_text("waiting for input")
     expect(tab.notification("the unsaved code of 2 cells was restored")).to_be_visible()
     answer(tab, "Two?", "b")
+    tab.save()
+    tab.page.evaluate(f"{PANEL}.context.revert()")
     answer(tab, "Three?", "c")
     expect(tab.prompts).to_have_text(["[2]:", "[4]:"])
     expect(tab.output(0)).to_have_text("accuracy 0.97")

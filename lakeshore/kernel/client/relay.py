@@ -177,12 +177,16 @@ class Relay:
             busy = f", which has {n_cells} {plural(n_cells, 'cell')} to finish first" if n_cells else ""
             self._front.say(_REATTACHED.format(busy=busy), cell)
             self.binding.line.order("greet")
-        elif not record.sources and self._notebook and (other := self._earlier(self._notebook.may_own)):
-            self._front.say(
-                f"lakeshore: this kernel is empty. To use the earlier kernel of a notebook named "
-                f"{Path(other.notebook or '').name} instead, run `%lakeshore kernel restore {other.id}`.",
-                cell,
-            )
+        elif not record.sources and self._notebook:
+            others = filter(self._notebook.may_own, records_of(self._site.spec))
+            if other := next(others, None):
+                first = "close it where it is open, and " if other.is_attached else ""
+                self._front.say(
+                    f"lakeshore: this kernel is empty. To use the earlier kernel of a notebook named "
+                    f"{Path(other.notebook or '').name} instead, {first}run "
+                    f"`%lakeshore kernel restore {other.id}`.",
+                    cell,
+                )
 
     # Messages
 

@@ -46,6 +46,7 @@ export class Follower {
     const { panel, shown } = this;
     if (!this.#relay) this.#watchDocument();
     this.#relay = relay;
+    shown.seq = 0; // another kernel has another journal
     for (const cell of codeCells(panel.content)) {
       const future = cell.outputArea.future;
       if (future && !future.isDisposed) this.#noteTraffic(future.msg); // it was sent while the kernel started
@@ -87,11 +88,20 @@ export class Follower {
       if (state === "started") this.#beginSave();
       if (state === "completed") this.#endSave();
     }, panel);
-    panel.content.model?.cells.changed.connect((_, { type }) => {
-      // A moved cell is removed and then added.
-      if (type === "remove") queueMicrotask(() => panel.isDisposed || this.#discard((run) => !run.cell));
-    }, panel);
+    // Wait for the whole change, since a moved cell is removed and then added.
+    panel.content.model?.cells.changed.connect(() => setTimeout(() => this.#noteCells()), panel);
     panel.disposed.connect(() => model.dirty && this.#discard((run) => run.isFinished));
+  }
+
+  /** React to cells that were deleted, moved, or reloaded from the file. */
+  #noteCells() {
+    if (this.panel.isDisposed) return;
+    const isReloaded = !this.panel.context.model.dirty;
+    this.#discard((run) => !run.cell || (isReloaded && !run.isAttached));
+    const running = [...this.shown.runs.values()].filter((run) => !run.isFinished && run.gap === null);
+    const detached = running.filter((run) => run.cell && !run.isAttached);
+    for (const run of detached) run.gap = this.shown.seq;
+    if (detached.length) this.recall();
   }
 
   #beginSave() {
@@ -154,7 +164,7 @@ export class Follower {
     if (!relay?.isConnected) return;
     const { runs } = this.shown;
     const complete = [...runs.values()].filter((run) => run.gap === null);
-    const gap = [...runs.values()].find((run) => run.gap !== null)?.gap ?? 0;
+    const gap = Math.max(0, ...[...runs.values()].map((run) => run.gap ?? 0));
     const shown = [
       ...complete.map((run) => [run.id, Number.MAX_SAFE_INTEGER]),
       ...chosen.map((id) => [id, 0]),
@@ -203,8 +213,12 @@ export class Follower {
    */
   #judge({ run, cell, saved, messages }) {
     const shown = this.shown.runs.get(run.id);
-    if (shown) return shown.gap !== null && shown.isAttached ? "replay" : "leave";
-    return this.#unplaced.has(run.id) ? "leave" : this.file.judge(run, cell, saved, messages);
+    if (this.#unplaced.has(run.id)) return "leave";
+    if (!shown) return this.file.judge(run, cell, saved, messages);
+    if (shown.gap === null) return "leave";
+    if (shown.isAttached) return "replay";
+    if (!cell || cell.outputArea.future) return "leave";
+    return cell.model.executionCount === null ? "replay" : "ask";
   }
 
   /**
