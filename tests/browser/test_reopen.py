@@ -11,6 +11,7 @@ from playwright.sync_api import expect
 from waiting import wait_until
 
 from lakeshore.kernel.client.specs import Spec
+from tests.browser.conftest import LONG
 from tests.browser.reopening import PANEL, Jupyter, comparable, gate
 from tests.kernel.conftest import lab_machine  # noqa: F401
 
@@ -246,6 +247,25 @@ def test_a_file_without_ids_and_a_connection_that_breaks(jupyter):
     tab.cell("pass")
     (printed,), (last,), *_ = [outputs for *_, outputs in comparable(tab.save())]
     assert printed.text.split() == [str(n + 1) for n in range(int(last.data["text/plain"]))]
+
+
+@pytest.mark.skipif(not LONG, reason="it sends 68 MB to two pages; set LONG_TESTS=1")
+def test_saved_output_stays_if_the_kernel_has_dropped_it(jupyter):
+    path = jupyter.write(
+        "large",
+        f"{IMPORTS}for n in range(18):\n"
+        "    display({'text/plain': f'part {n};', 'text/x-data': 'x' * 4_000_000 * (n != 2)}, raw=True)\n"
+        "    if n == 2: input('More?')",
+    )
+    tab = jupyter.open(path)
+    tab.run_all()
+    expect(tab.output(0)).to_contain_text("part 2;")
+    tab.save()
+    answer(jupyter.open(path), "More?", "yes")
+    expect(tab.prompts).to_have_text(["[1]:"])
+    expect(tab.page.locator(".jp-Stdin")).to_have_count(0)
+    pattern = r"part 0;.*part 1;.*part 2;.*some output is missing here.*part 17;"
+    expect(tab.reload().output(0)).to_contain_text(re.compile(pattern, re.DOTALL))
 
 
 def test_a_jupyterlab_without_the_private_method_keeps_its_cells_and_gets_a_summary(jupyter):

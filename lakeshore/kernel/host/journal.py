@@ -55,7 +55,19 @@ class Journal:
 
 
 def _is_stored(output: Output) -> bool:
-    """Only code causes output that is worth a place on disk. What the user types may be a password."""
-    if output.message.channel == NOTES and output.message.kind == "stream":
-        return False
-    return output.message.read("parent").get("msg_type") == "execute_request"
+    """Keep what cells and widgets show. Text that the user types into either may be a password."""
+    message = output.message
+    if message.channel == NOTES:
+        return message.kind != "stream"
+    cause = message.read("parent").get("msg_type")
+    if cause != "comm_msg":
+        return cause == "execute_request"
+    match message.kind, message.content.get("data"):
+        case "comm_msg", {"state": dict(state), "buffer_paths": []}:
+            return all(name == "msg_id" or _is_numeric(value) for name, value in state.items())
+    return message.kind in ("stream", "display_data", "error", "clear_output")
+
+
+def _is_numeric(value: object) -> bool:
+    """Return whether a value is like that of a slider, a checkbox or a selection."""
+    return all(map(_is_numeric, value)) if isinstance(value, list) else isinstance(value, int | float)

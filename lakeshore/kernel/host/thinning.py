@@ -92,9 +92,10 @@ def within(outputs: list[Output], limit_bytes: int) -> list[Output]:
     by_seq = {output.seq: output for output in outputs}
     for parent, own in bulk.items():
         if sizes[parent] > share:
-            first, *rest = own[_n_within(own, share // 4) : len(own) - _n_within(own[::-1], share * 3 // 4)]
+            *rest, last = own[_n_within(own, share // 4) : len(own) - _n_within(own[::-1], share * 3 // 4)]
             mark = Message.new("iopub", "stream", name="stderr", text=_OMITTED)
-            by_seq[first.seq] = Output(mark.replacing("parent", first.message.read("parent")), first.seq)
+            # At the end of the gap, the mark reaches everybody who has missed a part of it.
+            by_seq[last.seq] = Output(mark.replacing("parent", last.message.read("parent")), last.seq)
             for output in rest:
                 del by_seq[output.seq]
     kept = list(by_seq.values())

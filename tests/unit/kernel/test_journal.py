@@ -65,6 +65,22 @@ def test_a_talkative_cell_loses_its_middle_and_other_cells_nothing(journal):
     assert "output is missing" in during
 
 
+def test_a_reader_that_has_left_within_the_gap_learns_of_it(journal):
+    add = start_cell(journal, "train()")
+    outputs = [add("stream", name="stdout", text="x" * (LIMIT // 20)) for _ in range(20)]
+    assert "output is missing" in journal.after(outputs[8].seq)[0].message.content["text"]
+
+
+def test_a_moved_slider_and_its_output_are_stored_but_typed_text_is_not(journal, tmp_path):
+    change = Message.new("shell", "comm_msg")
+    for state in ({"value": [3, 4.5]}, {"value": "hunter2"}, {"value": ["hunter2"]}):
+        data = update(**state) | {"method": "echo_update"}
+        journal.add(Message.new("iopub", "comm_msg", change, comm_id="w", data=data))
+    journal.add(Message.new("iopub", "stream", change, name="stdout", text="9"))
+    moved, printed = [each.message.content for each in Journal(tmp_path / "journal").outputs]
+    assert (moved["data"]["state"], printed["text"]) == ({"value": [3, 4.5]}, "9")
+
+
 def test_an_output_above_the_limit_is_named(journal):
     start_cell(journal, "video")("display_data", data={"text/plain": "x" * 2 * LIMIT}, metadata={})
     assert "output is missing" in texts(journal)[0]

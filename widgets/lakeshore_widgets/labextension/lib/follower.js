@@ -63,6 +63,8 @@ export class Follower {
   /** @param {Message} message */
   #noteTraffic(message) {
     const { header, metadata, content } = message;
+    if (header.msg_type === "input_request" || header.msg_type === "execute_reply")
+      this.#removePrompts(runOf(message));
     const unplaced = this.#unplaced.get(runOf(message));
     if (unplaced && header.msg_type === "error") {
       const notices = this.#newNotices();
@@ -74,6 +76,18 @@ export class Follower {
     if (header.msg_type === "comm_msg" && content.data?.method === "update_states") {
       this.#widgetStates = content.data.states;
       this.#widgets?.correct(this.#widgetStates);
+    }
+  }
+
+  /**
+   * Remove the prompts that another page has answered, which would keep this one from running cells.
+   * @param {string} run
+   */
+  #removePrompts(run) {
+    const outputs = this.shown.runs.get(run)?.cell?.outputArea.widgets ?? [];
+    for (const prompt of outputs.filter((each) => each.hasClass("jp-OutputArea-stdin-item"))) {
+      prompt.dispose();
+      this.#relay?.kernel.removeInputGuard();
     }
   }
 
@@ -137,14 +151,7 @@ export class Follower {
     const cells = {};
     for (const run of [...this.shown.runs.values()].filter(isUnwanted)) {
       if (run.savedSeq !== null || this.#saving[run.cellId]?.run === run.id) continue;
-      cells[run.cellId] = {
-        run: run.id,
-        seq: 0,
-        is_finished: false,
-        is_discarded: true,
-        file_time: null,
-        displays: [],
-      };
+      cells[run.cellId] = { ...this.shown.describe(run), is_finished: false, is_discarded: true };
     }
     this.#report(cells);
   }

@@ -2,6 +2,7 @@
 /** @import { CodeCell, ICodeCellModel } from "@jupyterlab/cells" */
 /** @import { NotebookPanel } from "@jupyterlab/notebook" */
 /** @import { Message, Run, SavedCell } from "./protocol" */
+import { seqOf } from "./relay.js";
 import { codeCells } from "./shown.js";
 
 /**
@@ -52,8 +53,10 @@ export class LoadedFile {
   judge(run, cell, saved, messages) {
     const isNewer = this.hasTime(run.file_time) && !saved?.is_discarded;
     if (!cell) {
-      if (saved?.is_finished || saved?.is_discarded || this.#cells.has(run.cell ?? "")) return "leave";
-      return isNewer && run.is_of_notebook ? "restore" : "mention";
+      const end = messages.find((message) => message.content.execution_state === "idle");
+      if (saved && (saved.is_finished || (end && seqOf(end) <= saved.seq))) return "leave";
+      const isUnsaved = isNewer && run.is_of_notebook && !this.#cells.has(run.cell ?? "");
+      return isUnsaved ? "restore" : "mention";
     }
     const loaded = this.#cells.get(cell.model.id);
     const { executionCount: count, outputs } = cell.model;

@@ -52,36 +52,17 @@ export class Replay {
       if (message.header.msg_type === "execute_input") count = message.content.execution_count;
       return true;
     });
-    const showPrompt = future.onStdin;
-    future.onStdin = (message) => {
-      this.#removePrompts(cell);
-      return showPrompt(message);
-    };
     const finish = () => {
       const present = shownRun.cell;
       if (!present || (present.outputArea.future ?? future) !== future) return;
       present.model.sharedModel.transact(() => (present.model.executionCount = count), false);
       setRunning(present, false);
-      this.#removePrompts(present);
     };
     future.done.catch(() => (count = null)).then(finish);
 
     for (const [index, output] of outputs.entries()) {
       const transient = { display_id: kept?.displays.find((display) => display[1] === index)?.[0] };
       await this.relay.inject(newMessage(output.output_type, { ...output, transient }, run.id));
-    }
-  }
-
-  /**
-   * Remove the prompts that another page has answered.
-   * @param {CodeCell} cell
-   */
-  #removePrompts(cell) {
-    for (const prompt of cell.outputArea.widgets.filter((each) =>
-      each.hasClass("jp-OutputArea-stdin-item"),
-    )) {
-      prompt.dispose();
-      this.relay.kernel.removeInputGuard();
     }
   }
 
