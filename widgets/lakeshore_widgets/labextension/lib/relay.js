@@ -3,6 +3,7 @@
 /** @import { Ending, Message, Missed, Piece, Request } from "./protocol" */
 
 export const KIND = "lakeshore_page_1";
+const MOST_HURRIED_MS = 3000;
 const decoder = new TextDecoder();
 
 /** @param {Message} message */
@@ -56,6 +57,7 @@ export class Relay {
       const part = message.metadata[KIND];
       if (!part) return;
       if ("index" in part) {
+        if (pieces.length === 0) deferIdleWork(() => future.isDisposed);
         pieces.push(unpack(part, message.buffers?.[0] ?? new ArrayBuffer(0)));
         return;
       }
@@ -74,6 +76,21 @@ export class Relay {
     const header = { ...message.header, session: this.#session };
     await this.kernel._handleMessage?.({ ...message, header }).catch(console.warn);
   }
+}
+
+/**
+ * Keep the page from becoming idle for a moment. JupyterLab would build a cell that is off the screen whenever
+ * the socket has no data ready, which makes a large answer arrive several times more slowly.
+ * @param {() => boolean} isDone
+ */
+function deferIdleWork(isDone) {
+  const deadline = performance.now() + MOST_HURRIED_MS;
+  const { port1, port2 } = new MessageChannel();
+  port1.onmessage = () => {
+    if (isDone() || performance.now() > deadline) port1.close();
+    else port2.postMessage(null);
+  };
+  port2.postMessage(null);
 }
 
 /**
