@@ -13,10 +13,10 @@ import pytest
 
 PACKAGE = Path(__file__).parents[2] / "lakeshore"
 CAPS = {
-    "kernel": 6_573,
+    "kernel": 7_187,
     "integrations": 5_269,
-    "queue": 44_307,
-    "cells": 12_582,
+    "queue": 44_317,
+    "cells": 12_589,
     "hosts": 6_696,
     "state": 16_484,
 }

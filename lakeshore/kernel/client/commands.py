@@ -224,11 +224,11 @@ def keep(record: KernelRecord | None, *, is_for_all: bool, undoes: bool) -> str:
 
 def remove(target: str) -> str:
     """Delete a kernelspec or a kernel, and return a sentence that says so."""
-    if target == specs.LOCAL and target not in (each.name for each in specs.installed()):
+    known = specs.installed()
+    if target == specs.LOCAL and target not in (each.name for each in known):
         raise ValueError(
             "the kernelspec lakeshore is a part of the package. Pass a host, or the id of a kernel."
         )
-    known = specs.installed()
     named = [each for each in known if each.name in (target, specs.name_for(target))]
     named = named or [each for each in known if each.host == target]
     for spec in named:
