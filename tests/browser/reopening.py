@@ -52,6 +52,8 @@ class Tab(Front):
 
     def save(self):
         self.page.evaluate(f"{PANEL}.context.save()")
+        # The relay has the extension's report of the save when it answers a later request.
+        self.page.evaluate(f"{PANEL}.sessionContext.session.kernel.requestKernelInfo()")
         return json.loads((self.root / self.name).read_text())
 
     def notification(self, text):

@@ -187,6 +187,13 @@ def test_unsaved_cells_and_prompts_return(jupyter):
     printed, result = comparable(tab.save())[1][-1]
     assert printed.text == "One? a\nKey? ········\nTwo? b\nThree? c\n"
     assert result.data["text/plain"] == "('a', 7, 'b', 'c')"
+
+    tab.edit(0, "print('discarded')")
+    tab.run(0)
+    tab.page.evaluate(f"{PANEL}.context.revert()")
+    tab.execute("pass")
+    expect(tab.reload().notification("other output for 1 cell")).to_be_visible()
+    assert tab.sources()[0] == "print('accuracy 0.97')"
     assert not any(b"One? a" in each.read_bytes() for each in jupyter.home.glob("*/kernels/*/journal"))
 
 

@@ -78,7 +78,7 @@ NAMES_A_LIBRARY = {
 """The only files outside `integrations` whose code names a user's library."""
 ORDINARY_WORDS = {"requests", "accelerate", "datasets", "rich", "transformers"}
 LIBRARY = sorted((ROOT / "lakeshore").rglob("*.py"))
-WIDGETS = sorted((ROOT / "widgets").rglob("*.py"))
+WIDGETS = sorted((ROOT / "widgets" / "lakeshore_widgets").rglob("*.py"))
 
 
 def name(path: Path) -> str:

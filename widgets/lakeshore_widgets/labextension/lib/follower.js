@@ -103,7 +103,11 @@ export class Follower {
       if (state === "completed") this.#endSave();
     }, panel);
     // Wait for the whole change, since a moved cell is removed and then added.
-    panel.content.model?.cells.changed.connect(() => setTimeout(() => this.#noteCells()), panel);
+    let timer = 0;
+    panel.content.model?.cells.changed.connect(() => {
+      clearTimeout(timer);
+      timer = window.setTimeout(() => this.#noteCells());
+    }, panel);
     panel.disposed.connect(() => model.dirty && this.#discard((run) => run.isFinished));
   }
 
