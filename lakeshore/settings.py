@@ -18,6 +18,7 @@ T = TypeVar("T")
 MAX_BYTES: Final = 900_000_000
 """The maximum size of an envelope, result or frame, in bytes. It is just below SQLite's limit for a value."""
 _CACHE_BYTES: Final = 20 * 1024**3
+_HISTORY_BYTES: Final = 10 * 1024**3
 _LARGE_VARIABLE_BYTES: Final = 32 * 1024**2
 _SPACE_WAIT_SECONDS: Final = 86400.0
 RUNTIME_POLICIES: Final = ("strict", "minor", "off")
@@ -58,6 +59,10 @@ DESCRIPTIONS: Final = {
     "LAKESHORE_SNAPSHOT_EVERY": (
         "The time between the snapshots of a cell, such as `5min`. With `0`, the outermost loop is saved at "
         "every iteration. A kernel's value takes precedence over its worker's."
+    ),
+    "LAKESHORE_HISTORY_SIZE": (
+        "The disk space in which a durable kernel keeps earlier states for `%lakeshore undo`. The default is "
+        f"{_HISTORY_BYTES // 2**30} GiB."
     ),
     "LAKESHORE_NO_INOTIFY": "Set to `1` if the file system of a cell's directory does not support inotify.",
     "LAKESHORE_MAX_PAYLOAD": (
@@ -199,6 +204,13 @@ def snapshot_every() -> float | None:
         return _parsed("LAKESHORE_SNAPSHOT_EVERY", parse_duration, None)
     except ValueError as exc:
         raise ValueError(f"{str(exc).rstrip('.')}. To take no snapshots, pass --no-resume") from None
+
+
+def history_bytes() -> int:
+    """Return LAKESHORE_HISTORY_SIZE in bytes. Raise `ValueError` if it is invalid."""
+    if _text("LAKESHORE_HISTORY_SIZE") == "0":
+        return 0
+    return _parsed("LAKESHORE_HISTORY_SIZE", parse_size, _HISTORY_BYTES)
 
 
 def uses_inotify() -> bool:

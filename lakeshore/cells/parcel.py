@@ -397,6 +397,8 @@ class Packer:
                 self._table.add(obj)
                 type_names.append(type(obj).__name__)
         shape = blake3(" ".join(type_names).encode()).digest(8)
+        if pickler.own_numbers:
+            parcel.renumbered[len(parcel.records)] = dict(enumerate(pickler.own_numbers))
         parcel.records.append(Record(name, [part.nbytes for part in parts], slots, shape))
         parcel.parts += parts
         self.references[name] = pickler.references

@@ -98,6 +98,8 @@ class VariablePickler(Pickler):
         The large containers that it pickles in one call, by `id`.
     references : list of int
         The numbers by which it has referred to objects of the table, in order.
+    own_numbers : dict
+        What a save has in place of those numbers, so that its bytes do not depend on other variables.
     """
 
     def __init__(
@@ -116,6 +118,7 @@ class VariablePickler(Pickler):
         self.left_behind: set[str] = set()
         self.bulks: dict[int, Bulk] = {}
         self.references: list[int] = []
+        self.own_numbers: dict[int, int] = {}
         self.root: object = None
         self._tried: dict[int, tuple[object, bool]] = {}
 
@@ -138,6 +141,8 @@ class VariablePickler(Pickler):
         if number is None:
             return self.bulks.get(key)
         self.references.append(number)
+        if self.table.is_for_save:
+            return self.own_numbers.setdefault(number, len(self.own_numbers))
         return number
 
     def reduction(self, obj: Any) -> Any:

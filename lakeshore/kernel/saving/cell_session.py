@@ -35,11 +35,11 @@ from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import chosen_interval
 from lakeshore.kernel.saving.features import GRADIENT_MODES
-from lakeshore.kernel.saving.head import SUFFIX, Save, heads
+from lakeshore.kernel.saving.head import CHECKPOINT, SUFFIX, Save, heads
 from lakeshore.kernel.saving.image import Image, Losses, facts_of, subject_of
+from lakeshore.kernel.saving.index import Damaged
 from lakeshore.kernel.saving.repeating import TRAINING, KernelFiles, attaches_to_job
 from lakeshore.kernel.saving.shell_state import RESULT
-from lakeshore.kernel.saving.store import CHECKPOINT, Damaged
 from lakeshore.operations.stored import SavingReport
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads

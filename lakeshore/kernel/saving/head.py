@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,7 +11,11 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
+from lakeshore.planes.blobs import sync
+
 SUFFIX: Final = ".save"
+CHECKPOINT: Final = ".checkpoint"
+"""The suffix of a head that has the state of a training call, but no variables."""
 
 
 class Save(NamedTuple):
@@ -42,7 +47,7 @@ class Head(NamedTuple):
 
 def encode(value: object) -> bytes:
     """Return a plain value with a checksum. Its strings need not be valid Unicode."""
-    return zlib.compress(msgpack.packb(value, unicode_errors="surrogatepass"), 0)
+    return zlib.compress(msgpack.packb(value, unicode_errors="surrogatepass"), 1)
 
 
 def decode(data: bytes) -> Any:
@@ -56,6 +61,20 @@ def heads(folder: Path, suffix: str = SUFFIX) -> Iterator[Head]:
         with contextlib.suppress(OSError, ValueError, TypeError, zlib.error):
             fields, index_name = decode(path.read_bytes())
             yield Head(path, Save(*fields), index_name)
+
+
+def write_head(folder: Path, save: Save, index_name: str, suffix: str = SUFFIX) -> Path:
+    """Make a save whose content is durable the newest one in a directory."""
+    serial = 1 + max((int(path.stem) for path in folder.glob("[0-9]*.*")), default=0)
+    path = folder / f"{serial:012}{suffix}"
+    draft = folder / "draft"
+    with draft.open("wb") as file:
+        file.write(encode([save, index_name]))
+        file.flush()
+        os.fsync(file)
+    draft.replace(path)
+    sync(folder)
+    return path
 
 
 def latest(folder: Path) -> Save | None:

@@ -39,12 +39,13 @@ from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_work
 from lakeshore.kernel.saving import background, kept, programs, scratch, unloaded, versions
 from lakeshore.kernel.saving.features import UNSAVED
 from lakeshore.kernel.saving.head import heads
+from lakeshore.kernel.saving.index import Damaged, Moment
 from lakeshore.kernel.saving.leftovers import Leftovers
 from lakeshore.kernel.saving.packing import Crashes, WholePacker, WholeTable
 from lakeshore.kernel.saving.process_state import ProcessFacts, ProcessState
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.kernel.saving.shell_state import RESULT, ShellState
-from lakeshore.kernel.saving.store import Damaged, Store
+from lakeshore.kernel.saving.store import Store
 from lakeshore.kernel.saving.unloaded import UNLOADED, Unloaded
 from lakeshore.wire.parcel_records import SHELL, Kind, Record, label_of
 from lakeshore.worker.children import gpu_use
@@ -141,6 +142,7 @@ class Image:
         self.namespace: dict[str, Any] = shell.user_ns
         self.note = note
         self.store = store
+        self.moment: Moment | None = None
         self.secrets = Secrets()
         session = cast("Session", self)
         self.shell_state = ShellState(session, shell, self.secrets)
@@ -251,7 +253,8 @@ class Image:
         record = Record(FACTS, [len(data)], [], b"")
         carried = unloaded.packed(self._still_unloaded())
         records = [*packed.parcel.records, *carried.records, record]
-        index_name = self.store.put(Parcel(records, [*packed.parcel.parts, *carried.parts, data]))
+        parts = [*packed.parcel.parts, *carried.parts, data]
+        index_name = self.store.put(Parcel(records, parts, packed.parcel.renumbered), self.moment)
         if packed.digests:
             # What is equal before and after the save had that value when the namespace was copied.
             values = packed.packer.originals

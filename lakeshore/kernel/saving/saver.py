@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -31,10 +32,12 @@ from lakeshore.kernel.saving.budget import Budget, chosen_interval
 from lakeshore.kernel.saving.cell_session import CellRunner, CellSession, Source
 from lakeshore.kernel.saving.features import GRADIENT_MODES
 from lakeshore.kernel.saving.head import Head, Save, heads
+from lakeshore.kernel.saving.history import RECOVERY_SAVES
 from lakeshore.kernel.saving.image import Image, check_gpu, facts_of
+from lakeshore.kernel.saving.index import Damaged
 from lakeshore.kernel.saving.programs import STILL_RUNNING
 from lakeshore.kernel.saving.repeating import objections
-from lakeshore.kernel.saving.store import Damaged, Store
+from lakeshore.kernel.saving.store import Store
 from lakeshore.operations.stored import SavingReport
 from lakeshore.patching import tolerating
 from lakeshore.tracking import accesses, native
@@ -79,6 +82,7 @@ class Saver:
         self._again_at = -math.inf
         self._watches = contextlib.ExitStack()  # they last as long as the process
         self._watch(shell)
+        self._store.watch_disk()
 
     def _watch(self, shell: Any) -> None:
         for watch in (recording(shell, is_kernel=True), reporting_looks(), native.reporting()):
@@ -132,7 +136,7 @@ class Saver:
         return self._image.missing(losses) | changed
 
     def _read(self, *, is_strict: bool) -> tuple[Head, Parcel, list[str]] | None:
-        for head in heads(self._store.folder):
+        for head in islice(heads(self._store.folder), RECOVERY_SAVES):
             with contextlib.suppress(Damaged):
                 parcel, damaged = self._store.read(head)
                 facts_of(parcel)

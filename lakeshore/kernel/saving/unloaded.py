@@ -25,15 +25,15 @@ class Unloaded(NamedTuple):
 
 def extracted(parcel: Parcel, names: set[str]) -> Unloaded:
     """Return the part of a parcel that some values need. The other records stay, to keep the numbering."""
-    found = Unloaded(set(), Parcel())
+    found = Unloaded(set(), Parcel(renumbered=parcel.renumbered))
     numbers: set[int] = set()
     end = 1 + sum(record.n_objects for record in parcel.records)  # the namespace has the first number
-    for record, parts in reversed(list(parcel.by_record())):
+    for place, (record, parts) in reversed(list(enumerate(parcel.by_record()))):
         start = end - record.n_objects
         is_needed = record.name in names or not numbers.isdisjoint(range(start, end))
         if is_needed and parts[0]:  # a damaged pickle is empty
             found.names.update({record.name} & names)
-            numbers.update(_references_in(parts[0]))
+            numbers.update(parcel.renumbered.get(place, {}).values() or _references_in(parts[0]))
         else:
             parts = [b""]
         found.parcel.records.insert(0, record._replace(sizes=list(map(len, parts))))
@@ -53,7 +53,9 @@ def packed(unloaded: list[Unloaded]) -> Parcel:
     """Return a parcel with the one value `UNLOADED`, without copying the data."""
     buffers: list[pickle.PickleBuffer] = []
     value = [
-        Unloaded(names, Parcel(parcel.records, list(map(pickle.PickleBuffer, parcel.parts))))
+        Unloaded(
+            names, Parcel(parcel.records, list(map(pickle.PickleBuffer, parcel.parts)), parcel.renumbered)
+        )
         for names, parcel in unloaded
     ]
     data = pickle.dumps(value, 5, buffer_callback=buffers.append)

@@ -1,0 +1,89 @@
+"""Choose the earlier saves that a kernel keeps for an undo."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from lakeshore import settings
+from lakeshore.kernel.saving.head import CHECKPOINT, Head, heads
+from lakeshore.kernel.saving.index import Damaged, Moment, content_of, index_of
+from lakeshore.planes.blobs import free_bytes
+from lakeshore.wire.content import size_of
+
+RECOVERY_SAVES: Final = 2
+"""The newest saves are kept in any case, since one of them may turn out to be damaged."""
+MOST_STATES: Final = 100
+_SPARE_BYTES: Final = 1 << 30
+_DISK_SHARE: Final = 0.25
+"""The part of the free space beyond `_SPARE_BYTES` that a history may take."""
+
+
+class State(NamedTuple):
+    """A save with the names of all its content. It has no `moment` if it was made within a cell."""
+
+    head: Head
+    moment: Moment | None
+    content: frozenset[str]
+    size_bytes: int
+
+
+def state_of(head: Head) -> State:
+    """Describe a save, or raise `Damaged`."""
+    index = index_of(head)
+    content = frozenset(map(sys.intern, [head.index_name, *index.pieces]))
+    return State(head, index.moment if head.save.line is None else None, content, index.size_bytes)
+
+
+class History:
+    """The saves in a directory. `size_bytes` is what the last choice needs beyond the saves for recovery."""
+
+    def __init__(self, saves: Path) -> None:
+        self._saves = saves
+        self._known: dict[str, State] = {}
+        self.size_bytes = 0
+
+    def states(self) -> list[State]:
+        """Return the readable saves, the newest first. Of several after one cell, the last one counts."""
+        found: dict[object, State] = {}
+        for head in heads(self._saves):
+            with contextlib.suppress(Damaged):
+                state = self._known.get(head.index_name) or state_of(head)
+                found.setdefault(state.moment or head.path, state._replace(head=head))
+        self._known = {state.head.index_name: state for state in found.values()}
+        return list(found.values())
+
+    def budget(self) -> float:
+        """Return how many bytes the history may take now."""
+        available = free_bytes(self._saves) + self.size_bytes - _SPARE_BYTES
+        with contextlib.suppress(ValueError):  # a mistyped size is no reason to delete anything
+            return max(0, min(settings.history_bytes(), _DISK_SHARE * available))
+        return max(0, _DISK_SHARE * available)
+
+    def choose(self, budget: float, n_saves: int = RECOVERY_SAVES) -> list[State]:
+        """Return the newest saves, and as many of the latest states before them as fit into a budget."""
+        states = self.states()
+        chosen = states[:n_saves]
+        needed = {name for state in chosen for name in state.content}
+        size_bytes = 0
+        for state in states[n_saves:MOST_STATES]:
+            more_bytes = sum(map(size_of, state.content - needed))
+            if state.moment is not None and size_bytes + more_bytes <= budget:
+                chosen.append(state)
+                needed |= state.content
+                size_bytes += more_bytes
+        self.size_bytes = size_bytes
+        return chosen
+
+
+def forget(saves: Path) -> None:
+    """Delete the history in a directory that no process writes to. The saves for a recovery stay."""
+    with contextlib.suppress(OSError, Damaged):
+        states = History(saves).states()
+        kept = [*states[:RECOVERY_SAVES], *map(state_of, heads(saves, CHECKPOINT))]
+        for state in states[RECOVERY_SAVES:]:
+            state.head.path.unlink()
+            for name in state.content.difference(*(each.content for each in kept)):
+                (content_of(saves).path / name).unlink(missing_ok=True)

@@ -1,0 +1,103 @@
+"""Cut a parcel into pieces, so that a change to one value leaves the pieces of the others alone."""
+
+from __future__ import annotations
+
+import functools
+import sysconfig
+import zlib
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
+from itertools import accumulate
+from typing import Any, Final
+
+from blake3 import blake3
+
+from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.pickling import passes
+from lakeshore.kernel.saving.index import Index, read_piece
+from lakeshore.planes.content.folder import ContentFolder
+from lakeshore.wire.content import size_of
+from lakeshore.wire.large import Source
+from lakeshore.wire.pieces import joined, source_of
+
+_PIECE_BYTES: Final = 8 << 20
+_RUN_BYTES: Final = 1 << 20
+"""The average size of a piece that consists of small parts."""
+_SMALL_BYTES: Final = 32 << 10
+"""Smaller values share pieces of about this size. Any other value has its own."""
+
+
+def index_for(parcel: Parcel, put: Callable[[Source], str]) -> Index:
+    """Pass each piece of a parcel to `put`, which returns its name."""
+    pieces: list[str] = []
+    digests = []
+    small: list[bytes] = []
+
+    def put_small() -> None:
+        if small:
+            pieces.append(put(Source.of(b"".join(small))))
+            small.clear()
+
+    for record, parts in parcel.by_record():
+        if record.size_bytes < _SMALL_BYTES:
+            identity = b"".join(parts)
+            small.append(identity)
+            if zlib.crc32(identity) % _SMALL_BYTES < record.size_bytes:
+                put_small()
+        else:
+            put_small()
+            names = list(map(put, _pieces_of(parts)))
+            pieces += names
+            identity = "".join(names).encode()
+        digests.append(blake3(identity).digest(16))
+    put_small()
+    references = [list(parcel.renumbered.get(place, {}).values()) for place in range(len(digests))]
+    return Index(parcel.records, pieces, digests, references, sysconfig.get_python_version())
+
+
+def _pieces_of(parts: list[Any]) -> Iterator[Source]:
+    """Cut as `lakeshore.wire.pieces.cut` does, but also within arrays, so that no step takes long."""
+    run: list[Source] = []
+    run_bytes = 0
+    for view in _segments_of(parts):
+        is_last = zlib.crc32(view[:4096], len(view)) % _RUN_BYTES < len(view)
+        if run and (len(view) >= _RUN_BYTES or run_bytes >= _PIECE_BYTES):
+            yield joined(run)
+            run, run_bytes = [], 0
+        run.append(Source.of(view))
+        run_bytes += len(view)
+        if is_last:
+            yield joined(run)
+            run, run_bytes = [], 0
+    if run:
+        yield joined(run)
+
+
+def _segments_of(parts: list[Any]) -> Iterator[memoryview]:
+    for part in parts:
+        passes.step()
+        for view in source_of(part) if part.nbytes else ():
+            for start in range(0, len(view), _PIECE_BYTES):
+                yield view[start : start + _PIECE_BYTES]
+
+
+class Reader:
+    """Reads consecutive pieces as if they were one file."""
+
+    def __init__(self, content: ContentFolder, names: list[str]) -> None:
+        self._names = names
+        self._starts = list(accumulate(map(size_of, names), initial=0))
+        self._read_piece = functools.lru_cache(1)(functools.partial(read_piece, content))
+
+    def read(self, start: int, size: int) -> bytearray:
+        """Return a range of bytes, or raise `Damaged`."""
+        data = bytearray(size)
+        empty = memoryview(data)
+        while empty:
+            place = bisect_right(self._starts, start) - 1
+            piece = memoryview(self._read_piece(self._names[place]))
+            wanted = piece[start - self._starts[place] :][: len(empty)]
+            empty[: len(wanted)] = wanted
+            empty = empty[len(wanted) :]
+            start += len(wanted)
+        return data
