@@ -4,6 +4,7 @@ import contextlib
 import io
 import json
 import os
+import re
 import time
 import uuid
 from dataclasses import dataclass, field
@@ -161,6 +162,12 @@ class Notebook:
         if self.manager.has_kernel:
             self.client.stop_channels()
             self.manager.shutdown_kernel(now=now)
+
+
+def restore_command(text):
+    """Return the command with which a hint offers other variables."""
+    (command,) = re.findall(r"%lakeshore kernel restore \w+(?=`)", text)
+    return command
 
 
 def processes_of(home):

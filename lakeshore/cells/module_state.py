@@ -179,6 +179,18 @@ def set_places(module: ModuleType, state: tuple[None, dict[str, Any], list[str],
     origin.outdated = {path: present.get(path, ABSENT) for path in left}
 
 
+def values_of(name: str) -> dict[str, Any]:
+    """Return the present value of each place of one of the user's modules."""
+    return {place.path: place.value for place in origin_of(name).places()}
+
+
+def put_back(name: str, values: dict[str, Any]) -> None:
+    """Return a module to an earlier result of `values_of`."""
+    present = values_of(name)
+    for path in values.keys() | present.keys():
+        _put(origin_of(name), path, present, values.get(path, ABSENT))
+
+
 def _may_change(module: ModuleType) -> bool:
     return is_own(module) and not rebuild.is_keeping_modules()  # a worker may have it as a package
 

@@ -12,6 +12,7 @@ _ROLES = {
     "dock": "host.dock",
     "visit": "host.visits",
     "depot": "files.depot",
+    "saves": "moving.endpoint",
     "process": "process.main",
 }
 

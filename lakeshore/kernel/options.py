@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -10,6 +11,10 @@ KEPT_SECONDS: Final = 30 * 86400.0
 """A kernel that has not run for this long is deleted. See `lakeshore.kernel.host.expiry`."""
 KEPT_PREFIX: Final = "kept-"
 """The start of the name of a save that could not be restored whole."""
+INCOMING: Final = 1
+"""In an order to restore, this stands for `KernelFolder.incoming` in place of the time of a kept save."""
+ORIGIN: Final = "origin"
+"""The file with the result of `origin_of`, in a directory of saves that have come from another kernel."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +49,14 @@ class KernelOptions:
     has_run: bool = False
 
 
+def origin_of(saves: Path) -> str:
+    """Return the id of the kernel in which the variables in a directory of saves were first made."""
+    try:
+        return (saves / ORIGIN).read_text()
+    except OSError:
+        return KernelFolder(saves.parent).path.name
+
+
 class KernelFolder:
     """The private directory of one kernel. On a cluster, all nodes share it.
 
@@ -60,6 +73,16 @@ class KernelFolder:
     def saves(self, generation: int) -> Path:
         """Return the directory of the variables that the kernel has had between two restarts."""
         return self.path / f"saves-{generation}"
+
+    @property
+    def incoming(self) -> Path:
+        """The directory of a save that is being copied from another kernel."""
+        return self.saves(0).with_name("incoming")
+
+    def saves_on_machine(self) -> Iterator[Path]:
+        """Yield the directories of saves of this kernel, and of all kernels beside it."""
+        for folder in map(KernelFolder, self.path.parent.glob("*/")):
+            yield from map(folder.saves, folder.generations())
 
     def generations(self) -> list[int]:
         """Return the generations that have a directory."""

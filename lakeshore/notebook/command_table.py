@@ -292,16 +292,23 @@ def _kernel(p: Parser) -> None:
     _connect(parsers["add"], texts)
     parsers["add"].add_argument("--name", metavar="NAME", help=texts["name"])
     parsers["remove"].add_argument("target", metavar="KERNEL|HOST", help=texts["target"])
-    for name in ("stop", "keep", "output", "export", "restore"):
+    for name in ("stop", "keep", "output", "export"):
         own = "this notebook's, when its cells have finished" if name == "stop" else "this notebook's"
         parsers[name].add_argument(
             "kernel", nargs="?", metavar="KERNEL", help=f"{texts['kernel']} (default: {own})"
         )
+    parsers["restore"].add_argument("kernel", nargs="?", metavar="CELL|KERNEL", help=texts["state"])
+    parsers["restore"].add_argument("--force", action="store_true", help=texts["accept_losses"])
     for flag in ("all", "undo"):
         parsers["keep"].add_argument(f"--{flag}", action="store_true", help=texts[flag])
     parsers["output"].add_argument("--last", type=positive_integer, metavar="N", help=texts["last"])
     parsers["fetch"].add_argument("paths", nargs="+", metavar="PATH", help=texts["paths"])
     parsers["export"].add_argument("--to", metavar="FILE", help=texts["to"])
+
+
+def _undo(p: Parser) -> None:
+    p.add_argument("--force", action="store_true", help=kernel_help.OPTIONS["accept_losses"])
+    p.set_defaults(action="undo")
 
 
 def _disconnect(p: Parser) -> None:
@@ -388,6 +395,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "connect": (_connect, "run jobs on another machine or a SLURM cluster, using ssh"),
     "disconnect": (_disconnect, "use this machine again; jobs on the other machine keep running"),
     "kernel": (_kernel, "add, list and stop durable kernels, and show the output that you have missed"),
+    "undo": (_undo, "bring back the variables from before the last cell of a durable kernel"),
     "worker": (_worker, "start, stop or show this kernel's workers"),
     "workers": (_workers, "list the active workers on all machines"),
     "open": (_no_arguments, "open the web page that shows queues, jobs and workers"),

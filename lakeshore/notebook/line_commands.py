@@ -402,6 +402,8 @@ class LineCommands:
         posix.require("the lakeshore kernel")  # Windows cannot import the commands
         hooks.kernel_command(options)
 
+    _undo = _kernel
+
     def _doctor(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
         from lakeshore.operations.doctor import examine
 

@@ -15,7 +15,8 @@ ACTIONS: Final = {
     "output": "show the stored output of a kernel's cells",
     "export": "write a copy of a kernel's notebook that has the stored output",
     "fetch": "download files that this notebook's kernel has left on its host",
-    "restore": "bring back the variables from before a restart, a kept save, or another notebook's kernel",
+    "history": "list the earlier states of this notebook's variables, with their cells",
+    "restore": "get the variables of an earlier cell, of another kernel, or from before a restart",
 }
 OPTIONS: Final = connect.HELP | {
     "host": "the host, as you would pass it to ssh; omit it for this machine or its SLURM cluster",
@@ -26,6 +27,9 @@ OPTIONS: Final = connect.HELP | {
     "all": "apply to all present and future kernels on the same machine",
     "undo": "withdraw an earlier request",
     "paths": "files, directories or patterns, relative to the notebook's directory",
+    "state": "the number of a cell in the history, the id of a kernel, the path of its notebook, or the name "
+    "of a kept save (default: the variables from before the last restart or change of kernel)",
+    "accept_losses": "go on even if that loses something which cannot be brought back",
     "last": "show only this many cells",
     "to": "the file to write (default: NOTEBOOK-output.ipynb)",
 }

@@ -13,7 +13,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
-from kernel_front import GATE, SECONDS, Seen, notebooks
+from kernel_front import GATE, SECONDS, Seen, notebooks, restore_command
 from kernel_uses import use_lakeshore
 from lab_machine import ROOT, SYSTEM_PYTHON
 from slurm_cluster import Cluster, needs_slurm
@@ -184,28 +184,23 @@ def test_scancel_saves_a_cell_and_repeats_a_script_that_it_has_killed(lab, on_cl
 TRAIN = """\
 places = []
 while len(set(places)) < 2:
-    step(model, optimizer)
+    step()
     places.append(os.environ['SLURM_JOB_ID'])
     print(len(places))
     time.sleep(0.2)
 """
 SET_UP = """\
 import os, time, torch, standin
-def new():
-    torch.manual_seed(0)
-    model = torch.nn.Linear(4, 1).to('gpu')
-    return model, torch.optim.SGD(model.parameters(), 0.001, momentum=0.9)
-def step(model, optimizer):
+torch.manual_seed(0)
+data = torch.randn(8, 4)
+model = torch.nn.Linear(4, 1)
+def step():
     optimizer.zero_grad()
-    model(torch.randn(8, 4).to('gpu')).square().mean().backward()
+    model((data + torch.randn(8, 4)).to('gpu')).square().mean().backward()
     optimizer.step()
-model, optimizer = new()
 """
-COMPARE = """\
-plain = new()
-for _ in places: step(*plain)
-model.weight.device.type, torch.equal(model.weight.cpu(), plain[0].weight.cpu())
-"""
+TO_DEVICE = "optimizer = torch.optim.SGD(model.to('gpu').parameters(), 0.001, momentum=0.9)"
+RESULTS = "model.weight.cpu().tolist(), optimizer.state[model.bias]['momentum_buffer'].item(), torch.rand(1)"
 
 
 @pytest.fixture
@@ -221,13 +216,31 @@ def readable_packages():
         yield folder
 
 
-def test_a_training_crosses_the_time_limit_on_its_device(readable_packages, lab, on_cluster):
+def test_a_training_leaves_the_laptop_crosses_a_time_limit_on_a_device_and_returns(
+    readable_packages, lab, on_cluster, notebook, monkeypatch
+):
+    monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests"))
+    monkeypatch.setenv("STANDIN_KERNEL_ONLY", "1")  # only the plain kernel has the device on this machine
+    plain = notebook("plain.ipynb", "python3")
+    laptop = notebook()
+    monkeypatch.delenv("PYTHONPATH")
+    laptop.ok(SET_UP)
+    laptop.close(now=False)
+
     nb = on_cluster("--gres=gpu:1 --time=2", setup="export STANDIN_EVERYWHERE=1")
-    packages = Path(nb.run("import sysconfig; print(sysconfig.get_path('purelib'))").stdout.strip())
+    first = nb.run("import sysconfig; print(sysconfig.get_path('purelib'))")
+    packages = Path(first.stdout.strip())
     shutil.copy(ROOT / "tests" / "standin.py", packages)
     (packages / "zzz-torch.pth").write_text(readable_packages)
-    nb.ok(f"import site; site.addsitedir({str(packages)!r}); import torch")
-    cells = [nb.send(code) for code in (SET_UP, TRAIN, COMPARE)]
-    _, training, comparison = map(nb.wait, cells)
-    assert comparison.value == "('gpu', True)", training.text
-    assert training.stdout.split() == [str(n + 1) for n in range(int(nb.ok("len(places)")))]
+    cells = [nb.send(code) for code in (restore_command(first.text), TO_DEVICE, TRAIN, "len(places)")]
+    *_, training, n_steps = map(nb.wait, cells)
+    assert training.stdout.split() == [str(n + 1) for n in range(int(n_steps.value))], training.text
+    assert nb.ok("model.weight.device.type") == "'gpu'"
+    nb.close(now=False)
+
+    monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests"))
+    laptop = notebook()
+    laptop.ok(restore_command(laptop.run("pass").text))
+    assert laptop.ok("model.weight.device.type") == "'cpu'"
+    plain.ok(SET_UP, TO_DEVICE, f"for _ in range({n_steps.value}): step()")
+    assert laptop.ok(RESULTS) == plain.ok(RESULTS)

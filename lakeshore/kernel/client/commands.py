@@ -20,12 +20,14 @@ from lakeshore.kernel.client.sites import Host, Site, site_of
 from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.client.transcript import CellRun
 from lakeshore.kernel.host.idleness import stay_text
+from lakeshore.kernel.host.visits import KeptState
 from lakeshore.kernel.options import KEPT_SECONDS
 from lakeshore.planes.ssh.address import LOCAL, SshAddress
 from lakeshore.states import State
 from lakeshore.text import age, first_line, nearest, plural, size, some, timestamp
 
 COLUMNS: Final = ("id", "notebook", "host", "state", "saved", "disk")
+HISTORY_COLUMNS: Final = ("after cell", "code", "saved", "size", "without")
 NO_KERNELS: Final = "no notebook has a kernel yet"
 _STOP_SECONDS: Final = 600.0
 _FROM_SURVEY: Final = ("n_cells", "n_unsaved", "saved_at", "missing", "size_bytes", "stays_for", "deleted_at")
@@ -249,6 +251,17 @@ def remove(target: str) -> str:
         site.visit("remove", record.id)
     record.delete()
     return f"removed kernel {record.id} with its variables and its output"
+
+
+def history_of(record: KernelRecord) -> list[dict[str, str]]:
+    """Return the text of the `HISTORY_COLUMNS` for each state that a kernel keeps."""
+    with _site_of(record) as site:
+        states = [KeptState(*fields) for fields in site.visit("history", record.id)[0]]
+    rows = (
+        (str(each.execution_count), each.title, age(each.saved_at), size(each.size_bytes), some(each.missing))
+        for each in states
+    )
+    return [dict(zip(HISTORY_COLUMNS, row, strict=True)) for row in rows]
 
 
 def runs_of(record: KernelRecord, last: int | None = None) -> list[CellRun]:

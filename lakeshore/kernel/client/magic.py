@@ -20,6 +20,11 @@ def printed(text: str) -> Json:
     return {"output_type": "stream", "name": "stdout", "text": f"{text}\n"}
 
 
+def _displayed(table: Table) -> Json:
+    data = {"text/plain": repr(table), "text/html": table._repr_html_()}
+    return {"output_type": "display_data", "data": data, "metadata": {}}
+
+
 def outputs_of(options: argparse.Namespace, own: KernelRecord | None) -> Iterator[Json]:
     """Run a command, and yield its streams and displays. `own` is the notebook's own kernel."""
     action = options.action
@@ -28,10 +33,13 @@ def outputs_of(options: argparse.Namespace, own: KernelRecord | None) -> Iterato
         yield printed(f"lakeshore: {commands.added_text(commands.add(name=options.name, **chosen))}")
     elif action in (None, "list"):
         rows = commands.summaries()
-        table = Table((row.cells() for row in rows), commands.COLUMNS, empty=commands.NO_KERNELS)
-        data = {"text/plain": repr(table), "text/html": table._repr_html_()}
-        yield {"output_type": "display_data", "data": data, "metadata": {}}
+        yield _displayed(Table((row.cells() for row in rows), commands.COLUMNS, empty=commands.NO_KERNELS))
         yield printed(commands.footer(rows))
+    elif action == "history" and own is not None:
+        yield _displayed(
+            Table(commands.history_of(own), commands.HISTORY_COLUMNS, empty="nothing is saved yet")
+        )
+        yield printed("To get the variables as they were after cell N, run `%lakeshore kernel restore N`.")
     elif action == "remove":
         yield printed(f"lakeshore: {commands.remove(options.target)}")
     elif action == "stop":
@@ -94,6 +102,8 @@ def run_in_shell(options: argparse.Namespace) -> None:
     from IPython.display import publish_display_data
 
     if "lakeshore.kernel.process.kernel" in sys.modules:
+        if options.action == "undo":
+            raise ValueError("put `%lakeshore undo` into a cell of its own.")
         raise ValueError(
             "put %lakeshore kernel into a cell of its own. It then runs on your own machine, even while the "
             "kernel is busy."

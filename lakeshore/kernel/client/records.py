@@ -74,6 +74,18 @@ class KernelRecord:
         except OSError:
             return time.time()
 
+    @property
+    def ran_at(self) -> float:
+        """When it last got a cell. Earlier releases would fail to read a record with a field for this."""
+        with contextlib.suppress(OSError):
+            return self._path.with_suffix(".lock").stat().st_mtime
+        return 0.0
+
+    def note_run(self) -> None:
+        """Set `ran_at` to now."""
+        with contextlib.suppress(OSError):
+            os.utime(self._path.with_suffix(".lock"))
+
     def touch(self) -> None:
         """Set `seen_at` to now."""
         with contextlib.suppress(OSError):

@@ -24,6 +24,7 @@ from lakeshore.kernel.client.pages.summary import Summaries
 from lakeshore.kernel.client.records import KernelRecord, forget_unused, records_of
 from lakeshore.kernel.client.sites import Site
 from lakeshore.kernel.messages import Message
+from lakeshore.kernel.moving.hint import hint_for
 from lakeshore.kernel.packets import Request
 from lakeshore.text import plural
 
@@ -262,9 +263,14 @@ class Relay:
         commands = commands_in(content["code"])
         if commands:
             await self._own_cells.run(commands, cell)
+        elif not self._has_had_cell and self._notebook is not None:
+            hint = await hint_for(self._notebook, self.binding.record)
+            if hint is not None:
+                self._front.say(hint, cell)
+        if cell.is_complete:
             return
         is_up_to_date = cell.request.session in self._extension.pages and self.binding.record.sources
-        if not is_up_to_date:
+        if not (is_up_to_date or commands):
             if not self._has_had_cell:
                 self._introduce(cell)
             self._summaries.before_cell(cell)
@@ -272,6 +278,7 @@ class Relay:
         record = self.binding.record
         is_changed = identity.note_cell(record, cell.request) or record.is_restarted
         record.is_restarted = False
+        record.note_run()
         if is_changed and record.notebook is not None:
             self._tasks.create_task(asyncio.to_thread(record.save))
         self._set_up.send(self.binding.line)

@@ -7,6 +7,7 @@ import contextlib
 import io
 import os
 import shlex
+import sysconfig
 from abc import ABC, abstractmethod
 from dataclasses import asdict, replace
 from functools import cached_property
@@ -68,6 +69,10 @@ class Site(ABC):
     def surveys(self, *ids: str) -> list[Survey]:
         """Return the state of the directory of each kernel."""
         return [Survey(*fields) for fields in self.visit("survey", *ids)]
+
+    def python_version(self) -> str:
+        """Return the version of Python that the kernels run, such as ``"3.11"``."""
+        return sysconfig.get_python_version()
 
     def queue_of(self, id: str) -> str:
         """Return the queue of a kernel."""
@@ -166,6 +171,13 @@ class Host(Site):
             self._is_prepared = False  # connecting again gives SLURM another try
             raise DispatchError(f"{note.text}.")
         return note.text if note.is_delayed else f"the kernel is starting on {self.plane.host}"
+
+    def python_version(self) -> str:
+        """Prepare the host, and return the version in the kernelspec's environment."""
+        self.prepare()
+        destination = self.plane.destination()
+        assert destination is not None
+        return ".".join(destination.inventory.python.split(".")[:2])
 
     @property
     def directory(self) -> str | None:

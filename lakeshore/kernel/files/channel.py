@@ -1,8 +1,10 @@
-"""`Channel`: the relay's connection to its depot."""
+"""`Channel`: the relay's connection to a process on the host, such as its depot."""
 
 from __future__ import annotations
 
 import contextlib
+import os
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -13,7 +15,7 @@ from lakeshore.planes.ssh.command import Session
 
 
 class Channel:
-    """Calls the methods of a `Depot` from any thread. After a failure, the next call starts another."""
+    """Calls the methods of that process from any thread. After a failure, the next call starts another."""
 
     def __init__(self, start: Callable[[], Session]) -> None:
         self._start = start
@@ -43,7 +45,17 @@ class Channel:
         return session
 
     def close(self) -> None:
-        """End the depot."""
+        """End the process."""
         session, self._session = self._session, None
         if session is not None:
             session.close()
+
+
+def serve(answer: Callable[..., Any]) -> None:
+    """Be the other end of a `Channel`, on the standard input and output. `answer` gets each call."""
+    output = sys.stdout.buffer
+    output.write(f"{READY}\n".encode())
+    output.flush()
+    for verb, *arguments in unpacker(os.fdopen(0, "rb", buffering=0)):
+        output.write(packed(answer(verb, *arguments)))
+        output.flush()

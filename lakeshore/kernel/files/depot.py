@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from lakeshore.ids import new_id
+from lakeshore.kernel.files.channel import serve
 from lakeshore.kernel.files.chunks import Drafts, Part, read_chunk
 from lakeshore.kernel.files.pruning import prune_host, read_index, without_pruning
 from lakeshore.kernel.files.records import (
     IN_USE,
-    READY,
     UNSEEN,
     Change,
     Chunk,
@@ -29,7 +29,6 @@ from lakeshore.kernel.files.records import (
 )
 from lakeshore.kernel.files.writers import Writers, main_file_of
 from lakeshore.kernel.options import KernelFolder
-from lakeshore.kernel.packets import packed, unpacker
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.cluster_sharing import STATE
 from lakeshore.shipping.host_copies import read_ledger
@@ -384,17 +383,16 @@ def _state(path: str) -> str:
 
 def main(home: str, id: str, directory: str, *local: str) -> None:
     """Serve a relay on the standard input and output, which ssh carries."""
-    output = sys.stdout.buffer
+
+    def answer(verb: str, *arguments: Any) -> Any:
+        with without_pruning(Path(home)):
+            reply = getattr(depot, verb)(*arguments)
+        if verb == "offer":  # the index now protects the copies that this kernel has taken over
+            prune_host(Path(home))
+        return reply
+
     try:
         depot = Depot(Path(home), id, directory, list(local))
-        output.write(f"{READY}\n".encode())
-        output.flush()
-        for verb, *arguments in unpacker(os.fdopen(0, "rb", buffering=0)):
-            with without_pruning(Path(home)):
-                reply = getattr(depot, verb)(*arguments)
-            if verb == "offer":  # the index now protects the copies that this kernel has taken over
-                prune_host(Path(home))
-            output.write(packed(reply))
-            output.flush()
+        serve(answer)
     except OSError as error:
         sys.exit(f"the kernel's files cannot be updated: {error}")

@@ -9,12 +9,12 @@ import json
 import shlex
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 from lakeshore.errors import LakeshoreError
-from lakeshore.kernel.client.errands import errand
+from lakeshore.kernel.client.attendant import Attendant
 from lakeshore.kernel.client.front_end import Waiting
 from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.client.records import kernels_folder
@@ -28,13 +28,11 @@ from lakeshore.text import some, visible
 
 _TICK_SECONDS: Final = 0.1
 _QUIET_SECONDS: Final = 1.0
-"""A shorter transfer shows no progress."""
 _BUSY_SECONDS: Final = 2.0
 _IDLE_SECONDS: Final = 10.0
 _REST: Final = 20
 """The pauses between two searches for changes, and their least multiple of a search's duration."""
 _LONGEST_PAUSE: Final = 60.0
-_MOST_ATTEMPTS: Final = 5
 _FETCH_WAITS: Final = (
     "lakeshore: the download starts after the earlier cells. Later cells reach the host only after it."
 )
@@ -46,6 +44,7 @@ class Mirror:
     def __init__(self, site: Host, line: Line) -> None:
         self._front = line.front
         self._line = line
+        self._attendant = Attendant(line)
         self._record = record = line.record
         self._loop = asyncio.get_running_loop()
         folder = Path.cwd()
@@ -78,48 +77,6 @@ class Mirror:
         else:  # a program such as nbclient ignores the output of a finished cell
             self._unsaid = [text for text in (*self._unsaid, *texts) if not self._front.say(text)]
 
-    @contextlib.contextmanager
-    def _progress(self, cell: Waiting | None) -> Iterator[Progress]:
-        """Show the progress of a transfer, and stop that when its cell has been interrupted."""
-        shown_from = time.monotonic() + _QUIET_SECONDS
-
-        def show(text: str) -> None:
-            if cell is not None and cell.is_complete:
-                raise InterruptedError
-            if time.monotonic() > shown_from:
-                self._loop.call_soon_threadsafe(self._front.show_progress, text)
-
-        try:
-            yield show
-        finally:
-            if time.monotonic() > shown_from:
-                self._loop.call_soon_threadsafe(self._front.show_progress, None)
-
-    async def _attend(self, cell: Waiting, work: Callable[[Progress], object]) -> None:
-        """Do work for a cell, across outages. Return early if the line or an interrupt fails the cell."""
-        n_failures = 0
-        if self._line.status is None:
-            self._line.hurry()
-        while not cell.is_complete:
-            if self._line.status is None:
-                n_failures = 0
-                await asyncio.sleep(_TICK_SECONDS / 5)
-                continue
-            with self._progress(cell) as progress:
-                task = asyncio.create_task(errand(self._front, work, progress))
-                task.add_done_callback(lambda done: done.cancelled() or done.exception())
-                while not (task.done() or cell.is_complete):
-                    await asyncio.wait([task], timeout=_TICK_SECONDS)
-            try:
-                if not cell.is_complete:
-                    task.result()
-                return
-            except SshFailed:
-                n_failures += 1
-                if n_failures == _MOST_ATTEMPTS:
-                    raise
-                await asyncio.sleep(_TICK_SECONDS * n_failures**2)
-
     async def send_for(self, cell: Waiting) -> None:
         """Return when the host has the files for a cell, or the cell has failed."""
         if self._latest and self._latest.request.session != cell.request.session:
@@ -128,7 +85,7 @@ class Mirror:
         self._show()
         self._latest = cell
         code = cell.request.content["code"]
-        await self._attend(cell, lambda progress: self._sender.send_for(code, progress))
+        await self._attendant.attend(cell, lambda progress: self._sender.send_for(code, progress))
         self._is_due = True
 
     async def fetch(self, cell: Waiting, patterns: list[str]) -> None:
@@ -143,7 +100,7 @@ class Mirror:
             self._front.say(_FETCH_WAITS, cell)
         while not cell.is_complete and self._has_cells_before(cell):  # noqa: ASYNC110 - no event tells this
             await asyncio.sleep(_TICK_SECONDS)
-        await self._attend(cell, download)
+        await self._attendant.attend(cell, download)
 
     def _has_cells_before(self, cell: Waiting) -> bool:
         status = self._line.status
@@ -155,7 +112,7 @@ class Mirror:
 
         need, name = json.loads(question)
         try:
-            with self._progress(
+            with self._attendant.progress(
                 asyncio.run_coroutine_threadsafe(running_cell(), self._loop).result()
             ) as show:
                 return self._sender.provide(need, name, show).encode()
@@ -175,7 +132,10 @@ class Mirror:
             yield
 
     def _exchange(self, *, is_busy: bool, sends: bool) -> None:
-        with contextlib.suppress(LakeshoreError, OSError, ValueError), self._progress(None) as progress:
+        with (
+            contextlib.suppress(LakeshoreError, OSError, ValueError),
+            self._attendant.progress(None) as progress,
+        ):
             with self._receiving():
                 has_changes = self._receiver.collect(is_busy=is_busy)
             if sends:

@@ -27,10 +27,11 @@ from lakeshore.kernel.host.life import Life
 from lakeshore.kernel.host.recall import Past
 from lakeshore.kernel.host.recovery import Death
 from lakeshore.kernel.host.traffic import LOSS, Traffic
-from lakeshore.kernel.options import KernelFolder, KernelOptions
+from lakeshore.kernel.options import INCOMING, KernelFolder, KernelOptions
 from lakeshore.kernel.packets import ORDERS, Request, Start, Status, packed, values
 from lakeshore.kernel.saving import kept, scratch
 from lakeshore.kernel.saving.head import Save, latest
+from lakeshore.kernel.saving.history import History
 
 _TICK_SECONDS: Final = 0.2
 _LAST_SECONDS: Final = 2.0
@@ -171,7 +172,7 @@ class Keeper:
             repeated=repeated,
             has_crashed=death.cause is not None,
         )
-        process = KernelProcess(self._options, self._private / "calls", self._traffic.on_message)
+        process = KernelProcess(self._options, start, self._private / "calls", self._traffic.on_message)
         return Life(process, start, death, continues=continues)
 
     async def _on_ready(self, life: Life, restored: list[Any] | None, objections: list[str]) -> None:
@@ -349,12 +350,16 @@ class Keeper:
         variables = time.time_ns()
         count = self._facts.execution_count
         try:
-            kept.copy(self._folder.kept(saved_at), self._folder.saves(variables))
+            if saved_at == INCOMING:
+                self._folder.incoming.rename(self._folder.saves(variables))
+            else:
+                kept.copy(self._folder.kept(saved_at), self._folder.saves(variables))
         except OSError:
             self._facts.loss = "the kept save could not be copied. Free some disk space, and try again."
             return
         self._restart(variables)
-        self._facts.execution_count = count
+        saved = [state.moment.execution_count + 1 for state in History(self._saves).states() if state.moment]
+        self._facts.execution_count = max([count, *saved])
 
     def _use_variables(self, variables: int) -> None:
         facts = self._facts

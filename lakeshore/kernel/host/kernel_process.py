@@ -22,7 +22,8 @@ import zmq.asyncio
 
 from lakeshore.kernel.host.environment import activate
 from lakeshore.kernel.messages import Message, Signer
-from lakeshore.kernel.options import KernelOptions
+from lakeshore.kernel.options import KernelOptions, origin_of
+from lakeshore.kernel.packets import Start
 from lakeshore.metrics.memory import MemoryKills
 
 _CHANNELS: Final = ("iopub", "shell", "stdin", "control")
@@ -43,7 +44,9 @@ class KernelProcess:
         Whether the kernel handles requests, and its output arrives.
     """
 
-    def __init__(self, options: KernelOptions, calls: Path, on_message: Callable[[Message], object]) -> None:
+    def __init__(
+        self, options: KernelOptions, start: Start, calls: Path, on_message: Callable[[Message], object]
+    ) -> None:
         self._on_message = on_message
         self._files = contextlib.ExitStack()
         folder = Path(self._files.enter_context(tempfile.TemporaryDirectory(prefix="", dir=calls.parent)))
@@ -60,6 +63,8 @@ class KernelProcess:
         stop, self._stop = self._pipe()
         arguments = [str(each) for each in (connection_file, calls, bell, stop)]
         variables = _variables(options)
+        # Sets of strings then have the same order in all processes that get these variables.
+        variables.setdefault("PYTHONHASHSEED", str(zlib.crc32(origin_of(Path(start.saves)).encode())))
         python = activate(options, variables)
         self._process = subprocess.Popen(  # noqa: S603 - our own module
             [python, "-Xfrozen_modules=off", "-c", _RUN_MODULE, "lakeshore.kernel", "process", *arguments],
@@ -184,6 +189,4 @@ def _variables(options: KernelOptions) -> dict[str, str]:
     variables["JPY_PARENT_PID"] = str(os.getpid())
     if options.notebook is not None:
         variables["JPY_SESSION_NAME"] = options.notebook
-    # Sets of strings then have the same order in all processes of the kernel.
-    variables.setdefault("PYTHONHASHSEED", str(zlib.crc32(options.id.encode())))
     return variables

@@ -39,7 +39,7 @@ async def failures(options: KernelOptions, start: Start, socket: Path) -> dict[s
     spare_bytes = max(_SPARE_BYTES, _SPARE_SHARE * free_memory())
     deadline = time.monotonic() + _LONGEST_SECONDS
     with contextlib.closing(await asyncio.start_unix_server(serve, socket)):
-        process = KernelProcess(options, socket, lambda message: None)
+        process = KernelProcess(options, start, socket, lambda message: None)
         ended = asyncio.create_task(process.wait())
         try:
             while not report.done():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import shutil
 import socket
 import sys
@@ -19,7 +20,9 @@ from lakeshore.kernel.host.ledger import Ledger
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.packets import ORDERS, Request, packed
-from lakeshore.kernel.saving.head import latest
+from lakeshore.kernel.saving.head import heads
+from lakeshore.kernel.saving.history import History
+from lakeshore.kernel.saving.index import Damaged, index_of
 from lakeshore.shipping.removed import bytes_in
 
 
@@ -36,11 +39,27 @@ class Survey(NamedTuple):
     kept_times: Sequence[int] = ()
     stays_for: Mapping[str, str] = {}
     deleted_at: float | None = None
+    saved_bytes: int | None = None
+    is_running: bool = False
+
+
+class KeptState(NamedTuple):
+    """A row of ``kernel history``."""
+
+    execution_count: int
+    title: str
+    saved_at: float
+    size_bytes: int
+    missing: list[str]
 
 
 def _survey(folder: KernelFolder) -> Survey:
     ledger = Ledger(folder.ledger)
-    save = latest(folder.saves(ledger.facts.variables))
+    head = next(heads(folder.saves(ledger.facts.variables)), None)
+    save = None if head is None else head.save
+    saved_bytes = 0
+    with contextlib.suppress(Damaged):
+        saved_bytes = 0 if head is None else index_of(head).size_bytes
     return Survey(
         size_bytes=bytes_in(folder.path) + sent_bytes(folder.path),
         n_cells=len(ledger.unfinished()) + sum(each.is_cell for each in inbox.read(folder, removes=False)),
@@ -52,7 +71,20 @@ def _survey(folder: KernelFolder) -> Survey:
         kept_times=folder.kept_times(),
         stays_for=ledger.facts.stays_for,
         deleted_at=expiry.deleted_at(folder),
+        saved_bytes=saved_bytes,
+        is_running=_has_keeper(folder),
     )
+
+
+def _history(folder: KernelFolder) -> list[KeptState]:
+    states = History(folder.saves(Ledger(folder.ledger).facts.variables)).states()
+    return [
+        KeptState(
+            moment.execution_count, moment.title, head.save.saved_at, size_bytes, list(head.save.missing)
+        )
+        for head, moment, _, size_bytes in reversed(states)
+        if moment is not None
+    ]
 
 
 def _has_keeper(folder: KernelFolder) -> bool:
@@ -82,6 +114,7 @@ def _remove(folder: KernelFolder) -> None:
 VISITS: Final[dict[str, Callable[[KernelFolder], Any]]] = {
     "survey": _survey,
     "output": lambda folder: [output.message for output in Journal(folder.journal).after(0)],
+    "history": _history,
     "stop": _stop,
     "remove": _remove,
     "keep": lambda folder: expiry.set_kept(folder.path, is_kept=True),

@@ -103,7 +103,7 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         self._plan = None
         with contextlib.ExitStack() as stack:
             stack.enter_context(
-                self._saver.cell(plan.number, resumes=plan.resumes, was_queued=plan.was_queued)
+                self._saver.cell(plan.number, code, resumes=plan.resumes, was_queued=plan.was_queued)
             )
             self._has_variables = True
             if self._long_cells is not None:

@@ -77,7 +77,7 @@ class Attempt:
         with transient_pass() as this_pass, keeping_shown(), silenced(), self._watched():
             this_pass.on_step = self._step
             try:
-                with _keeping_random_states():
+                with keeping_random_states():
                     return save()
             except (_Abandoned, Obstacle) as error:
                 reason = str(error)
@@ -130,7 +130,7 @@ class Attempt:
 
 
 @contextlib.contextmanager
-def _keeping_random_states() -> Iterator[None]:
+def keeping_random_states() -> Iterator[None]:
     """Undo the draws of a ``__getstate__``, unless they may be those of another thread."""
     before = {} if background.frames() else generators.states()
     try:

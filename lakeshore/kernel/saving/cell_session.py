@@ -37,7 +37,7 @@ from lakeshore.kernel.saving.budget import chosen_interval
 from lakeshore.kernel.saving.features import GRADIENT_MODES
 from lakeshore.kernel.saving.head import CHECKPOINT, SUFFIX, Save, heads
 from lakeshore.kernel.saving.image import Image, Losses, facts_of, subject_of
-from lakeshore.kernel.saving.index import Damaged
+from lakeshore.kernel.saving.index import Damaged, index_of
 from lakeshore.kernel.saving.repeating import TRAINING, KernelFiles, attaches_to_job
 from lakeshore.kernel.saving.shell_state import RESULT
 from lakeshore.operations.stored import SavingReport
@@ -206,6 +206,7 @@ class CellSession(Session):
         for subject, why in losses.missing().items():
             self.note(f"{subject} could not be restored: {why}")
         self.flow.resume(position.activations(at.frames, values, self.namespace))
+        self._image.moment = index_of(head).moment
         self._had_gradients = at.had_gradients
         self._report.saved_at = head.save.saved_at
         self._report.line = head.save.line

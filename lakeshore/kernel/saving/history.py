@@ -38,12 +38,21 @@ def state_of(head: Head) -> State:
 
 
 class History:
-    """The saves in a directory. `size_bytes` is what the last choice needs beyond the saves for recovery."""
+    """The saves in a directory.
+
+    Attributes
+    ----------
+    size_bytes : int
+        What the last choice takes beyond the saves for a recovery.
+    needed : Path or None
+        The head of a save that is being restored.
+    """
 
     def __init__(self, saves: Path) -> None:
         self._saves = saves
         self._known: dict[str, State] = {}
         self.size_bytes = 0
+        self.needed: Path | None = None
 
     def states(self) -> list[State]:
         """Return the readable saves, the newest first. Of several after one cell, the last one counts."""
@@ -51,28 +60,32 @@ class History:
         for head in heads(self._saves):
             with contextlib.suppress(Damaged):
                 state = self._known.get(head.index_name) or state_of(head)
-                found.setdefault(state.moment or head.path, state._replace(head=head))
+                is_replaceable = state.moment is not None and head.path != self.needed
+                found.setdefault(state.moment if is_replaceable else head.path, state._replace(head=head))
         self._known = {state.head.index_name: state for state in found.values()}
         return list(found.values())
 
+    def room(self) -> float:
+        """Return how many bytes of the disk the history may take now."""
+        return max(0, _DISK_SHARE * (free_bytes(self._saves) + self.size_bytes - _SPARE_BYTES))
+
     def budget(self) -> float:
-        """Return how many bytes the history may take now."""
-        available = free_bytes(self._saves) + self.size_bytes - _SPARE_BYTES
+        """Return that `room`, or the user's limit if it is lower."""
         with contextlib.suppress(ValueError):  # a mistyped size is no reason to delete anything
-            return max(0, min(settings.history_bytes(), _DISK_SHARE * available))
-        return max(0, _DISK_SHARE * available)
+            return min(settings.history_bytes(), self.room())
+        return self.room()
 
     def choose(self, budget: float, n_saves: int = RECOVERY_SAVES) -> list[State]:
         """Return the newest saves, and as many of the latest states before them as fit into a budget."""
         states = self.states()
-        chosen = states[:n_saves]
-        needed = {name for state in chosen for name in state.content}
+        chosen = states[:n_saves] + [state for state in states if state.head.path == self.needed]
+        content = {name for state in chosen for name in state.content}
         size_bytes = 0
         for state in states[n_saves:MOST_STATES]:
-            more_bytes = sum(map(size_of, state.content - needed))
+            more_bytes = sum(map(size_of, state.content - content))
             if state.moment is not None and size_bytes + more_bytes <= budget:
                 chosen.append(state)
-                needed |= state.content
+                content |= state.content
                 size_bytes += more_bytes
         self.size_bytes = size_bytes
         return chosen

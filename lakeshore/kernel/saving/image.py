@@ -35,6 +35,7 @@ from lakeshore.cells.resume.variables import name_of
 from lakeshore.cells.set_up.record import current as set_up
 from lakeshore.cells.settings import early_settings
 from lakeshore.cells.shell import apply_settings, read_settings
+from lakeshore.kernel.moving.arrival import with_own_paths
 from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_workers
 from lakeshore.kernel.saving import background, kept, programs, scratch, unloaded, versions
 from lakeshore.kernel.saving.features import UNSAVED
@@ -51,6 +52,9 @@ from lakeshore.wire.parcel_records import SHELL, Kind, Record, label_of
 from lakeshore.worker.children import gpu_use
 
 FACTS: Final = Kind.CELL.name_for("facts")
+PART: Final = "a part of "
+GRAPH: Final = "the autograd graph of "
+"""With the names of variables, these are keys of `Save.missing`."""
 _FORMAT: Final = 1
 _SET_UP_AGAIN: Final = "it is in the library's own state, so run its statement again if you need it"
 
@@ -102,7 +106,7 @@ class Losses:
     def missing(self) -> dict[str, str]:
         """Return `Save.missing`. The advice for a running cell, which follows a reason, is left out."""
         missing = {}
-        for prefix, reasons in (("", self.values), ("a part of ", self.parts)):
+        for prefix, reasons in (("", self.values), (PART, self.parts)):
             for name, why in reasons.items():
                 subject = subject_of(name)
                 if subject is not None:
@@ -214,7 +218,7 @@ class Image:
         variables = filter(Kind.VARIABLE.includes, packer.probes)
         computed = ", ".join(name for name in variables if has_graph(packer.objects_of(name)))
         if computed:
-            losses.others[f"the autograd graph of {computed}"] = "only the values of tensors are saved"
+            losses.others[GRAPH + computed] = "only the values of tensors are saved"
         for name in self.process.private():
             losses.others[f"os.environ[{name!r}]"] = "it may be a credential, which is never stored"
         losses.others |= self.running()
@@ -272,6 +276,10 @@ class Image:
     def load(self, parcel: Parcel, aspects: Sequence[Aspect]) -> tuple[dict[str, Any], Losses]:
         """Restore the state in a parcel as far as possible. Return its values, and what has failed."""
         facts = facts_of(parcel)
+        with with_own_paths(self.store.folder, facts.process, self.namespace):
+            return self._load(parcel, facts, aspects)
+
+    def _load(self, parcel: Parcel, facts: Facts, aspects: Sequence[Aspect]) -> tuple[dict[str, Any], Losses]:
         if live.is_trial.get():  # the running kernel needs the memory of its GPUs
             facts.process["environment"]["CUDA_VISIBLE_DEVICES"] = ""
         losses = Losses(self.process.recover_keys(facts.process), others=self.process.write(facts.process))
@@ -283,9 +291,7 @@ class Image:
         values = {}
         with live.resuming():
             for name, value, error in defining(unpack(parcel, Table(self.namespace)), self.namespace):
-                # This is no loss that should keep an idle kernel running, since the sets are still equal.
-                if set_order.has_reordered(value) and Kind.VARIABLE.includes(name):
-                    self.note(f"A set in `{name}` has the same items as before, but may have another order.")
+                self.note_reordered(name, value)
                 if error is None:
                     values[name] = value
                 elif not name.startswith(RESULT):
@@ -312,6 +318,11 @@ class Image:
         if any(library.lacks_devices() for library in gpu_use.GPU_LIBRARIES.active()):
             losses.others["the devices of some tensors"] = "this machine lacks them"
         return values, losses
+
+    def note_reordered(self, name: str, value: object) -> None:
+        """Name a loaded value whose sets lack their order. That is no loss for which an idle kernel stays."""
+        if set_order.has_reordered(value) and Kind.VARIABLE.includes(name):
+            self.note(f"A set in `{name}` has the same items as before, but may have another order.")
 
     def keep_save(self, packages: Sequence[str] = ()) -> None:
         """Keep the newest save from being replaced by the worse ones of this process, and say so."""

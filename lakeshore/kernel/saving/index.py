@@ -79,6 +79,11 @@ def read_piece(content: ContentFolder, name: str) -> bytes:
     raise Damaged("a file of the save is damaged")
 
 
+def write_piece(content: ContentFolder, name: str, data: bytes) -> None:
+    """Store bytes durably, unless they are there already or do not match their name."""
+    content.fill(name, lambda start: [memoryview(data)[start:]])
+
+
 def index_of(head: Head) -> Index:
     """Return the index of a save, or raise `Damaged`."""
     records, *fields = decode(read_piece(content_of(head.path.parent), head.index_name))

@@ -32,11 +32,12 @@ def copy(saves: Path, target: Path) -> None:
     draft = target.with_name("copying")
     shutil.rmtree(draft, ignore_errors=True)
     changing = shutil.ignore_patterns("cells", "crashes", "draft")
-    shutil.copytree(saves, draft, ignore=changing, copy_function=_link)
+    shutil.copytree(saves, draft, ignore=changing, copy_function=link)
     draft.rename(target)
 
 
-def _link(source: str, target: str) -> None:
+def link(source: str, target: str) -> None:
+    """Give a file that never changes a second name."""
     try:
         os.link(source, target)
     except OSError:  # some network file systems have no hard links

@@ -153,6 +153,10 @@ class WholePacker(Packer):
             self._values = self.shared_values()
             self._table.truncate(1)
 
+    def numbered(self, number: int) -> Any:
+        """Return a packed object by its number."""
+        return self._table.objects[number]
+
     def objects_of(self, name: str) -> Iterator[Any]:
         """Yield the mutable objects of a packed value."""
         for count, (index, obj) in enumerate(self.probes[name].seen.values()):

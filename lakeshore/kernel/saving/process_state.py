@@ -39,6 +39,7 @@ class ProcessFacts(TypedDict):
     argv: list[str] | None
     modules: list[str]
     sources: dict[str, tuple[str, bytes]]
+    first_folder: NotRequired[str]
     keys: NotRequired[list[Origin]]
     private: NotRequired[dict[str, Origin]]
 
@@ -93,6 +94,7 @@ class ProcessState:
             path=list(map(str, sys.path)),
             first_path=self._path,
             folder=None if folder == self._folder else str(folder),
+            first_folder=str(self._folder),
             argv=None if sys.argv == self._argv else [self._secrets.redacted(str(each)) for each in sys.argv],
             modules=[name for name in list(sys.modules) if name not in self._modules],
             sources={

@@ -34,10 +34,11 @@ from lakeshore.kernel.saving.features import GRADIENT_MODES
 from lakeshore.kernel.saving.head import Head, Save, heads
 from lakeshore.kernel.saving.history import RECOVERY_SAVES
 from lakeshore.kernel.saving.image import Image, check_gpu, facts_of
-from lakeshore.kernel.saving.index import Damaged
+from lakeshore.kernel.saving.index import Damaged, index_of
 from lakeshore.kernel.saving.programs import STILL_RUNNING
 from lakeshore.kernel.saving.repeating import objections
 from lakeshore.kernel.saving.store import Store
+from lakeshore.kernel.undo.timeline import Timeline
 from lakeshore.operations.stored import SavingReport
 from lakeshore.patching import tolerating
 from lakeshore.tracking import accesses, native
@@ -69,6 +70,7 @@ class Saver:
         self._keeper = keeper
         self._store = Store(folder)
         self._image = Image(shell, self._store, keeper.note)
+        self._timeline = Timeline(shell, self._image, self._save_present)
         self._budget = Budget()
         self._loop = asyncio.get_event_loop()
         self._timer: asyncio.TimerHandle | None = None
@@ -77,6 +79,7 @@ class Saver:
         self._number = 0
         self._saved_number = 0
         self._is_changed = False
+        self._has_saved = False
         self._has_failed = False
         self._running: dict[str, str] = {}  # at the last save
         self._again_at = -math.inf
@@ -124,6 +127,7 @@ class Saver:
             for mode in GRADIENT_MODES.active() if position else ():
                 mode.write(position.had_gradients)
         losses.values |= dict.fromkeys(damaged, "its file is damaged")
+        self._image.moment = index_of(head).moment
         self._number = self._saved_number = head.save.cell
         return head.save._replace(missing=head.save.missing | losses.missing())
 
@@ -155,16 +159,20 @@ class Saver:
     # Cells
 
     @contextlib.contextmanager
-    def cell(self, number: int, *, resumes: bool, was_queued: bool) -> Iterator[None]:
+    def cell(self, number: int, code: str, *, resumes: bool, was_queued: bool) -> Iterator[None]:
         """Run a cell in the block. If it `resumes`, it loads the newest save in place of `restore`."""
         cell = self._cell = _Cell(number, resumes, was_queued)
         began = time.monotonic()
+        was_saved = not self._is_changed
         try:
+            cell.exits.enter_context(self._timeline.cell(number, code))
             yield
         finally:
             with Interrupts(), tolerating("finish the snapshots of a cell"):
                 if resumes and cell.session is None:  # the empty namespace must not replace the save
                     self._keeper.leave(cannot_resume="it ended before its snapshot was loaded")
+                if not cell.has_begun:  # it has a syntax error, but an undo must not skip it
+                    self._timeline.begin(is_saved=was_saved)
                 self._cell = None
                 self._number = number
                 self._is_changed = True
@@ -217,6 +225,7 @@ class Saver:
             deadline = time.monotonic() + seconds
             if seconds:
                 self._save(lambda: interrupts.has_arrived or time.monotonic() > deadline)
+        self._timeline.begin(is_saved=not self._is_changed)
         if has_points:
             session = CellSession(source, self._image, self._keeper)
             is_behind = self._number != self._saved_number
@@ -261,6 +270,15 @@ class Saver:
         self._number = 0  # no save may follow, since the shutdown ends the kernel's programs
         self._plan()
 
+    def _save_present(self) -> Head | None:
+        """Return a save that this process has made of its present state, or None if it cannot make one."""
+        if self._is_changed or not self._has_saved:
+            with Interrupts() as interrupts:
+                self._save(lambda: interrupts.has_arrived)
+            if interrupts.has_arrived:
+                raise KeyboardInterrupt
+        return None if self._has_failed else next(heads(self._store.folder))
+
     def _save(self, gives_way: Callable[[], bool]) -> None:
         began = time.monotonic()
         self._is_changed = self._image.is_changing()
@@ -278,6 +296,7 @@ class Saver:
             self._is_changed = True
         else:
             self._saved_number = save.cell
+            self._has_saved = True
             self._keeper.report_save(save)
 
     def _write(self) -> Save:

@@ -139,6 +139,8 @@ class ShellState(Aspect):
         """Register the user's hooks."""
         for (kind, name), magic in objects.magics.items():
             self._shell.magics_manager.magics[kind][name] = magic
+        for event, callback in self.objects().callbacks:  # after an undo, the process has their originals
+            self._shell.events.unregister(event, callback)
         for event, callback in objects.callbacks:
             self._shell.events.register(event, callback)
         for name, method in objects.displays.items():

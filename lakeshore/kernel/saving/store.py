@@ -23,7 +23,7 @@ from lakeshore.cells.pickling import passes
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.saving.head import CHECKPOINT, SUFFIX, Head, Save, encode, heads, write_head
 from lakeshore.kernel.saving.history import RECOVERY_SAVES, History, forget, state_of
-from lakeshore.kernel.saving.index import Damaged, Moment, content_of, index_of
+from lakeshore.kernel.saving.index import Damaged, Moment, content_of, index_of, write_piece
 from lakeshore.kernel.saving.pieces import Reader, index_for
 from lakeshore.locks import Lock
 from lakeshore.planes.blobs import FULL, free_bytes
@@ -50,6 +50,7 @@ class Store:
         self._uncommitted_bytes = 0
         self._pinned: set[str] = set()  # the content of the save in progress, which no head names yet
         self._pinning = Lock()
+        self._has_committed = False
 
     def put(self, parcel: Parcel, moment: Moment | None = None) -> str:
         """Write the content of a parcel, and return the name of its index."""
@@ -114,11 +115,15 @@ class Store:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         if len(data) + _SPARE_BYTES > free_bytes(self.folder):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        self._content.fill(name, lambda start: [memoryview(data)[start:]])
+        write_piece(self._content, name, data)
 
     def _commit(self, save: Save, index_name: str, suffix: str) -> None:
         path = write_head(self.folder, save, index_name, suffix)
         self._prune(checkpoints=[path])
+        if not self._has_committed:  # only the present variables have a history
+            self._has_committed = True
+            for other in set(self.folder.parent.glob("*-[0-9]*")) - {self.folder}:
+                forget(other)
 
     def make_room(self, error: BaseException) -> None:
         """If an error says that the disk is full, delete all but the newest save."""
@@ -134,13 +139,15 @@ class Store:
             while True:
                 time.sleep(_WATCH_SECONDS)
                 with contextlib.suppress(OSError, RuntimeError):  # the latter means that Python is exiting
+                    if self.history.size_bytes > self.history.room():
+                        self._prune_stopped_kernels()
                     if self.history.size_bytes > self.history.budget():
                         self._thread.submit(self._with_room, self._prune).result()
 
         threading.Thread(target=watch, name="lakeshore-history", daemon=True).start()
 
     def _prune_stopped_kernels(self) -> None:
-        for saves in self.folder.parents[1].glob("*/saves-*"):
+        for saves in KernelFolder(self.folder.parent).saves_on_machine():
             if saves != self.folder and not KernelFolder(saves.parent).address.exists():
                 forget(saves)
 
@@ -161,11 +168,11 @@ class Store:
                         self._content.set_aside(name)
             self._content.empty_trash()
 
-    def read(self, head: Head, skipped: Container[str] = ()) -> tuple[Parcel, list[str]]:
+    def read(self, head: Head, only: Container[str] | None = None) -> tuple[Parcel, list[str]]:
         """Return the parcel of a save, and the names of its damaged values, which fail to load.
 
         The bytes are copied. A mapping would break if a network file system deleted an outdated piece.
-        The `skipped` values get no bytes.
+        With `only`, all other values get no bytes.
         """
         index = index_of(head)
         parcel = Parcel(index.records)
@@ -176,7 +183,7 @@ class Store:
         for record in index.records:
             parts: list[Any] = [b""] * len(record.sizes)
             try:
-                if record.name not in skipped:
+                if only is None or record.name in only:
                     parts = list(map(reader.read, accumulate(record.sizes, initial=start), record.sizes))
             except Damaged:
                 damaged.append(record.name)

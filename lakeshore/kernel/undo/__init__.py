@@ -1,0 +1,11 @@
+"""``%lakeshore undo``: give a running kernel the variables of an earlier save.
+
+Only the values that differ are loaded, so the time depends on the change, and objects that no save has stay.
+
+============  ==========================================================================
+`command`     Recognizes the cells that ask for this.
+`timeline`    Knows which save has the state before each cell, and runs the command.
+`difference`  Compares two saves.
+`replacing`   Loads the differing values, either all of them or none.
+============  ==========================================================================
+"""

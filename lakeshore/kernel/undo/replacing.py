@@ -1,0 +1,178 @@
+"""`Replacement`: load the values in which an earlier save differs from the running process."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+from collections.abc import Iterator
+from typing import Any
+
+from lakeshore.cells import arrays, module_state, rebuild
+from lakeshore.cells.own_modules import module_origins
+from lakeshore.cells.parcel import Parcel, unpack
+from lakeshore.cells.pickling.table import MISSING, Table
+from lakeshore.cells.resident.job_variables import defining
+from lakeshore.cells.resume import live
+from lakeshore.cells.resume.files import temporary
+from lakeshore.cells.resume.session import described
+from lakeshore.cells.resume.variables import name_of
+from lakeshore.cells.shell import apply_settings
+from lakeshore.kernel.saving.attempt import Interrupts, keeping_random_states, silenced, transient_pass
+from lakeshore.kernel.saving.head import Head
+from lakeshore.kernel.saving.image import FACTS, GRAPH, PART, Image, Losses, facts_of
+from lakeshore.kernel.saving.index import index_of
+from lakeshore.kernel.saving.shell_state import RESULT
+from lakeshore.kernel.saving.unloaded import UNLOADED
+from lakeshore.kernel.undo.difference import Link, Value, changed, first_numbers, values_of, without_unused
+from lakeshore.metrics.memory import free_memory
+from lakeshore.text import size
+from lakeshore.wire.parcel_records import Kind, label_of
+
+
+class Replacement:
+    """The way from the `present` save, which is None if saving has failed, to the `wanted` one.
+
+    Attributes
+    ----------
+    restored, removed : list of str
+        The variables that get their earlier values, and those that did not exist then.
+    """
+
+    def __init__(self, image: Image, shell: Any, wanted: Head, present: Head | None) -> None:
+        self._image = image
+        self._shell = shell
+        self._wanted = wanted
+        self._present = present
+        values = without_unused(values_of(index_of(wanted)), (RESULT, UNLOADED, FACTS))
+        known = {} if present is None else values_of(index_of(present))
+        self._changed = changed(values, known)
+        self._shared: dict[Link, Any] = {}
+        if self._links_to_live_objects():
+            self._find_shared(values, known)
+        self.restored = sorted(filter(Kind.VARIABLE.includes, self._changed))
+        variables = image.shell_state.variables().keys()
+        self.removed = sorted(variables - values.keys() - wanted.save.missing.keys())
+
+    def _links_to_live_objects(self) -> set[Link]:
+        links = {link for value in self._changed.values() for link in value.links}
+        return {link for link in links if link.owner and link.owner not in self._changed}
+
+    def _find_shared(self, values: dict[str, Value], known: dict[str, Value]) -> None:
+        """Number the live objects as their save did. If one cannot be shared, its owner is loaded too."""
+        variables = set(map(id, self._image.namespace.values()))
+        with transient_pass(), silenced(), keeping_random_states():
+            parcel, packer, _, _ = self._image.pack(self._image.aspects, {})
+            records = {record.name: record for record in parcel.records}
+            starts = dict(zip(records, first_numbers(parcel.records), strict=False))
+            unfit = {name for name, value in known.items() if records.get(name) != value.record}
+            while True:
+                known = {name: value for name, value in known.items() if name not in unfit}
+                self._changed = changed(values, known)
+                links = self._links_to_live_objects()
+                self._shared = {link: packer.numbered(starts[link.owner] + link.place) for link in links}
+                # An array within a value may be only a copy, as of the memory of a GPU.
+                inner = (link for link in links if id(self._shared[link]) not in variables)
+                unfit = {link.owner for link in inner if arrays.is_array(self._shared[link])}
+                if not unfit:
+                    return
+
+    def losses(self) -> Iterator[str]:
+        """Yield what `load` would lose for good, or put at risk."""
+        if self._present is None:
+            yield "the present values: they could not be saved"
+        else:
+            yield from _gaps_in(self._present, [*self.restored, *self.removed])
+        yield from _gaps_in(self._wanted, self.restored)
+        if (self.restored or self.removed) and self._image.is_changing():
+            yield "the work of a running thread or task: it would go on with the present objects"
+        size_bytes = sum(value.record.size_bytes for value in self._changed.values())
+        if size_bytes > free_memory():
+            yield f"possibly the kernel: {size(size_bytes)} do not fit into memory beside the present values"
+
+    def load(self, *, is_forced: bool) -> dict[str, str]:
+        """Replace the values, and return those that have failed to load, with the reasons.
+
+        A failure or an interrupt changes nothing, unless this `is_forced`. The present values are then freed
+        first, so that a GPU need not hold both.
+        """
+        temporary.disown()  # an object that is replaced must not delete its files
+        with transient_pass(), silenced(), contextlib.ExitStack() as on_failure:
+            if is_forced:
+                self._delete([*self.restored, *self.removed])
+                gc.collect()
+            else:
+                self._prepare_rollback(on_failure)
+            values, losses = self._unpack()
+            if losses.missing() and not is_forced:
+                return self._image.missing(losses)
+            with Interrupts():
+                on_failure.pop_all()
+                self._delete(self.removed)
+                self._apply(values, losses)
+        for subject, why in self._image.missing(losses).items():
+            self._image.note(f"{subject} could not be restored: {why}.")
+        self.restored = [name for name in self.restored if name in values]
+        return {}
+
+    def _delete(self, names: list[str]) -> None:
+        for name in names:
+            self._image.namespace.pop(name, None)
+
+    def _prepare_rollback(self, stack: contextlib.ExitStack) -> None:
+        namespace = self._image.namespace
+        stack.callback(namespace.update, {name: namespace[name] for name in namespace.keys() & self.restored})
+        stack.callback(self._delete, self.restored)
+        stack.callback(temporary.disown)
+        modules = set(map(label_of, filter(Kind.MODULE.includes, self._changed)))
+        for name in modules.intersection(module_origins.recorded_origins()):
+            stack.callback(module_state.put_back, name, module_state.values_of(name))
+
+    def _unpack(self) -> tuple[dict[str, Any], Losses]:
+        parcel, damaged = self._image.store.read(self._wanted, {*self._changed, FACTS})
+        table = Table(self._image.namespace)
+        values = {}
+        losses = Losses(dict.fromkeys(damaged, "its file is damaged"))
+        with live.resuming(), keeping_random_states(), self._keeping_edited_modules(parcel):
+            for position, (record, parts) in enumerate(parcel.by_record()):
+                if record.name not in self._changed:
+                    for place in range(record.n_objects):
+                        table.add(self._shared.get(Link(record.name, place), MISSING))
+                    continue
+                single = Parcel([record], parts, {0: parcel.renumbered[position]})
+                ((name, value, error),) = defining(unpack(single, table), self._image.namespace)
+                self._image.note_reordered(name, value)
+                if error is None:
+                    values[name] = value
+                else:
+                    losses.values.setdefault(name, described(error))
+        return values, losses
+
+    def _keeping_edited_modules(self, parcel: Parcel) -> contextlib.AbstractContextManager[None]:
+        """Keep the globals of an earlier source from overwriting those of a module that was reloaded."""
+        origins = module_origins.recorded_origins()
+        for name, (_, source) in facts_of(parcel).process["sources"].items():
+            if name in origins and origins[name].source != source:
+                self._image.note(f"your modules keep their present state, since {name} has been reloaded.")
+                return rebuild.keeping_modules()
+        return contextlib.nullcontext()
+
+    def _apply(self, values: dict[str, Any], losses: Losses) -> None:
+        """Hand the values that are no variables to the shell and the libraries."""
+        image = self._image
+        with keeping_random_states():
+            for aspect in reversed(image.aspects):
+                with losses.noting(name_of(aspect)):
+                    if name_of(aspect) in values:
+                        aspect.restore(values[name_of(aspect)])
+                    elif aspect.STARTS_PROCESSES:  # for the iterators among the loaded variables
+                        aspect.restore(aspect.objects())
+        for problem in apply_settings(self._shell, values):
+            image.note(f"{problem}.")
+
+
+def _gaps_in(head: Head, variables: list[str]) -> Iterator[str]:
+    """Yield what a save lacks of some variables."""
+    for subject, why in head.save.missing.items():
+        names = subject.removeprefix(PART).removeprefix(GRAPH).split(", ")
+        if not set(names).isdisjoint(variables):
+            yield f"{subject}: {why}"

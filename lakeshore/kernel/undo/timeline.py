@@ -1,0 +1,134 @@
+"""`Timeline`: link each state of the variables to the one before its cell, and return to such a state."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import re
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
+
+from IPython.core.error import UsageError
+
+from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.kernel.saving.head import Head
+from lakeshore.kernel.saving.history import State
+from lakeshore.kernel.saving.image import Image, check_gpu
+from lakeshore.kernel.saving.index import Damaged, Moment
+from lakeshore.kernel.undo.command import Command, command_in
+from lakeshore.kernel.undo.replacing import Replacement
+from lakeshore.text import first_line, some
+from lakeshore.tracking import accesses
+
+_WITHOUT_EFFECT: Final = re.compile(r"|#.*|%load_ext\s+lakeshore|%lakeshore\s+(undo|kernel|help)\b.*")
+_HISTORY: Final = "`%lakeshore kernel history` lists the states that are kept."
+_LISTED: Final = 12
+
+
+class Timeline:
+    """Maintains `Image.moment`. `save` returns a save of the present state, or None if that has failed."""
+
+    def __init__(self, shell: Any, image: Image, save: Callable[[], Head | None]) -> None:
+        self._shell = shell
+        self._image = image
+        self._history = image.store.history
+        self._save = save
+        self._next: Moment | None = None
+
+    @contextlib.contextmanager
+    def cell(self, number: int, code: str) -> Iterator[None]:
+        """Run a cell in the block. A refused or mistyped undo does not count as the last cell."""
+        lines = [line.strip() for line in self._image.secrets.redacted(code).splitlines()]
+        title = next((line for line in lines if line and not line.startswith("#")), "")
+        moment = Moment(number, self._shell.execution_count, first_line(title, 60), None)
+        self._next = None if all(map(_WITHOUT_EFFECT.fullmatch, lines)) else moment
+        command = command_in(code)
+        with contextlib.ExitStack() as stack:
+            if command is not None:
+                usual = self._shell.run_line_magic
+                self._shell.run_line_magic = functools.partial(self._run_magic, usual, command, moment)
+                stack.callback(setattr, self._shell, "run_line_magic", usual)
+            yield
+
+    def begin(self, *, is_saved: bool) -> None:
+        """Note that the code of the cell starts, and whether the state before it `is_saved`."""
+        last = self._image.moment
+        if self._next is not None:
+            self._image.moment = self._next._replace(before=last.number if last and is_saved else None)
+
+    def _run_magic(
+        self, usual: Callable[[str, str], Any], command: Command, moment: Moment, name: str, line: str
+    ) -> None:
+        if name != "lakeshore":
+            usual(name, line)
+        elif not command.is_of_history:  # the relay has brought the variables of another kernel
+            self._image.moment = moment
+        else:
+            try:
+                with accesses.unobserved():
+                    check_gpu()
+                    self._return_to(self._state_for(command), command, moment)
+            except (Damaged, Obstacle) as error:
+                raise UsageError(f"the earlier variables cannot be loaded: {error}.") from None
+            finally:
+                self._history.needed = None
+
+    def _state_for(self, command: Command) -> State:
+        states = {state.moment: state for state in self._history.states() if state.moment is not None}
+        last = self._image.moment
+        before = last.before if last and command.is_undo else None
+        for moment, state in states.items():
+            if moment.number == before or moment.execution_count == command.execution_count:
+                return state
+        if not command.is_undo:
+            raise _refusal(f"the variables after cell [{command.execution_count}] are not kept. {_HISTORY}")
+        if last is None:
+            raise _refusal("there is no cell to undo. After a restart, use `%lakeshore kernel restore`.")
+        fate = "were not saved" if before is None else "have been deleted to save disk space"
+        raise _refusal(f"the variables from just before {last} {fate}. {_HISTORY}")
+
+    def _return_to(self, state: State, command: Command, moment: Moment) -> None:
+        assert state.moment is not None
+        self._history.needed = state.head.path
+        present = self._save()
+        last = None if present is None else self._image.moment
+        replacement = Replacement(self._image, self._shell, state.head, present)
+        again = "undo" if command.is_undo else f"kernel restore {command.execution_count}"
+        advice = f"To go on anyway, run `%lakeshore {again} --force`."
+        losses = [] if command.is_forced else list(dict.fromkeys(replacement.losses()))
+        if losses:
+            raise _refusal(f"this would lose:{_listed(losses)}{advice}")
+        if command.is_forced:  # even an interrupted load has then changed the variables
+            self._image.moment = moment._replace(before=last.number if last else None)
+        failures = replacement.load(is_forced=command.is_forced)
+        if failures:
+            raise _refusal(f"these fail to load:{_listed(map(': '.join, failures.items()))}{advice}")
+        before = state.moment.before if command.is_undo else (last.number if last else None)
+        self._image.moment = moment._replace(before=before)
+        sys.stdout.write("".join(f"{line}\n" for line in _report(state, replacement, last)))
+
+
+def _refusal(reason: str) -> UsageError:
+    return UsageError(f"nothing has changed, because {reason}")
+
+
+def _listed(items: Iterable[str]) -> str:
+    return "".join(f"\n  {item}" for item in items) + "\n"
+
+
+def _report(state: State, replacement: Replacement, last: Moment | None) -> Iterator[str]:
+    yield f"lakeshore: the variables are as they were after {state.moment}."
+    unsaved = list(filter(str.isidentifier, state.head.save.missing))
+    for heading, names in (
+        ("Restored", replacement.restored),
+        ("Removed", replacement.removed),
+        ("Not saved then, and so left with their present objects", unsaved),
+    ):
+        if names:
+            yield f"{heading}: {some(names, _LISTED)}."
+    if not (replacement.restored or replacement.removed):
+        yield "No saved variable was different. Each `%lakeshore undo` goes back by one more cell."
+    yield "Changes to files, imports, the working directory and environment variables are not undone."
+    if last is not None:
+        yield f"To reverse this, run `%lakeshore kernel restore {last.execution_count}`."
