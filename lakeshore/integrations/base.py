@@ -111,6 +111,9 @@ class Integration(NamedTuple):
         The environment variables whose long values are no credentials, unless a URL has a user or a query.
     helper_programs : str
         A regular expression for the command lines of the idle processes that it starts again on demand.
+    dashboard_frame : str
+        A regular expression for the HTML that embeds its server. Its groups are all text before the port, and
+        the port.
     """
 
     traits: Collection[Trait] = ()
@@ -129,6 +132,7 @@ class Integration(NamedTuple):
     service_variables: Collection[str] = ()
     public_variables: Collection[str] = ()
     helper_programs: str = _NOTHING
+    dashboard_frame: str = _NOTHING
 
 
 class Needs(NamedTuple):

@@ -23,7 +23,7 @@ _LIBRARIES: Final = (
     "accelerate", "clearml", "cupy", "cv2", "datasets", "duckdb", "flax", "h5py", "huggingface_hub",
     "lightgbm", "lightning", "mlflow", "nltk", "numba", "plotly", "pyarrow", "rich", "safetensors", "scipy",
     "seaborn", "tensorflow", "threadpoolctl", "torchinfo", "torchvision", "tqdm", "transformers", "wandb",
-    "xarray", "xgboost", "comet_ml", "joblib", "optuna", "pint",
+    "xarray", "xgboost", "comet_ml", "joblib", "optuna", "pint", "tensorboard",
     "boto3", "httpx", "openai", "requests", "sqlalchemy", "truststore", "networkx",
 )  # fmt: skip
 _OTHER_PACKAGES: Final = {

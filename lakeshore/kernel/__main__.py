@@ -10,6 +10,7 @@ from lakeshore import posix
 _ROLES = {
     "relay": "client.main",
     "dock": "host.dock",
+    "hub": "host.hub",
     "visit": "host.visits",
     "depot": "files.depot",
     "saves": "moving.endpoint",

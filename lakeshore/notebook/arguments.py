@@ -127,6 +127,13 @@ def positive_integer(text: str) -> int:
     return number
 
 
+def port_number(text: str) -> int:
+    """Parse the number of a TCP port."""
+    if not (text.isdecimal() and 0 < int(text) < 2**16):
+        raise argparse.ArgumentTypeError(f"expected a port from 1 to 65535, such as 7860, got {text!r}")
+    return int(text)
+
+
 def assignment(text: str) -> tuple[str, str]:
     """Parse ``NAME=EXPRESSION`` into the name and the expression's source."""
     name, sign, value = text.partition("=")

@@ -10,6 +10,7 @@ from lakeshore.notebook.arguments import (
     duration,
     finite_number,
     parsed_by,
+    port_number,
     positive_integer,
 )
 from lakeshore.notebook.run.flags import add_auto, add_load, add_run
@@ -303,6 +304,8 @@ def _kernel(p: Parser) -> None:
         parsers["keep"].add_argument(f"--{flag}", action="store_true", help=texts[flag])
     parsers["output"].add_argument("--last", type=positive_integer, metavar="N", help=texts["last"])
     parsers["fetch"].add_argument("paths", nargs="+", metavar="PATH", help=texts["paths"])
+    parsers["forward"].add_argument("port", nargs="?", type=port_number, metavar="PORT", help=texts["port"])
+    parsers["forward"].add_argument("--stop", action="store_true", help="stop forwarding the port")
     parsers["export"].add_argument("--to", metavar="FILE", help=texts["to"])
 
 

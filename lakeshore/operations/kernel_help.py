@@ -14,6 +14,7 @@ ACTIONS: Final = {
     "remove": "delete a kernel with its variables, or take a host off Jupyter's list",
     "output": "show the stored output of a kernel's cells",
     "export": "write a copy of a kernel's notebook that has the stored output",
+    "forward": "make a port of this notebook's kernel available on your own machine",
     "fetch": "download files that this notebook's kernel has left on its host",
     "history": "list the earlier states of this notebook's variables, with their cells",
     "restore": "get the variables of an earlier cell, of another kernel, or from before a restart",
@@ -30,6 +31,7 @@ OPTIONS: Final = connect.HELP | {
     "state": "the number of a cell in the history, the id of a kernel, the path of its notebook, or the name "
     "of a kept save (default: the variables from before the last restart or change of kernel)",
     "accept_losses": "go on even if that loses something which cannot be brought back",
+    "port": "the port on the kernel's host or compute node (default: list the forwarded ports)",
     "last": "show only this many cells",
     "to": "the file to write (default: NOTEBOOK-output.ipynb)",
 }

@@ -2,6 +2,9 @@
 
 import subprocess
 import sys
+import sysconfig
+import tempfile
+from pathlib import Path
 
 import pytest
 from kernel_front import notebooks
@@ -43,6 +46,17 @@ def lab(lab_machine, folder, monkeypatch):
     yield lab_machine
     for address in lab_machine.agent.glob("kernels/*/address"):
         address.unlink(missing_ok=True)  # its keeper then exits
+
+
+@pytest.fixture
+def readable_packages():
+    """This environment's packages for the cluster's user, since the checkout may be private."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+        paths = [f"{sysconfig.get_path('purelib')}/.", folder]
+        if subprocess.run(["cp", "-al", *paths], capture_output=True).returncode:  # another file system
+            subprocess.run(["cp", "-a", *paths], check=True)
+        Path(folder).chmod(0o755)
+        yield folder
 
 
 @pytest.fixture

@@ -5,8 +5,6 @@ import pickle
 import shutil
 import subprocess
 import sys
-import sysconfig
-import tempfile
 import time
 from dataclasses import replace
 from importlib.util import find_spec
@@ -203,19 +201,7 @@ TO_DEVICE = "optimizer = torch.optim.SGD(model.to('gpu').parameters(), 0.001, mo
 RESULTS = "model.weight.cpu().tolist(), optimizer.state[model.bias]['momentum_buffer'].item(), torch.rand(1)"
 
 
-@pytest.fixture
-def readable_packages():
-    """This environment's packages for the cluster's user, since the checkout may be private."""
-    if find_spec("torch") is None:
-        pytest.skip("PyTorch is not installed")
-    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
-        paths = [f"{sysconfig.get_path('purelib')}/.", folder]
-        if subprocess.run(["cp", "-al", *paths], capture_output=True).returncode:  # another file system
-            subprocess.run(["cp", "-a", *paths], check=True)
-        Path(folder).chmod(0o755)
-        yield folder
-
-
+@pytest.mark.skipif(find_spec("torch") is None, reason="PyTorch is not installed")
 def test_a_training_leaves_the_laptop_crosses_a_time_limit_on_a_device_and_returns(
     readable_packages, lab, on_cluster, notebook, monkeypatch
 ):

@@ -11,9 +11,11 @@ from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.client.notebook_file import NotebookFile
 from lakeshore.kernel.client.sites import Host
 from lakeshore.kernel.client.waker import Waker
+from lakeshore.kernel.messages import Message
 from lakeshore.kernel.packets import Request
 
 if TYPE_CHECKING:
+    from lakeshore.kernel.client.ports import Ports
     from lakeshore.kernel.files.mirror import Mirror
 
 _PARTING_SECONDS: Final = 2.0
@@ -38,6 +40,11 @@ class Binding:
 
             self.files = mirror.Mirror(line.site, line)
             self._tasks.append(tasks.create_task(self.files.run()))
+        self.ports: Ports | None = None
+        if isinstance(line.site, Host):
+            from lakeshore.kernel.client import ports
+
+            self.ports = ports.Ports(line, line.site._ssh)
         if self.record.job is not None:
             self.line.order("attach")
         self._notebook = NotebookFile(self.record)
@@ -50,6 +57,10 @@ class Binding:
         self._notebook.follow()
         if self.files is not None:
             self.files.follow_notebook()
+
+    def with_local_frames(self, message: Message) -> Message:
+        """Return an output whose dashboards can be reached from this machine."""
+        return message if self.ports is None else self.ports.with_local_frames(message)
 
     async def send_cell(self, request: Request) -> None:
         """Send a cell. Later requests of the shell channel wait until this returns."""
@@ -84,6 +95,8 @@ class Binding:
             await last_files
         for task in self._tasks:
             task.cancel()
+        if self.ports is not None:
+            self.ports.close()
         self._lock.close()
 
     async def _part(self, *, is_useless: bool) -> None:

@@ -70,10 +70,22 @@ class OwnCells:
                 return [printed("lakeshore: this kernel's files are already on this machine")]
             await binding.files.fetch(cell, options.paths)
             return []
+        if options.action == "forward":
+            return [printed(f"lakeshore: {text}") for text in _forward(binding, options)]
         if options.action == "stop" and options.kernel is None:  # it may be the last cell of a Run All
             binding.line.order("close")
             return [printed("lakeshore: the kernel will be saved and stopped, unless another cell follows")]
         return await errand(self._front, lambda: list(outputs_of(options, binding.record)))
+
+
+def _forward(binding: Binding, options: argparse.Namespace) -> list[str]:
+    if binding.ports is None:
+        return ["this kernel's ports are already on this machine"]
+    if options.stop:
+        binding.ports.stop(options.port)
+    elif options.port is not None:
+        binding.ports.forward(options.port)
+    return binding.ports.describe() or ["no port is forwarded"]
 
 
 def _parse(line: str) -> argparse.Namespace | str:

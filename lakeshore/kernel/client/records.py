@@ -67,6 +67,11 @@ class KernelRecord:
         return self._path.with_suffix(".cells")
 
     @property
+    def forwarded_ports(self) -> Path:
+        """The file that has each forwarded port, and its number on this machine."""
+        return self._path.with_suffix(".ports")
+
+    @property
     def seen_at(self) -> float:
         """When a relay last had the kernel."""
         try:
@@ -100,6 +105,7 @@ class KernelRecord:
         """Forget the kernel."""
         with _saving:
             self._path.unlink(missing_ok=True)
+            self.forwarded_ports.unlink(missing_ok=True)
             self.saved_cells.unlink(missing_ok=True)
             self._path.with_suffix(".lock").unlink(missing_ok=True)
 

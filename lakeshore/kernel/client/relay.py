@@ -13,6 +13,7 @@ from typing import Final
 from lakeshore.errors import LakeshoreError
 from lakeshore.kernel.client import identity, vs_code
 from lakeshore.kernel.client.binding import Binding
+from lakeshore.kernel.client.busy_sign import BusySign
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.kernel_info import kernel_info
@@ -54,6 +55,7 @@ class Relay:
         self._history = History(lambda: self.binding)
         self._extension = Extension(front, lambda: self.binding, self._history)
         self._summaries = Summaries(front, lambda: self.binding, self._history)
+        self._busy_sign = BusySign()
         front.on_output = self._on_output
         self._own_cells = OwnCells(front, lambda: self.binding, self.switch_to)
         self._has_had_cell = False
@@ -217,7 +219,8 @@ class Relay:
     def _on_output(self, message: Message) -> Message:
         self._history.note_output(message)
         self._summaries.note_output(message)
-        return self._extension.stamped(message)
+        self._busy_sign.note_output(message, self.binding.line)
+        return self._extension.stamped(self.binding.with_local_frames(message))
 
     def _is_optional(self, message: Message) -> bool:
         """Return whether a request is no reason to start the kernel. Tab must not submit a SLURM job."""
@@ -316,6 +319,7 @@ class Relay:
         while os.getppid() == parent or not (self._is_vs_code or "JPY_PARENT_PID" in os.environ):
             self._follow_notebook()
             self.binding.record.touch()
+            self._busy_sign.update(self.binding.line)
             await asyncio.sleep(_WATCH_SECONDS)
         await self._leave(closes=False)
 

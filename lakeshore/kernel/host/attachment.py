@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import math
 import time
@@ -10,12 +11,14 @@ from collections.abc import Callable
 from typing import Final
 
 from lakeshore.kernel.host.journal import LIMIT_BYTES, Journal
+from lakeshore.kernel.host.ports import carry
 from lakeshore.kernel.host.recall import Past
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.packets import (
     NOTES,
     PING_SECONDS,
     Answer,
+    Dial,
     Hello,
     Ping,
     Question,
@@ -68,9 +71,13 @@ class Attachment:
         self._heard_at = time.monotonic()
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Handle a connection. It replaces an earlier one, whose end may not have been noticed yet."""
+        """Handle a connection. A `Hello` replaces an earlier one, whose end may not have been noticed."""
+        packets = receive(reader, self._hear)
         try:
-            async for packet in receive(reader, self._hear):
+            async for packet in packets:
+                if isinstance(packet, Dial):
+                    with contextlib.suppress(OSError):
+                        await carry(await asyncio.open_connection("localhost", packet.port), packets, writer)
                 if isinstance(packet, Hello):
                     if self._writer is not None:
                         self._writer.transport.abort()

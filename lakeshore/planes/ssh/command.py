@@ -16,7 +16,9 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 from collections.abc import Callable
+from pathlib import Path
 from typing import IO, Any, Final
 
 from lakeshore import posix, settings
@@ -24,6 +26,7 @@ from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.place import short_id
 from lakeshore.planes.ssh import prompts
 from lakeshore.planes.ssh.address import SshAddress
+from lakeshore.planes.ssh.shared_login import BRIEF, LASTING, SharedLogin, call_hub, wait_until
 from lakeshore.text import visible
 
 _OPTIONS: Final = {
@@ -37,7 +40,7 @@ _PERSIST: Final = "10m"
 """How long an unused login stays open, so that a restarted kernel does not ask for a second factor."""
 # The login shell may be csh or fish, which quote differently. So the script is sent as the first line of the
 # input, and `read` leaves the rest of the input to the script.
-_SHELL: Final = """sh -c 'IFS= read -r line && eval "$(printf %b "$line")"'"""
+SHELL: Final = """sh -c 'IFS= read -r line && eval "$(printf %b "$line")"'"""
 _MARK: Final = "lakeshore: the script starts here"
 """Separates a script's output from anything that the user's shell prints at login."""
 _PROLOGUE: Final = f"""\
@@ -47,6 +50,8 @@ home=${{LAKESHORE_HOME:-$HOME/.lakeshore}}/agent
 unset PYTHONHOME PYTHONPATH
 """
 _SSH_FAILED: Final = 255
+_AWAIT_HUB: Final = f'read -r status || exit {_SSH_FAILED}; cat >&2; exit "$status"'
+"""Stands in for ssh while the hub runs a script, and ends with that script's errors and status."""
 _REFUSED: Final = re.compile(
     "Permission denied|Host key verification failed|Too many authentication failures"
 )
@@ -88,16 +93,20 @@ class Ssh:
         self._program = ["/bin/sh", "-c", f'{program} "$@"', program]  # as git runs GIT_SSH_COMMAND
 
     @functools.cached_property
+    def login(self) -> SharedLogin:
+        """The login that all processes share, which may not be open."""
+        configuration = self._control("-G")
+        name = short_id(*self._program, self.address.name, configuration)
+        base = posix.private_folder("ssh") / f"login-{name}"
+        configured = re.search(r"^controlpath (?!none$)(.+)", configuration, re.MULTILINE)
+        return SharedLogin(self.address.name, Path(configured[1]) if configured else base, base)
+
+    @property
     def _sharing(self) -> dict[str, str]:
         """The options for connection sharing, or none if the user's configuration already sets it up."""
-        if self.address.is_local:
+        if self.address.is_local or self.login.control_path != self.login.base:
             return {}
-        configuration = self._control("-G")
-        if re.search(r"^controlpath (?!none$)", configuration, re.MULTILINE):
-            return {}
-        name = short_id(*self._program, self.address.name, configuration)
-        path = posix.private_folder("ssh") / f"login-{name}"
-        return {"ControlMaster": "auto", "ControlPath": str(path), "ControlPersist": _PERSIST}
+        return {"ControlMaster": "auto", "ControlPath": str(self.login.base), "ControlPersist": _PERSIST}
 
     def _control(self, *arguments: str) -> str:
         """Run ssh with arguments that do not log in, and return its output."""
@@ -123,20 +132,41 @@ class Ssh:
         if self._sharing:
             self._control("-o", f"ControlPath={self._sharing['ControlPath']}", "-O", "stop")
 
-    def start(self, script: str, *, unattended: bool = False) -> Session:
+    def forward(self, sockets: str) -> None:
+        """Ask the login to forward ``LOCAL:REMOTE``, without the forwardings of the user's configuration."""
+        self._control("-F", os.devnull, "-S", str(self.login.control_path), "-O", "forward", "-L", sockets)
+
+    def start(self, script: str, *, unattended: bool = False, is_lasting: bool = False) -> Session:
         """Start a POSIX shell script, in which ``$home`` is the agent's directory.
 
         With `unattended`, ssh fails instead of asking for a password or a second factor. It also does so if
         this thread cannot prompt, unless the user has a program for prompts in ``SSH_ASKPASS``.
+
+        A script `is_lasting` if it runs as long as a notebook is open. It may then run through the hub. Any
+        other waits for a session of its own, and so has ssh's full speed and the variables of a new login.
         """
         if self.address.is_local:
-            return Session(["/bin/sh", "-c", f"exec {_SHELL}"], self.address.name, script, asks=False)
-        asks = not unattended and prompts.can_ask()
-        unattended = unattended or not (asks or os.environ.get("SSH_ASKPASS"))
-        options = {**_OPTIONS, **self._sharing, **({"BatchMode": "yes"} if unattended else {})}
+            return Session(["/bin/sh", "-c", f"exec {SHELL}"], self.address.name, script, asks=False)
+        login = self.login
+        asks = not unattended and (prompts.can_ask() or bool(os.environ.get("SSH_ASKPASS")))
+        with contextlib.ExitStack() as turn, contextlib.ExitStack() as slot:
+            if not unattended:  # such a caller has a time limit
+                login.wait_for_turn(turn, self.report, asks=asks)
+            if not is_lasting:
+                wait_until(lambda: login.lock(slot, *BRIEF) or not login.is_open())
+            elif not login.lock(slot, *LASTING) and (hub := login.hub()):
+                with contextlib.suppress(OSError):  # the hub has just ended
+                    return Session(["/bin/sh", "-c", _AWAIT_HUB], login.host, script, asks=False, hub=hub)
+            session = self.start_at_once(script, asks=asks)
+            session.hold(turn.pop_all(), slot.pop_all())
+            return session
+
+    def start_at_once(self, script: str, *, asks: bool) -> Session:
+        """Start a script in a session of its own, without regard to other processes."""
+        options = {**_OPTIONS, **self._sharing, **({} if asks else {"BatchMode": "yes"})}
         flags = [word for name, value in options.items() for word in ("-o", f"{name}={value}")]
-        command = [*self._program, "-T", *flags, *self.address.arguments, _SHELL]
-        return Session(command, self.address.name, script, asks=asks)
+        command = [*self._program, "-T", *flags, *self.address.arguments, SHELL]
+        return Session(command, self.address.name, script, asks=asks and prompts.can_ask())
 
     def run(
         self,
@@ -170,7 +200,7 @@ class Ssh:
 
 
 class Session:
-    """One ssh process, which runs one script.
+    """One script, which runs through an ssh process, or through the `hub` with that socket.
 
     Attributes
     ----------
@@ -180,33 +210,54 @@ class Session:
         Whether the user has answered a prompt.
     """
 
-    def __init__(self, command: list[str], host: str, script: str, *, asks: bool) -> None:
+    def __init__(
+        self, command: list[str], host: str, script: str, *, asks: bool, hub: Path | None = None
+    ) -> None:
         self._host, self._line, self._pid = host, bytearray(), os.getpid()
         self._has_begun = self.prompted = False
-        with contextlib.ExitStack() as stack:
+        self._turn = contextlib.ExitStack()
+        with contextlib.ExitStack() as stack, contextlib.ExitStack() as passed_on:
             # A shared login outlives this process and inherits its error output, so that is not a pipe.
             self._errors = stack.enter_context(tempfile.TemporaryFile())
             self._prompts = stack.enter_context(contextlib.closing(prompts.Prompts())) if asks else None
-            (ssh_reads, we_write), (we_read, ssh_writes) = os.pipe(), os.pipe()
+            if hub is None:
+                (ssh_reads, we_write), (we_read, ssh_writes) = os.pipe(), os.pipe()
+                passed_on.callback(os.close, ssh_reads)
+                passed_on.callback(os.close, ssh_writes)
+            else:
+                id = os.urandom(8).hex()
+                ending, source, sink = (
+                    passed_on.enter_context(call_hub(hub, f"{request} {id}"))
+                    for request in ("script", "input", "output")
+                )
+                ssh_reads = ssh_writes = ending.fileno()
+                we_write, we_read = source.detach(), sink.detach()
             self.input = stack.enter_context(os.fdopen(we_write, "wb"))
             self.output = stack.enter_context(os.fdopen(we_read, "rb", buffering=0))
-            try:
-                self._process = subprocess.Popen(  # noqa: S603 - the user's own ssh command
-                    command,
-                    stdin=ssh_reads,
-                    stdout=ssh_writes,
-                    stderr=self._errors,
-                    env=os.environ | (self._prompts.variables if self._prompts else {}),
-                    start_new_session=True,  # Ctrl-C in a cell must not cut the link
-                )
-            finally:
-                os.close(ssh_reads)
-                os.close(ssh_writes)
+            self._process = subprocess.Popen(  # noqa: S603 - the user's own ssh command
+                command,
+                stdin=ssh_reads,
+                stdout=ssh_writes,
+                stderr=self._errors,
+                env=os.environ | (self._prompts.variables if self._prompts else {}),
+                start_new_session=True,  # Ctrl-C in a cell must not cut the link
+            )
             self._files = stack.pop_all()
         line = (_PROLOGUE + script).replace("\\", "\\\\").replace("\n", "\\n")
-        with contextlib.suppress(BrokenPipeError):  # `begin` reports why ssh has exited
+        with contextlib.suppress(ConnectionError):  # `begin` reports why ssh has exited
             self.input.write(os.fsencode(f"{line}\n"))
             self.input.flush()
+
+    def hold(self, turn: contextlib.ExitStack, slot: contextlib.ExitStack) -> None:
+        """Keep the locks of `turn` during the login, and those of `slot` until ssh exits."""
+
+        def release() -> None:
+            with turn, slot:
+                self.wait()
+
+        self._turn = turn
+        # After an outage, an idle notebook may not look at its session for hours.
+        threading.Thread(target=release, name="lakeshore-ssh", daemon=True).start()
 
     def begin(self, timeout: float | None) -> None:
         """Wait for the login. Raise `SshFailed` if it fails, and `TimeoutError` if it takes too long."""
@@ -215,6 +266,7 @@ class Session:
             if line is None:
                 raise self.failure()
             self._has_begun = line == _MARK
+        self._turn.close()
         if self._prompts is not None:
             self._prompts.close()
             self._prompts = None
@@ -235,7 +287,10 @@ class Session:
                 self._prompts.answer()
                 self.prompted = True
                 continue
-            byte = self.output.read(1)  # what follows the line may not be text
+            try:
+                byte = self.output.read(1)  # what follows the line may not be text
+            except ConnectionResetError:  # the hub has ended
+                return None
             if not byte:
                 return None
             if byte == b"\n":
@@ -276,5 +331,5 @@ class Session:
             with contextlib.suppress(ProcessLookupError, PermissionError):  # it has just exited
                 kill(self._process.pid, signal.SIGKILL)
             self._process.wait()
-        with contextlib.suppress(BrokenPipeError):
+        with contextlib.suppress(ConnectionError):
             self._files.close()

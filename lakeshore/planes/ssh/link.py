@@ -138,11 +138,15 @@ class Link:
         """Continue to open the link without waiting for the host. Return whether it is open."""
         if self._opening is None:
             can_ask = prompts.can_ask()
+            if self._failure and self._failure.is_refused and self._ssh.login.is_open():
+                self._failure = None  # another process has logged in
             if self._failure and self._was_open and not can_ask and time.monotonic() < self._retry_at:
                 raise self._failure.with_traceback(None)
             before = "rm -f stopped" if self.resumes else f"[ ! -e stopped ] || exit {STOPPED}"
             script = agent_script("relay --take-over" if self.take_over else "relay", before)
-            self._opening = self._ssh.start(script, unattended=self._was_open and not can_ask)
+            self._opening = self._ssh.start(
+                script, unattended=self._was_open and not can_ask, is_lasting=True
+            )
         session = self._opening
         try:
             session.begin(0)

@@ -86,7 +86,10 @@ class History:
         """Add the relay's part to the answer of the host."""
         generation = self._binding().record.generation
         unanswered = {request.message.id: request for request in recalled.unanswered}
-        outputs = list(recalled.outputs)
+        outputs = [
+            each._replace(message=self._binding().with_local_frames(each.message))
+            for each in recalled.outputs
+        ]
         for id, run in self._runs.items():
             request = Request(run.cell.request, run.cell.number, generation=generation)
             unanswered.pop(id, None)
