@@ -158,6 +158,18 @@ class Answer(NamedTuple):
     data: bytes | None
 
 
+class Dial(NamedTuple):
+    """A new connection is not the relay's line, but is meant for a port on the keeper's machine."""
+
+    port: int
+
+
+class Chunk(NamedTuple):
+    """Bytes that follow a `Dial`. An empty chunk ends one direction, which asyncio's TLS cannot do."""
+
+    data: bytes
+
+
 class Start(NamedTuple):
     """How the kernel's process should start. `saves` is a directory, which may not exist yet.
 
@@ -188,7 +200,21 @@ class Plan(NamedTuple):
     was_queued: bool = False
 
 
-Packet = Reset | Hello | Ping | Request | Output | Status | Refusal | Question | Answer | Recall | Recalled
+Packet = (
+    Reset
+    | Hello
+    | Ping
+    | Request
+    | Output
+    | Status
+    | Refusal
+    | Question
+    | Answer
+    | Recall
+    | Recalled
+    | Dial
+    | Chunk
+)
 _KINDS: Final = {kind.__name__: kind for kind in Packet.__args__}
 _TEXT: Final = {"unicode_errors": "surrogatepass"}
 

@@ -177,8 +177,17 @@ class Line:
                 if is_attended:
                     self._report(str(error), is_final=is_refused or not self.folder)
             pause = min(_LONGEST_PAUSE, 0.1 + 1.5 * pause)
-            with contextlib.suppress(TimeoutError):  # many hosts block a client whose logins keep failing
-                await asyncio.wait_for(self._has_new_cell.wait(), None if is_refused else pause)
+            await self._pause(pause)
+            # Many hosts block a client whose logins keep failing, so wait for a cell or for another's login.
+            while is_refused and not (self._has_new_cell.is_set() or self._is_logged_in()):
+                await self._pause(PING_SECONDS)
+
+    async def _pause(self, seconds: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._has_new_cell.wait(), seconds)
+
+    def _is_logged_in(self) -> bool:
+        return isinstance(self.site, Host) and self.site._ssh.login.is_open()
 
     def _first_execution(self) -> Waiting | None:
         """Return the first cell or else, since VS Code sends none before that has run, other code."""

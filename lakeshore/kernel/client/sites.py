@@ -192,15 +192,15 @@ class Host(Site):
         """Whether kernels run within the notebook's own directory, as for a notebook on the cluster."""
         return self._ssh.address.is_local and Path(self.directory or "").resolve().is_relative_to(Path.cwd())
 
-    def start(self, arguments: str) -> Session:
-        """Start one of the processes of a kernel."""
+    def start(self, arguments: str, *, is_lasting: bool = False) -> Session:
+        """Start one of the processes of a kernel. See `Ssh.start`."""
         python = '"$(cd "$home/current" && pwd -P)/bin/python"'
-        return self._ssh.start(f"exec {python} -P -m lakeshore.kernel {arguments}")
+        return self._ssh.start(f"exec {python} -P -m lakeshore.kernel {arguments}", is_lasting=is_lasting)
 
     def dock(self, id: str) -> Session:
         """Start a dock. If the host lacks this version of lakeshore, install it first."""
         with contextlib.ExitStack() as stack:
-            session = self.start(f'dock "$home"/kernels/{shlex.quote(id)}')
+            session = self.start(f'dock "$home"/kernels/{shlex.quote(id)}', is_lasting=True)
             stack.callback(session.close)
             session.begin(None)
             if READY in iter(lambda: session.read_line(None), None):

@@ -28,7 +28,7 @@ class Channel:
         with self._lock, contextlib.ExitStack() as on_failure:
             on_failure.callback(self.close)
             session = self._session or self._open()
-            with contextlib.suppress(BrokenPipeError):
+            with contextlib.suppress(ConnectionError):
                 session.input.write(packed([verb, *arguments]))
                 session.input.flush()
             for reply in unpacker(session.output):

@@ -50,7 +50,7 @@ class Mirror:
         folder = Path.cwd()
         directory = site.directory
         arguments = shlex.join([record.id, directory or "", str(folder), str(Path.home())])
-        self._channel = Channel(lambda: site.start(f'depot "$home" {arguments}'))
+        self._channel = Channel(lambda: site.start(f'depot "$home" {arguments}', is_lasting=True))
         self._sender = Sender(
             self._channel, folder, record.host or "", record.notebook, self._say, is_users=bool(directory)
         )
