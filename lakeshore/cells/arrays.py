@@ -15,11 +15,12 @@ import mmap
 import operator
 import pickle
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple, Protocol
 
 from lakeshore.analysis.modules import loaded_class
 from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.deferred import Deferred
 from lakeshore.integrations import libraries
 from lakeshore.integrations.features import Feature
 from lakeshore.integrations.stored_names import aliases
@@ -31,6 +32,8 @@ _COPIED_BYTES: Final = 1 << 20
 """Arrays below this size are copied out of the buffer, so that they own their data like new arrays."""
 _COMPARED_BYTES: Final = 1 << 20
 """How much of two arrays is compared at a time."""
+_STEP_BYTES: Final = 8 << 20
+_LINE_BYTES: Final = 128 << 10
 
 
 def is_array(obj: object) -> bool:
@@ -258,7 +261,42 @@ def raw(array: Any) -> Any:
     return array.reshape(-1, order="A").view("u1")
 
 
-def reduce_array(array: Any, anchors: Anchors) -> tuple[Any, ...]:
+def raw_or_deferred(array: Any) -> Any:
+    """Return `raw`, or a `Deferred` if that would be a copy."""
+    return raw(array) if array.flags.forc else Deferred(lambda: _copied_in_steps(array), array.nbytes)
+
+
+def _copied_in_steps(array: Any) -> Iterator[Any]:
+    line_bytes = array.nbytes // len(array)
+    if array.ndim > 1 and line_bytes >= _LINE_BYTES:
+        for line in array:
+            yield from _copied_in_steps(line)
+        return
+    n_lines = max(1, _STEP_BYTES // line_bytes)
+    for start in range(0, len(array), n_lines):
+        yield raw(array[start : start + n_lines].copy())
+
+
+def line_starts(array: Any) -> Iterable[int]:
+    """Return the addresses of a matrix's long, contiguous lines, which may be the columns of a table."""
+    has_lines = array.ndim == 2 and array.flags.forc and min(array.shape) > 1
+    return (
+        range(*bounds(array), max(array.strides)) if has_lines and max(array.strides) >= _LINE_BYTES else ()
+    )
+
+
+def with_surroundings(array: Any) -> list[Any]:
+    """Return an array, and the memory that it is spread over if saving that is cheaper than gathering it."""
+    if array.flags.forc or array.nbytes < _COPIED_BYTES:
+        return [array]
+    if is_array(array.base) and array.base.flags.forc and array.base.nbytes <= 2 * array.nbytes:
+        return [array, array.base]
+    low, high = bounds(array)
+    repeats_items = high - low < array.nbytes  # as sliding windows do
+    return [array, Span(low, high, array, writable=False).array()] if repeats_items else [array]
+
+
+def reduce_array(array: Any, anchors: Anchors, bytes_of: Callable[[Any], Any] = raw) -> tuple[Any, ...]:
     """Return how to pickle an array: as a view of its anchor, or with its bytes as a buffer."""
     anchor = anchors.around(array)
     writable = array.flags.writeable
@@ -269,7 +307,7 @@ def reduce_array(array: Any, anchors: Anchors) -> tuple[Any, ...]:
     if original is not None:  # a change of device alone sends no data
         return operator.methodcaller("copy"), (original,)
     order = "F" if array.flags.fnc else "C"
-    return make_array, (pickle.PickleBuffer(raw(array)), array.shape, order, array.dtype, writable)
+    return make_array, (pickle.PickleBuffer(bytes_of(array)), array.shape, order, array.dtype, writable)
 
 
 def note_unchanged(objects: Iterable[object]) -> None:

@@ -29,6 +29,7 @@ from lakeshore.cells.bulks.reading import Bulk, Slice
 from lakeshore.cells.bulks.transfer import Loaded
 from lakeshore.cells.clients import credentials, kinds, search
 from lakeshore.cells.pickling import passes, set_order
+from lakeshore.cells.pickling.deferred import size_of_part
 from lakeshore.cells.pickling.hashers import NoHash, PartsProbe
 from lakeshore.cells.pickling.input_digests import InputProbe
 from lakeshore.cells.pickling.picklers import Hasher, Probe, TooLarge, VariablePickler
@@ -299,6 +300,7 @@ class Packer:
         carriers = {id(anchor) for anchor in chosen}
         self.hidden = self._find_credentials()
         parcel = Parcel()
+        ranks = self._ranks()
 
         def place(name: str) -> tuple[int | str, ...]:
             # Loading an object may run its methods, which may need the modules and functions of the notebook.
@@ -312,7 +314,7 @@ class Packer:
                 not issubclass(kind, (type, FunctionType)),
                 # A bulk is pickled object by object if an earlier value has one of its parts.
                 -sum(len(bulk.parts) for bulk in self.probes[name].bulks.values()),
-                self._rank(name),
+                ranks.get(name, 0),
                 name,
             )
 
@@ -354,9 +356,9 @@ class Packer:
         replace = functools.partial(self.hidden.replace, name, has_client=bool(self.clients_in(name)))
         return functools.partial(_HidingPickler, replace)
 
-    def _rank(self, name: str) -> int:
-        """Return the place of a value among those that could be packed in any order."""
-        return 0
+    def _ranks(self) -> Mapping[str, int]:
+        """Return the place of each value among those that could be packed in any order."""
+        return {}
 
     def _append(self, parcel: Parcel, name: str, anchors: arrays.Anchors, carriers: set[int]) -> None:
         """Pickle one value, and number its objects. `carriers` has the `id` of each of the `anchors`."""
@@ -399,7 +401,7 @@ class Packer:
         shape = blake3(" ".join(type_names).encode()).digest(8)
         if pickler.own_numbers:
             parcel.renumbered[len(parcel.records)] = dict(enumerate(pickler.own_numbers))
-        parcel.records.append(Record(name, [part.nbytes for part in parts], slots, shape))
+        parcel.records.append(Record(name, list(map(size_of_part, parts)), slots, shape))
         parcel.parts += parts
         self.references[name] = pickler.references
 

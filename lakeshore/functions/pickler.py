@@ -47,7 +47,7 @@ _PLAIN_MODULES = frozenset((
 
 
 @functools.cache
-def _always_loads(module: str) -> bool:
+def always_loads(module: str) -> bool:
     """Return whether the instances of a module's classes always unpickle, so they need no trial load."""
     return registry.package_of(module) in _PLAIN_MODULES or registry.has_trait(module, Trait.ALWAYS_LOADS)
 
@@ -179,7 +179,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                     raise Culprit(f"a {capture.type_name(obj)} cannot be sent to another process")
                 self._accepted[id(kind)] = kind, LAYOUTS.for_class(kind)
             _, layout = self._accepted[id(kind)]
-            self.risky = self.risky or not _always_loads(kind.__module__)
+            self.risky = self.risky or not always_loads(kind.__module__)
             if layout is None:
                 return NotImplemented
             self.columns.starts += layout.column_starts(obj)

@@ -29,15 +29,12 @@ from lakeshore.cells.bulks.transfer import FOR_MARSHAL, BulkUnpickler, Loaded, l
 from lakeshore.cells.pickling import passes, set_order
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE
-from lakeshore.integrations.features import Feature
 from lakeshore.integrations.stored_names import aliases
 
 __getattr__ = aliases(__name__)
 
 Known = dict[int, tuple[Any, Bulk | None]]
 """The containers that have been examined, each with its bulk, by `id`."""
-SLICED_REDUCERS: Final = Feature[Callable[[Any, Known], Any]]("bulks")
-"""For a save of a kernel, returns the reduction of a library's container in slices, or None."""
 
 SLICE_ITEMS: Final = 2048
 _ROOTS: Final = (list, set, dict, collections.Counter, collections.defaultdict, collections.OrderedDict)
@@ -126,7 +123,10 @@ def read(
     """Return the bulk of a container, or None if it is not suitable. `is_plain` is that of `read_bulk`."""
     if not _is_suitable(root):
         return None
-    return read_items(root, _items_of(root), known, is_plain, keeps_order=keeps_order)
+    if id(root) not in known:
+        known[id(root)] = root, _Slicer(root, is_plain, keeps_order).read(_items_of(root))
+    _, bulk = known[id(root)]
+    return bulk and dataclasses.replace(bulk)
 
 
 def _is_suitable(root: Any) -> bool:
@@ -144,23 +144,8 @@ def _empty_bulk(root: Any) -> Bulk:
     return bulk
 
 
-def read_items(
-    root: Any,
-    items: Iterator[Any],
-    known: Known,
-    is_plain: Callable[[object], bool] | None = None,
-    *,
-    keeps_order: bool = False,
-) -> Bulk | None:
-    """Return the bulk of any object that has these items. Without `is_plain`, a slice can only have atoms."""
-    if id(root) not in known:
-        known[id(root)] = root, _Slicer(root, is_plain, keeps_order).read(items)
-    _, bulk = known[id(root)]
-    return bulk and dataclasses.replace(bulk)
-
-
 class _Slicer:
-    def __init__(self, root: Any, is_plain: Callable[[object], bool] | None, keeps_order: bool) -> None:
+    def __init__(self, root: Any, is_plain: Callable[[object], bool], keeps_order: bool) -> None:
         self._bulk = _empty_bulk(root)
         self._keeps_order = keeps_order
         self._is_plain = is_plain
@@ -234,8 +219,6 @@ class _Slicer:
 
     def _is_known(self, kind: type, level: _Level) -> bool:
         """Return whether a level's objects of one type need none of our reducers."""
-        if self._is_plain is None:
-            return False
         objects = iter(level.select({kind}))
         if kind in STANDARD_SCALARS:
             return have_known_zones(kind, objects)

@@ -24,6 +24,8 @@ class Pass:
         The arrays that have the same bytes in the process that will load this pass's pickles, by `id`.
     structured : dict
         The objects that are saved by their structure instead of their own pickles, by `id`.
+    loaded : dict
+        The results of `load_once`.
     reordered : list
         The loaded sets that could not get their order back.
     at_end : ExitStack
@@ -37,6 +39,7 @@ class Pass:
     refreshed: dict[int, object] = field(default_factory=dict)
     unchanged: dict[int, object] = field(default_factory=dict)
     structured: dict[int, object] = field(default_factory=dict)
+    loaded: dict[object, Any] = field(default_factory=dict)
     reordered: list[Any] = field(default_factory=list)
     at_end: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
     on_step: Callable[[int], None] | None = None

@@ -38,6 +38,7 @@ from lakeshore.cells.opened import reducers as opened
 from lakeshore.cells.own_modules.module_globals import reduce_with_globals
 from lakeshore.cells.own_modules.module_origins import is_as_imported, is_replacement
 from lakeshore.cells.pickling import passes, stack
+from lakeshore.cells.pickling.deferred import size_of_part
 from lakeshore.cells.pickling.reducers import FUNCTION_REDUCERS, MODELS, REDUCERS
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table
@@ -48,6 +49,7 @@ from lakeshore.functions.reference import is_installed_global, reference_of
 from lakeshore.functions.source import annotations_of
 from lakeshore.functions.uses import module_of
 from lakeshore.integrations import libraries
+from lakeshore.wire.large import LARGE
 
 CLASS_CACHES: Final = frozenset({"__slotnames__", "__firstlineno__", "__annotations_cache__"})
 """Class attributes that do not affect the behavior of the class."""
@@ -209,13 +211,7 @@ class VariablePickler(Pickler):
         if reduce_live is not None and arrays.writes_to_file(obj) and id(obj) not in self.table.numbers:
             return reduce_live(obj)
         if arrays.is_array(obj):
-            return arrays.reduce_array(
-                obj, arrays.Anchors() if id(obj) in self.table.unshared else self.anchors
-            )
-        if self.table.sliced is not None and self.table.is_for_save:
-            reduce = slices.SLICED_REDUCERS.for_class(kind)
-            if reduce is not None and (sliced := reduce(obj, self.table.sliced)):
-                return sliced
+            return self._reduce_array(obj)
         if self.table.shares_files and arrays.is_mapped(obj):
             self.files.add(str(obj.filename))
             return arrays.reduce_mapped(obj)
@@ -229,6 +225,15 @@ class VariablePickler(Pickler):
         if known is not None and reduced is NotImplemented:
             known[id(obj)] = obj
         return reduced
+
+    def _reduce_array(self, array: Any) -> Any:
+        anchors = arrays.Anchors() if id(array) in self.table.unshared else self.anchors
+        if not self.table.is_for_save or array.nbytes < LARGE:
+            return arrays.reduce_array(array, anchors)
+        anchor = anchors.around(array)
+        if anchor is None or anchor is array:
+            self.columns.starts += arrays.line_starts(array)
+        return arrays.reduce_array(array, anchors, arrays.raw_or_deferred)
 
     def _reduce_ordered(self, obj: OrderedDict[Any, Any], *, reserves_ids: bool) -> Any:
         """Reduce an `OrderedDict` as it would itself, only faster, since each PyTorch module has a dozen."""
@@ -479,7 +484,7 @@ class _Hash:
     def write(self, data: Any) -> None:
         view = data.raw() if hasattr(data, "raw") else memoryview(data)
         passes.step()
-        self.count(view.nbytes)
+        self.count(size_of_part(view))
         self.hash.update(view)
 
     def count(self, size_bytes: int) -> None:
@@ -620,7 +625,7 @@ class Probe(VariablePickler):
             return rebuild.cell, function_content(obj)
         if type(obj) not in self.table.ordinary and arrays.is_array(obj):
             if id(obj) not in self.table.unshared:
-                self.arrays.append(obj)
+                self.arrays += arrays.with_surroundings(obj) if self.table.is_for_save else [obj]
         elif type(obj).__dictoffset__ and not isinstance(obj, type):
             # The other process copies the attributes into a dict of its own.
             try:  # noqa: SIM105 - for each object, and `suppress` costs more than the call

@@ -18,11 +18,13 @@ class GradientMode(NamedTuple):
 
 GRADIENT_MODES: Final = Feature[GradientMode]("saving")
 """The mode returns to what it was before a cell, if that cell does not resume."""
-LEAN_REDUCERS: Final = Feature[Callable[[Any, Table, dict[int, Any]], Any]]("saving")
+LEAN_REDUCERS: Final = Feature[Callable[[Any, Table, dict[Any, Any]], Any]]("saving")
 """By class, a function that reduces a large object without copying its data, or returns None.
 
 It also gets the save's table, and a dict that lasts for the save. It announces any copy with `passes.step`.
 """
+SCALARS: Final = Feature[bool]("saving")
+"""The classes of immutable items of arrays that the standard `pickle` saves exactly."""
 SINGLETONS: Final = Feature[bool]("saving")
 """The classes of immutable objects that unrelated values share."""
 DISPLAY_CLASSES: Final = Feature[Callable[[], type]]("saving")

@@ -18,6 +18,7 @@ from lakeshore.cells import arrays, module_state
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling import passes, set_order
+from lakeshore.cells.pickling.deferred import chunks_of
 from lakeshore.cells.pickling.hashers import fast_hash, try_to_read
 from lakeshore.cells.pickling.picklers import Probe, can_pickle
 from lakeshore.cells.pickling.table import Table
@@ -392,9 +393,10 @@ class _HashInSteps:
         self._hash = fast_hash()
 
     def update(self, data: Any, /) -> None:
-        for start in range(0, len(data), self._STEP_BYTES):
-            passes.step()
-            self._hash.update(data[start : start + self._STEP_BYTES])
+        for chunk in chunks_of(data):
+            for start in range(0, len(chunk), self._STEP_BYTES):
+                passes.step()
+                self._hash.update(chunk[start : start + self._STEP_BYTES])
 
     def digest(self) -> bytes:
         return self._hash.digest()

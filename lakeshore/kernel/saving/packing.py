@@ -6,7 +6,7 @@ import contextlib
 import os
 import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import islice
+from itertools import chain
 from pathlib import Path
 from types import FunctionType
 from typing import Any, Final
@@ -16,12 +16,15 @@ from lakeshore.cells.clients.credentials import KEY
 from lakeshore.cells.clients.search import COOKIE
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.deferred import chunks_of
 from lakeshore.cells.pickling.hashers import NoHash
 from lakeshore.cells.pickling.structures import Structures
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.variables import reduce_with
 from lakeshore.functions.nested import sharing_globals
-from lakeshore.integrations import libraries
+from lakeshore.functions.pickler import always_loads
+from lakeshore.integrations import libraries, registry
+from lakeshore.integrations.base import Role
 from lakeshore.kernel.saving.features import LEAN_REDUCERS, SINGLETONS
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.wire.parcel_records import Kind
@@ -29,6 +32,7 @@ from lakeshore.wire.parcel_records import Kind
 _MOST_CRASHES: Final = 2
 """The first death during a save may have had any cause."""
 _KEY_BYTES: Final = 4
+_DATA: Final = (Role.TABLE, Role.COLUMN, Role.ARRAY)
 
 
 class WholeTable(Table):
@@ -37,7 +41,7 @@ class WholeTable(Table):
     def __init__(self, namespace: dict[str, Any], aspects: Sequence[Any]) -> None:
         super().__init__(namespace)
         self._aspects = aspects
-        self._lean_copies: dict[int, Any] = {}
+        self._lean_copies: dict[Any, Any] = {}
         self.reduce_live = self._reduce
         self.refine = Structures(self).refine
         self.sliced = {}
@@ -50,7 +54,8 @@ class WholeTable(Table):
 
     def is_constant(self, kind: type) -> bool:
         """Also leave out what unrelated values share, so that one that fails to load does not affect all."""
-        return super().is_constant(kind) or bool(SINGLETONS.for_class(kind))
+        is_compiled = kind.__name__ == "cython_function_or_method"
+        return is_compiled or super().is_constant(kind) or bool(SINGLETONS.for_class(kind))
 
     def attributes_of(self, function: FunctionType) -> dict[str, Any]:
         """Leave out the widget that `interact` attaches. A save names the widgets as missing anyway."""
@@ -137,11 +142,10 @@ class WholePacker(Packer):
         others = {name for name in values if not Kind.VARIABLE.includes(name)} - modules
         while True:
             parcel = self.pack(last=others)
-            parts = iter(parcel.parts)
             private = [
                 each.name
-                for each in parcel.records
-                if self._secrets.are_in(list(islice(parts, len(each.sizes))))
+                for each, parts in parcel.by_record()
+                if self._secrets.are_in(chain.from_iterable(map(chunks_of, parts)))
                 or self._would_lack_credential(each.name)
             ]
             if not private:
@@ -178,9 +182,18 @@ class WholePacker(Packer):
             each.label not in (COOKIE, KEY) and not self._secrets.is_inherited(each.variable) for each in used
         )
 
-    def _rank(self, name: str) -> int:
+    def _ranks(self) -> Mapping[str, int]:
         # A value precedes those that contain it, so it loads even if they do not.
-        return len(self.probes[name].seen)
+        ranks = {name: len(probe.seen) for name, probe in self.probes.items()}
+        # Data comes first, from the oldest variable on, so that a new view leaves its source's bytes alone.
+        data = list(filter(self._is_plain_data, self.probes))
+        return ranks | {name: place - len(data) for place, name in enumerate(data)}
+
+    def _is_plain_data(self, name: str) -> bool:
+        """Return whether a value is a table or an array, with nothing in it that may fail to load."""
+        if not any(registry.has_role(type(self._values[name]), role) for role in _DATA):
+            return False
+        return all(always_loads(str(kind.__module__)) for kind in set(map(type, self.objects_of(name))))
 
     def _append(self, parcel: Parcel, name: str, anchors: arrays.Anchors, carriers: set[int]) -> None:
         with self._crashes.suspecting(name, self._values[name]):

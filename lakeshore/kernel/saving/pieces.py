@@ -6,14 +6,15 @@ import functools
 import sysconfig
 import zlib
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
-from itertools import accumulate
+from collections.abc import Callable, Iterable, Iterator
+from itertools import accumulate, chain, groupby
 from typing import Any, Final
 
 from blake3 import blake3
 
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.deferred import Deferred, chunks_of, size_of_part, token_of
 from lakeshore.kernel.saving.index import Index, read_piece
 from lakeshore.planes.content.folder import ContentFolder
 from lakeshore.wire.content import size_of
@@ -27,9 +28,10 @@ _SMALL_BYTES: Final = 32 << 10
 """Smaller values share pieces of about this size. Any other value has its own."""
 
 
-def index_for(parcel: Parcel, put: Callable[[Source], str]) -> Index:
+def index_for(parcel: Parcel, put: Callable[[Source | Deferred], str]) -> Index:
     """Pass each piece of a parcel to `put`, which returns its name."""
     pieces: list[str] = []
+    records = []
     digests = []
     small: list[bytes] = []
 
@@ -39,23 +41,35 @@ def index_for(parcel: Parcel, put: Callable[[Source], str]) -> Index:
             small.clear()
 
     for record, parts in parcel.by_record():
-        if record.size_bytes < _SMALL_BYTES:
+        if record.size_bytes < _SMALL_BYTES and not any(type(part.obj) is Deferred for part in parts):
             identity = b"".join(parts)
             small.append(identity)
             if zlib.crc32(identity) % _SMALL_BYTES < record.size_bytes:
                 put_small()
         else:
             put_small()
-            names = list(map(put, _pieces_of(parts)))
+            names = list(_put_parts(parts, put))
             pieces += names
             identity = "".join(names).encode()
+        records.append(record._replace(sizes=list(map(size_of_part, parts))))
         digests.append(blake3(identity).digest(16))
     put_small()
     references = [list(parcel.renumbered.get(place, {}).values()) for place in range(len(digests))]
-    return Index(parcel.records, pieces, digests, references, sysconfig.get_python_version())
+    return Index(records, pieces, digests, references, sysconfig.get_python_version())
 
 
-def _pieces_of(parts: list[Any]) -> Iterator[Source]:
+def _put_parts(parts: list[Any], put: Callable[[Source | Deferred], str]) -> Iterator[str]:
+    for has_tokens, group in groupby(parts, lambda part: token_of(part) is not None):
+        if not has_tokens:
+            yield from map(put, _pieces_of(group))
+            continue
+        for part in group:
+            name = put(part.obj)
+            part.obj.size_bytes = size_of(name)
+            yield name
+
+
+def _pieces_of(parts: Iterable[Any]) -> Iterator[Source]:
     """Cut as `lakeshore.wire.pieces.cut` does, but also within arrays, so that no step takes long."""
     run: list[Source] = []
     run_bytes = 0
@@ -73,8 +87,8 @@ def _pieces_of(parts: list[Any]) -> Iterator[Source]:
         yield joined(run)
 
 
-def _segments_of(parts: list[Any]) -> Iterator[memoryview]:
-    for part in parts:
+def _segments_of(parts: Iterable[Any]) -> Iterator[memoryview]:
+    for part in chain.from_iterable(map(chunks_of, parts)):
         passes.step()
         for view in source_of(part) if part.nbytes else ():
             for start in range(0, len(view), _PIECE_BYTES):

@@ -11,7 +11,7 @@ import errno
 import os
 import threading
 import time
-from collections import deque
+from collections import ChainMap, deque
 from collections.abc import Callable, Collection, Container
 from concurrent import futures
 from itertools import accumulate
@@ -20,6 +20,8 @@ from typing import Any, Final
 
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.deferred import Deferred
+from lakeshore.cells.pickling.hashers import fast_hash
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.saving.head import CHECKPOINT, SUFFIX, Head, Save, encode, heads, write_head
 from lakeshore.kernel.saving.history import RECOVERY_SAVES, History, forget, state_of
@@ -51,6 +53,8 @@ class Store:
         self._pinned: set[str] = set()  # the content of the save in progress, which no head names yet
         self._pinning = Lock()
         self._has_committed = False
+        # The names of pieces by `_key_of`: those since the last complete save, and then those of that save.
+        self._names: ChainMap[object, str] = ChainMap()
 
     def put(self, parcel: Parcel, moment: Moment | None = None) -> str:
         """Write the content of a parcel, and return the name of its index."""
@@ -63,20 +67,27 @@ class Store:
             self.wait()
         index = index_for(parcel, self._put)._replace(moment=moment)
         index_name = self._put(Source.of(encode(index)))
+        self._names = ChainMap({}, self._names.maps[0])
         self.wait()
         return index_name
 
-    def _put(self, piece: Source) -> str:
+    def _put(self, piece: Source | Deferred) -> str:
         passes.step()
-        name = self._pin(name_of(piece))
-        if self._content.has(name):
-            return name
-        self.wait(_MOST_WAITING - 1)
-        passes.step(piece.size)
-        data = b"".join(piece)
-        name = self._pin(name_of(Source.of(data)))  # a thread may have changed the memory
-        self._uncommitted_bytes += piece.size
-        self._submit(self._write, name, data)
+        key = _key_of(piece)
+        name = self._names.get(key)
+        if name is None or not self._content.has(self._pin(name)):
+            self.wait(_MOST_WAITING - 1)
+            if isinstance(piece, Deferred):
+                data = b"".join(piece.make())
+            else:
+                data = b"".join(piece)
+                key = _key_of(Source.of(data))  # a thread may have changed the memory
+            passes.step(len(data))
+            name = self._pin(name_of(Source.of(data)))
+            if not self._content.has(name):
+                self._uncommitted_bytes += len(data)
+                self._submit(self._write, name, data)
+        self._names[key] = name
         return name
 
     def _pin(self, name: str) -> str:
@@ -190,3 +201,13 @@ class Store:
             parcel.parts += parts
             start += record.size_bytes
         return parcel, damaged
+
+
+def _key_of(piece: Source | Deferred) -> object:
+    """Return what identifies the bytes of a piece within this process. Its name takes five times as long."""
+    if isinstance(piece, Deferred):
+        return piece.token
+    hasher = fast_hash()
+    for view in piece:
+        hasher.update(view)
+    return hasher.digest()

@@ -141,7 +141,7 @@ def test_a_save_gives_up_before_the_memory_runs_out(store, tmp_path, monkeypatch
     monkeypatch.setattr(memory, "GROUPS", tmp_path)
     assert Attempt(store, bool).run(lambda: passes.step(100 << 20) or "done") == "done"
     with pytest.raises(Obstacle, match="400"):
-        Attempt(store, bool).run(lambda: pack(store, {"wide": np.broadcast_to(1.0, 1 << 26)}))
+        Attempt(store, bool).run(lambda: pack(store, {"wide": bytes(1 << 29)}))
 
 
 def test_queued_cells_are_saved_within_their_share():

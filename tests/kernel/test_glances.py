@@ -1,0 +1,21 @@
+"""Small cells beside large tables."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux can reset the peak of a process's memory")
+def test_a_tiny_cell_does_not_copy_an_unrelated_table(notebook):
+    pytest.importorskip("polars")
+    nb = notebook()
+    nb.ok("import polars as pl\ntable = pl.select(x=pl.int_range(25_000_000))")
+    process = nb.process()
+    nb.wait_until_saved()
+    Path(f"/proc/{process.pid}/clear_refs").write_text("5")  # resets the peak
+    before = process.memory_info().rss
+    nb.ok("limit = 3")
+    nb.wait_until_saved()
+    peak = 1024 * int(Path(f"/proc/{process.pid}/status").read_text().split("VmHWM:")[1].split()[0])
+    assert peak - before < 100e6

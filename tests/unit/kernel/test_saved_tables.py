@@ -1,0 +1,209 @@
+"""Large tables and arrays are saved exactly, without copies, and without repeating the last save's work."""
+
+import datetime
+import sys
+import tracemalloc
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from lakeshore.cells.parcel import unpack
+from lakeshore.cells.pickling.table import Table
+from lakeshore.integrations.numpy import objects
+from lakeshore.kernel.saving import store as store_module
+from lakeshore.kernel.saving.attempt import transient_pass
+from lakeshore.kernel.saving.head import Save, heads
+from lakeshore.kernel.saving.index import index_of
+from lakeshore.kernel.saving.packing import Crashes, WholePacker, WholeTable
+from lakeshore.kernel.saving.secrets import Secrets
+from lakeshore.kernel.saving.store import Store
+from lakeshore.wire.content import size_of
+
+pytestmark = pytest.mark.slow
+
+N = 140_000
+COLUMNS = {
+    "floats": lambda: np.arange(N) / 3,
+    "dates": lambda: pd.date_range("2020", periods=N, freq="s"),
+    "zoned": lambda: pd.date_range("2020", periods=N, freq="s", tz="Europe/Paris"),
+    "periods": lambda: pd.period_range("2020", periods=N, freq="s"),
+    "intervals": lambda: pd.interval_range(0, N),
+    "nullable": lambda: pd.array(np.arange(N), "Int64"),
+    "categories": lambda: pd.Categorical(np.arange(8 * N) % 40),
+    "strings": lambda: pd.array(np.arange(N).astype(str), "string[pyarrow]"),
+    "Python strings": lambda: pd.array(["a", "b", None] * (N // 3), "string[python]"),
+    "objects": lambda: pd.Series(["a", datetime.date.min, np.nan] * (N // 3), dtype=object),
+}
+
+
+class Saves:
+    def __init__(self, folder):
+        self.store = Store(folder)
+        self.secrets = Secrets()
+        self.pieces = set()
+
+    def pack(self, **values):
+        crashes = Crashes(self.store.folder / "crashes")
+        return WholePacker(WholeTable({}, ()), crashes, self.secrets).pack_all(values)
+
+    def save(self, **values):
+        """Return the number of bytes that the previous save did not have."""
+        with transient_pass():
+            self.store.commit(Save(1, None, 0.0, {}), self.store.put(self.pack(**values)))
+        self.store.wait()
+        index = index_of(next(heads(self.store.folder)))
+        self.digests = dict(zip((each.name for each in index.records), index.digests, strict=True))
+        before, self.pieces = self.pieces, set(index.pieces)
+        return sum(map(size_of, self.pieces - before))
+
+    def load(self):
+        parcel, _ = self.store.read(next(heads(self.store.folder)))
+        with transient_pass():
+            return {name: error or value for name, value, error in unpack(parcel, Table({}))}
+
+
+@pytest.fixture
+def saves(tmp_path):
+    return Saves(tmp_path / "saves")
+
+
+def with_views(column):
+    table = pd.DataFrame({"a": column, "b": column}).copy()
+    views = {"column": table["a"], "rest": table[1:], "head": table.head(), "keyed": table.set_index("a")}
+    return {"table": table, **views}
+
+
+@pytest.mark.parametrize("kind", COLUMNS)
+def test_a_table_and_its_views_change_as_if_they_had_not_been_saved(saves, kind):
+    plain = with_views(COLUMNS[kind]())
+    saves.save(**plain)
+    loaded = saves.load()
+    for values in (plain, loaded):
+        for row, name in enumerate(["table", "rest", "column"], 3):
+            values[name].iloc[row] = values[name].iloc[row + 1]
+    for name, value in plain.items():
+        assert loaded[name].equals(value), name
+
+
+@pytest.mark.parametrize("kind", COLUMNS)
+def test_a_table_has_the_same_bytes_after_glances_and_beside_its_views(saves, kind):
+    table = pd.DataFrame({"a": COLUMNS[kind]()})
+    saves.save(table=table)
+    before = saves.digests["table"]
+    repr((table, table.dtypes, table["a"].isna().sum(), table.loc[3], table["a"][:9].value_counts()))
+    saves.save(table=table, column=table["a"], head=table.head(), another=pd.DataFrame({"b": ["c"]}))
+    assert saves.digests["table"] == before
+    assert saves.save(table=saves.load()["table"]) < N
+
+
+def test_views_take_no_memory_of_their_own_after_loading(saves):
+    table = pd.DataFrame({kind: COLUMNS[kind]() for kind in ("floats", "dates", "nullable", "strings")})
+    table = pd.concat([table.assign(more=0.5)] * 2, ignore_index=True).copy()
+    saves.save(table=table, rest=table[9:], half=table[:N], renamed=table.add_prefix("x"))
+    parcel, _ = saves.store.read(next(heads(saves.store.folder)))
+    assert parcel.size < 1.05 * table.memory_usage().sum()
+    loaded = saves.load()
+    assert np.shares_memory(loaded["table"]["dates"].to_numpy(), loaded["rest"]["dates"].to_numpy())
+
+
+@pytest.mark.parametrize("order", ["C", "F"])
+@pytest.mark.parametrize("column", [0, 3])
+def test_a_replaced_column_leaves_the_bytes_of_the_others(saves, order, column):
+    table = pd.DataFrame(np.random.default_rng(0).random((N, 8)).copy(order), copy=False)
+    saves.save(table=table)
+    table[column] = table[column] * 2
+    assert saves.save(table=table) < 1.1 * 8 * N
+    assert saves.load()["table"].equals(table)
+
+
+@pytest.mark.parametrize(
+    "view_of",
+    [
+        lambda a: a[:, 1:],
+        lambda a: a[::-1, ::4],
+        lambda a: a[:, 2],
+        lambda a: a.T[:2],
+        lambda a: np.broadcast_to(a[0], (N, 8)),
+        lambda a: np.lib.stride_tricks.sliding_window_view(a.ravel(), 3),
+    ],
+)
+def test_a_strided_array_is_not_copied(saves, view_of):
+    view = view_of(np.arange(N * 8).reshape(N, 8))
+    saves.save(view=view)
+    assert np.array_equal(saves.load()["view"], view)
+    tracemalloc.start()
+    saves.pack(view=view)
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert peak < view.nbytes / 4
+
+
+def test_unchanged_data_is_neither_named_nor_pickled_again_but_any_change_is_seen(saves, monkeypatch):
+    numbers = np.zeros(N)
+    words = np.array([f"word {n}" for n in range(N)], object)
+    table = pd.DataFrame(
+        {"numbers": numbers, "words": pd.Series(words, dtype=object, copy=False)}, copy=False
+    )
+    saves.save(table=table)
+    with monkeypatch.context() as patches:
+        patches.delattr(store_module, "name_of")
+        patches.delattr(objects, "reduce_atoms")
+        assert saves.save(table=table) == 0
+    for n in range(3):
+        numbers[-7] = n
+        words[-7] = None  # the next string may get the address of this one
+        words[-7] = f"other {n}"
+        saves.save(table=table)
+        assert saves.load()["table"].iloc[-7].tolist() == [n, f"other {n}"]
+
+
+def test_a_save_does_not_keep_the_strings_of_a_deleted_table(saves):
+    word = str(N)
+    before = sys.getrefcount(word)
+    saves.save(column=pd.Series([word] * N, dtype=object))
+    assert sys.getrefcount(word) == before
+
+
+def test_mutable_items_stay_shared(saves):
+    tags = []
+    saves.save(tags=tags, column=pd.Series(["a"] * 5000 + [tags]))
+    loaded = saves.load()
+    assert loaded["column"][5000] is loaded["tags"]
+
+
+def test_a_secret_in_a_long_column_is_found_even_after_a_save(saves):
+    pl = pytest.importorskip("polars")
+    words = ["word"] * N + ["open sesame"]
+    values = {"pandas": pd.Series(words, dtype=object), "polars": pl.Series(words)}
+    for secret, expected in (("another one", values.keys()), ("open sesame", set()), ("", set())):
+        saves.secrets.recording(str)(secret)
+        saves.save(**values)
+        assert saves.digests.keys() == expected
+
+
+def test_polars_keeps_its_types_chunks_and_shared_columns(saves):
+    pl = pytest.importorskip("polars")
+    n = pl.int_range(N)
+    digit = (n % 3).cast(str)
+    table = pl.select(
+        n.alias(""),
+        text=pl.when(n % 5 > 0).then(pl.format("a rather long text {}", n)),
+        category=digit.cast(pl.Categorical),
+        enum=digit.cast(pl.Enum(["2", "1", "0"])),
+        time=n.cast(pl.Datetime("ms", "UTC")),
+        nested=pl.struct(items=pl.concat_list(n, n), price=n.cast(pl.Decimal(20, 2))),
+        nothing=None,
+    ).rechunk()
+    values = {"table": table, "column": table[""], "twice": pl.concat([table["text"][5:]] * 2, rechunk=False)}
+    saves.save(**values, unsaved=table.with_columns(objects=pl.Series([object()] * N)))
+    loaded = saves.load()
+    assert loaded.keys() == values.keys()
+    assert (loaded["table"].schema, loaded["table"].flags) == (table.schema, table.flags)
+    for name, value in values.items():
+        assert loaded[name].equals(value)
+        assert loaded[name].n_chunks() == value.n_chunks()
+    assert saves.save(**loaded) < N
+    assert np.shares_memory(loaded["column"].to_numpy(), loaded["table"][""].to_numpy())
+    loaded["column"][0] = 7
+    assert loaded["table"][0, 0] == 0
