@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from types import ModuleType
 
-import psutil
-
 from lakeshore.patching import Patches
+from lakeshore.planes.workers import exists
 from lakeshore.worker.patches.install import IN_KERNELS
 
 
@@ -14,7 +13,7 @@ def _omit_dead_servers(patches: Patches, manager: ModuleType) -> None:
     patches.add(
         lambda: manager,
         "get_all",
-        lambda recorded: lambda: [server for server in recorded() if psutil.pid_exists(server.pid)],
+        lambda recorded: lambda: [server for server in recorded() if exists(server.pid)],
     )
 
 

@@ -13,6 +13,7 @@ from lakeshore.kernel.client.sites import Host
 from lakeshore.kernel.client.waker import Waker
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.packets import Request
+from lakeshore.planes.ssh.address import LOCAL
 
 if TYPE_CHECKING:
     from lakeshore.kernel.client.ports import Ports
@@ -41,7 +42,7 @@ class Binding:
             self.files = mirror.Mirror(line.site, line)
             self._tasks.append(tasks.create_task(self.files.run()))
         self.ports: Ports | None = None
-        if isinstance(line.site, Host):
+        if isinstance(line.site, Host) and (self.record.host != LOCAL or line.site.spec.slurm is not None):
             from lakeshore.kernel.client import ports
 
             self.ports = ports.Ports(line, line.site._ssh)

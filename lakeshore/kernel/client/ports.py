@@ -7,6 +7,7 @@ import contextlib
 import errno
 import re
 import socket
+from typing import Final
 
 from lakeshore.integrations import registry
 from lakeshore.kernel.client.line import Line
@@ -18,6 +19,9 @@ from lakeshore.kernel.packets import Dial, Ping, receive, send
 from lakeshore.planes.ssh.command import Ssh
 from lakeshore.planes.ssh.shared_login import call_hub
 
+_MOST_CONNECTIONS: Final = 100
+"""macOS allows a process 256 files. Also, on a host that shares our network, a port may lead to itself."""
+
 
 class Ports:
     """Listens on loopback. Each connection finds the keeper anew, so a port outlasts links and nodes."""
@@ -27,6 +31,7 @@ class Ports:
         self._ssh = ssh
         self._local: dict[int, int] = {}  # by the port on the kernel's machine
         self._listeners: dict[int, asyncio.Task[None]] = {}
+        self._connections: set[asyncio.Task[None]] = set()  # asyncio would collect a half-closed one
         with contextlib.suppress(OSError):
             for port, local in read_records(line.record.forwarded_ports):
                 self._open(port, local)
@@ -84,7 +89,12 @@ class Ports:
         self._listeners[port] = asyncio.create_task(self._serve(port, listener))
 
     async def _serve(self, port: int, listener: socket.socket) -> None:
-        server = await asyncio.start_server(lambda *client: self._carry(port, client), sock=listener)
+        def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            connection = asyncio.create_task(self._carry(port, (reader, writer)))
+            self._connections.add(connection)
+            connection.add_done_callback(self._connections.discard)
+
+        server = await asyncio.start_server(accept, sock=listener)
         await server.serve_forever()
 
     async def _carry(self, port: int, client: Streams) -> None:
@@ -92,13 +102,13 @@ class Ports:
             reader, writer = await self._dial_keeper()
             send(writer, Dial(port))
             send(writer, Ping())  # the keeper of an earlier release then hangs up instead of waiting
-            await carry(client, receive(reader), writer)
+            await carry(*client, receive(reader), writer)
 
     async def _dial_keeper(self) -> Streams:
         if self._ssh.address.is_local:
             return await dial_keeper(self._line.folder)
         hub = await asyncio.to_thread(self._ssh.login.hub)
-        if hub is None:
+        if hub is None or len(self._connections) > _MOST_CONNECTIONS:
             raise ConnectionRefusedError
         return await asyncio.open_connection(sock=call_hub(hub, f"keeper {self._line.folder}"))
 

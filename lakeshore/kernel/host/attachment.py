@@ -77,7 +77,7 @@ class Attachment:
             async for packet in packets:
                 if isinstance(packet, Dial):
                     with contextlib.suppress(OSError):
-                        await carry(await asyncio.open_connection("localhost", packet.port), packets, writer)
+                        await carry(*await asyncio.open_connection("localhost", packet.port), packets, writer)
                 if isinstance(packet, Hello):
                     if self._writer is not None:
                         self._writer.transport.abort()

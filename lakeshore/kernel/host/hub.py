@@ -75,13 +75,12 @@ class _Server(socketserver.ThreadingUnixStreamServer):
 def main() -> None:
     """Serve until the login ends, or one of the regular checks finds the hub unused."""
     with tempfile.TemporaryDirectory(dir=posix.private_folder("kernels")) as private:
-        path = f"{private}/hub"
-        server = _Server(path, _Handler)
-        os.write(1, f"{READY}\n{path}\n".encode())
-        asyncio.run(_serve(server, path))
+        asyncio.run(_serve(f"{private}/hub"))
 
 
-async def _serve(server: _Server, path: str) -> None:
+async def _serve(path: str) -> None:
+    server = _Server(path, _Handler)
+    os.write(1, f"{READY}\n{path}\n".encode())
     asyncio.get_running_loop().add_reader(server, server.handle_request)
     carrying = asyncio.create_task(Multiplexer(os.fdopen(0, "rb"), os.fdopen(1, "wb")).forward(path))
     await asyncio.wait([carrying], timeout=_IDLE_SECONDS)

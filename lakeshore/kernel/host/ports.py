@@ -20,9 +20,13 @@ async def dial_keeper(folder: str) -> Streams:
     return await address.dial()
 
 
-async def carry(plain: Streams, packets: AsyncIterator[Packet], peer: asyncio.StreamWriter) -> None:
+async def carry(
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+    packets: AsyncIterator[Packet],
+    peer: asyncio.StreamWriter,
+) -> None:
     """Exchange the bytes of a connection as chunks, until both directions have ended, or one has failed."""
-    reader, writer = plain
 
     async def send_chunks() -> None:
         while data := await reader.read(PIECE_BYTES):

@@ -147,16 +147,17 @@ class Ssh:
         """
         if self.address.is_local:
             return Session(["/bin/sh", "-c", f"exec {SHELL}"], self.address.name, script, asks=False)
-        login = self.login
         asks = not unattended and (prompts.can_ask() or bool(os.environ.get("SSH_ASKPASS")))
         with contextlib.ExitStack() as turn, contextlib.ExitStack() as slot:
             if not unattended:  # such a caller has a time limit
-                login.wait_for_turn(turn, self.report, asks=asks)
+                self.login.wait_for_turn(turn, self.report, asks=asks)
             if not is_lasting:
-                wait_until(lambda: login.lock(slot, *BRIEF) or not login.is_open())
-            elif not login.lock(slot, *LASTING) and (hub := login.hub()):
+                wait_until(lambda: self.login.lock(slot, *BRIEF) or not self.login.is_open())
+            elif not self.login.lock(slot, *LASTING) and (hub := self.login.hub()):
                 with contextlib.suppress(OSError):  # the hub has just ended
-                    return Session(["/bin/sh", "-c", _AWAIT_HUB], login.host, script, asks=False, hub=hub)
+                    return Session(
+                        ["/bin/sh", "-c", _AWAIT_HUB], self.login.host, script, asks=False, hub=hub
+                    )
             session = self.start_at_once(script, asks=asks)
             session.hold(turn.pop_all(), slot.pop_all())
             return session

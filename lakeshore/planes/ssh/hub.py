@@ -26,7 +26,7 @@ def main(host: str, path: Path) -> None:
     ssh = Ssh(SshAddress.read(host))
     session = ssh.start_at_once('exec "$home/current/bin/python" -P -m lakeshore.kernel hub', asks=False)
     if READY not in iter(lambda: session.read_line(None), None):
-        return
+        raise session.failure()
     forwarded = path.with_suffix(".ssh")
     forwarded.unlink(missing_ok=True)
     ssh.forward(f"{forwarded}:{session.read_line(None)}")

@@ -23,7 +23,6 @@ BRIEF: Final = ("brief-1", "brief-2", "brief-3", "brief-4")
 """The locks for sessions. One notebook needs no hub, and open notebooks cannot hold up a command."""
 _PROMPT_SECONDS: Final = 120.0
 """sshd's default ``LoginGraceTime``, after which the answer to another process's prompt would be useless."""
-_LOGIN_SECONDS: Final = 10.0
 
 
 @dataclass(frozen=True)
@@ -60,7 +59,7 @@ class SharedLogin:
         if asks and not has_turn("prompt", 3.0):
             report("another notebook or command is logging in. If it shows a prompt, answer it there")
             has_turn("prompt", _PROMPT_SECONDS)
-        has_turn("login", _LOGIN_SECONDS)
+        has_turn("login", 10.0)  # attempts on an unreachable host must not add up
 
     def hub(self) -> Path | None:
         """Return the hub's socket. It is None without a login, and if the host has an earlier release."""
@@ -76,10 +75,8 @@ class SharedLogin:
                     start_new_session=True,
                     check=False,
                 )
-        if not _accepts(path):
-            return None
         forwarded = path.with_suffix(".ssh")
-        return forwarded if forwarded.exists() else path
+        return next(filter(Path.exists, [forwarded, path])) if _accepts(path) else None
 
 
 def wait_until(condition: Callable[[], bool], seconds: float = math.inf) -> bool:
