@@ -35,6 +35,7 @@ def test_an_undo_replaces_only_what_has_changed_and_can_be_undone(nb, folder):
     assert "no cell to undo" in refusal(nb, UNDO)
     nb.ok(
         "import pandas as pd, socket\ndf = pd.DataFrame({'x': [1, None]})\nlink = socket.socket()\n"
+        "import matplotlib.pyplot as plt\nfig, ax = plt.subplots()\n"
         "class Net: pass\nmodel, other = Net(), Net()\nmodel.config = config = {}"
     )
     identities = "id(other), id(config), id(link)"
@@ -47,6 +48,7 @@ def test_an_undo_replaces_only_what_has_changed_and_can_be_undone(nb, folder):
     assert peek(nb, "type(model) is Net, model.config is config, len(df)") == "(True, True, 1)"
     second = nb.run(UNDO).text
     assert "Restored: df.\nRemoved: added.\n" in second
+    assert "undid cell [3] `df = df.dropna()`" in second
     assert "Changes to files" in second
     assert (peek(nb, "len(df)"), peek(nb, identities)) == ("2", before)
     assert (folder / "clean.csv").exists()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from typing import Any
 
 from lakeshore.cells.pickling.reducers import REDUCERS, TRUSTED, Pickler
@@ -9,13 +10,15 @@ from lakeshore.cells.pickling.reducers import REDUCERS, TRUSTED, Pickler
 
 def _reduce_callbacks(registry: Any, pickler: Pickler) -> Any:
     """Add the library's callbacks for changes of colors, which the registry's own pickle omits."""
-    if pickler.table.refine is None or "changed" not in registry.callbacks:
+    if pickler.table.refine is None:
         return None
     reduced = registry.__reduce_ex__(5)
-    callbacks = reduced[2]["callbacks"]["changed"]
-    for number, reference in registry.callbacks["changed"].items():
+    state = reduced[2]
+    if type(state.get("_cid_gen")) is int:  # pickling has drawn it, so that each save would see a change
+        registry._cid_gen = itertools.count(state["_cid_gen"])
+    for number, reference in registry.callbacks.get("changed", {}).items():
         if str(getattr(reference(), "__module__", "")).startswith(("matplotlib.", "mpl_toolkits.")):
-            callbacks[number] = reference()
+            state["callbacks"]["changed"][number] = reference()
     return reduced
 
 

@@ -20,8 +20,9 @@ from lakeshore.kernel.client.sites import Host, Site, site_of
 from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.client.transcript import CellRun
 from lakeshore.kernel.host.idleness import stay_text
-from lakeshore.kernel.host.visits import KeptState
 from lakeshore.kernel.options import KEPT_SECONDS
+from lakeshore.kernel.saving.head import Save
+from lakeshore.kernel.saving.index import Moment
 from lakeshore.planes.ssh.address import LOCAL, SshAddress
 from lakeshore.states import State
 from lakeshore.text import age, first_line, nearest, plural, size, some, timestamp
@@ -253,15 +254,17 @@ def remove(target: str) -> str:
     return f"removed kernel {record.id} with its variables and its output"
 
 
-def history_of(record: KernelRecord) -> list[dict[str, str]]:
-    """Return the text of the `HISTORY_COLUMNS` for each state that a kernel keeps."""
+def history_of(record: KernelRecord) -> list[dict[str, object]]:
+    """Return the `HISTORY_COLUMNS` of each state that a kernel keeps."""
     with _site_of(record) as site:
-        states = [KeptState(*fields) for fields in site.visit("history", record.id)[0]]
-    rows = (
-        (str(each.execution_count), each.title, age(each.saved_at), size(each.size_bytes), some(each.missing))
-        for each in states
-    )
-    return [dict(zip(HISTORY_COLUMNS, row, strict=True)) for row in rows]
+        (states,) = site.visit("history", record.id)
+    return [_history_row(Moment(*moment), Save(*save), size_bytes) for moment, save, size_bytes in states]
+
+
+def _history_row(moment: Moment, save: Save, size_bytes: int) -> dict[str, object]:
+    code = moment.title if moment.same_as is None else f"%lakeshore undo (as after cell {moment.same_as})"
+    cells = (moment.execution_count, code, age(save.saved_at), size(size_bytes), some(list(save.missing)))
+    return dict(zip(HISTORY_COLUMNS, cells, strict=True))
 
 
 def runs_of(record: KernelRecord, last: int | None = None) -> list[CellRun]:

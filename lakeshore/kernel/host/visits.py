@@ -20,9 +20,9 @@ from lakeshore.kernel.host.ledger import Ledger
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.packets import ORDERS, Request, packed
-from lakeshore.kernel.saving.head import heads
+from lakeshore.kernel.saving.head import Save, heads
 from lakeshore.kernel.saving.history import History
-from lakeshore.kernel.saving.index import Damaged, index_of
+from lakeshore.kernel.saving.index import Damaged, Moment, index_of
 from lakeshore.shipping.removed import bytes_in
 
 
@@ -41,16 +41,6 @@ class Survey(NamedTuple):
     deleted_at: float | None = None
     saved_bytes: int | None = None
     is_running: bool = False
-
-
-class KeptState(NamedTuple):
-    """A row of ``kernel history``."""
-
-    execution_count: int
-    title: str
-    saved_at: float
-    size_bytes: int
-    missing: list[str]
 
 
 def _survey(folder: KernelFolder) -> Survey:
@@ -76,15 +66,9 @@ def _survey(folder: KernelFolder) -> Survey:
     )
 
 
-def _history(folder: KernelFolder) -> list[KeptState]:
+def _history(folder: KernelFolder) -> list[tuple[Moment, Save, int]]:
     states = History(folder.saves(Ledger(folder.ledger).facts.variables)).states()
-    return [
-        KeptState(
-            moment.execution_count, moment.title, head.save.saved_at, size_bytes, list(head.save.missing)
-        )
-        for head, moment, _, size_bytes in reversed(states)
-        if moment is not None
-    ]
+    return [(each.moment, each.head.save, each.size_bytes) for each in reversed(states) if each.moment]
 
 
 def _has_keeper(folder: KernelFolder) -> bool:

@@ -57,6 +57,7 @@ class Endpoint:
 
     def lacking(self, names: list[str]) -> list[str]:
         """Collect the pieces that any kernel on this machine has, and return the others."""
+        self._wait()
         self._folder.create()
         self._incoming.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         for name in self._incoming.names().keys() - set(map(check_name, names)):

@@ -10,7 +10,7 @@ A save runs in the kernel's main thread, in short steps. A forked child could no
 `packing`        Pickles the values, without `secrets` and without those that crash the process.
 `key_files`      Finds the files from which the next process can read those secrets again.
 `features`       Has what integrations add. `leftovers` rebuilds pools that have ended.
-`store`, `head`  The files.
+`store`          The files: a `head`, an `index` and `pieces`. `history` chooses those that stay.
 `process_state`  The environment and the imports. `shell_state` is IPython's own state.
 `background`     The threads and widgets, which no save has. `programs` and `scratch` find the rest.
 `versions`       The packages with which a save was made.

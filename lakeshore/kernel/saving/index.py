@@ -27,15 +27,18 @@ class Moment(NamedTuple):
         The number of its request.
     before : int or None
         The `number` of the state to which an undo returns, or None if that state was not saved.
+    same_as : int or None
+        For an undo, the execution count of the cell whose state it has brought back, and whose title it has.
     """
 
     number: int
     execution_count: int
     title: str
     before: int | None
+    same_as: int | None = None
 
     def __str__(self) -> str:
-        return f"cell [{self.execution_count}] `{self.title}`"
+        return f"cell [{self.same_as or self.execution_count}] `{self.title}`"
 
 
 class Index(NamedTuple):

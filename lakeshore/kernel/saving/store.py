@@ -143,19 +143,23 @@ class Store:
             self._submit(self._prune, 1, 0)
 
     def watch_disk(self) -> None:
-        """Make the history give way from now on whenever something else fills the disk."""
+        """Call `give_way` regularly, for the rest of the process."""
 
-        @accesses.unobserved()
         def watch() -> None:
             while True:
                 time.sleep(_WATCH_SECONDS)
                 with contextlib.suppress(OSError, RuntimeError):  # the latter means that Python is exiting
-                    if self.history.size_bytes > self.history.room():
-                        self._prune_stopped_kernels()
-                    if self.history.size_bytes > self.history.budget():
-                        self._thread.submit(self._with_room, self._prune).result()
+                    self.give_way()
 
         threading.Thread(target=watch, name="lakeshore-history", daemon=True).start()
+
+    @accesses.unobserved()
+    def give_way(self) -> None:
+        """Shorten the history if other files have made the disk too small for it."""
+        if self.history.size_bytes > self.history.room():
+            self._prune_stopped_kernels()
+        if self.history.size_bytes > self.history.budget():
+            self._thread.submit(self._with_room, self._prune).result()
 
     def _prune_stopped_kernels(self) -> None:
         for saves in KernelFolder(self.folder.parent).saves_on_machine():

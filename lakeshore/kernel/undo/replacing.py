@@ -26,7 +26,7 @@ from lakeshore.kernel.saving.unloaded import UNLOADED
 from lakeshore.kernel.undo.difference import Link, Value, changed, first_numbers, values_of, without_unused
 from lakeshore.metrics.memory import free_memory
 from lakeshore.text import size
-from lakeshore.wire.parcel_records import Kind, label_of
+from lakeshore.wire.parcel_records import Kind, Record, label_of
 
 
 class Replacement:
@@ -62,9 +62,9 @@ class Replacement:
         variables = set(map(id, self._image.namespace.values()))
         with transient_pass(), silenced(), keeping_random_states():
             parcel, packer, _, _ = self._image.pack(self._image.aspects, {})
-            records = {record.name: record for record in parcel.records}
-            starts = dict(zip(records, first_numbers(parcel.records), strict=False))
-            unfit = {name for name, value in known.items() if records.get(name) != value.record}
+            layouts = {record.name: _layout(record) for record in parcel.records}
+            starts = dict(zip(layouts, first_numbers(parcel.records), strict=False))
+            unfit = {name for name, value in known.items() if layouts.get(name) != _layout(value.record)}
             while True:
                 known = {name: value for name, value in known.items() if name not in unfit}
                 self._changed = changed(values, known)
@@ -168,6 +168,11 @@ class Replacement:
                         aspect.restore(aspect.objects())
         for problem in apply_settings(self._shell, values):
             image.note(f"{problem}.")
+
+
+def _layout(record: Record) -> Record:
+    """Return a record without the sizes of its buffers, which are only estimates until they are stored."""
+    return record._replace(sizes=record.sizes[:1])
 
 
 def _gaps_in(head: Head, variables: list[str]) -> Iterator[str]:

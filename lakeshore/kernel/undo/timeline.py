@@ -22,7 +22,9 @@ from lakeshore.text import first_line, some
 from lakeshore.tracking import accesses
 
 _WITHOUT_EFFECT: Final = re.compile(r"|#.*|%load_ext\s+lakeshore|%lakeshore\s+(undo|kernel|help)\b.*")
-_HISTORY: Final = "`%lakeshore kernel history` lists the states that are kept."
+_HISTORY: Final = (
+    "`%lakeshore kernel history` lists the kept states, and `%lakeshore kernel restore N` loads one."
+)
 _LISTED: Final = 12
 
 
@@ -89,10 +91,13 @@ class Timeline:
         raise _refusal(f"the variables from just before {last} {fate}. {_HISTORY}")
 
     def _return_to(self, state: State, command: Command, moment: Moment) -> None:
-        assert state.moment is not None
+        earlier = state.moment
+        assert earlier is not None
+        opening = f"undid {self._image.moment}. The" if command.is_undo else "the"
         self._history.needed = state.head.path
         present = self._save()
         last = None if present is None else self._image.moment
+        moment = moment._replace(before=None if last is None else last.number)
         replacement = Replacement(self._image, self._shell, state.head, present)
         again = "undo" if command.is_undo else f"kernel restore {command.execution_count}"
         advice = f"To go on anyway, run `%lakeshore {again} --force`."
@@ -100,12 +105,15 @@ class Timeline:
         if losses:
             raise _refusal(f"this would lose:{_listed(losses)}{advice}")
         if command.is_forced:  # even an interrupted load has then changed the variables
-            self._image.moment = moment._replace(before=last.number if last else None)
+            self._image.moment = moment
         failures = replacement.load(is_forced=command.is_forced)
         if failures:
             raise _refusal(f"these fail to load:{_listed(map(': '.join, failures.items()))}{advice}")
-        before = state.moment.before if command.is_undo else (last.number if last else None)
-        self._image.moment = moment._replace(before=before)
+        self._image.moment = moment
+        if command.is_undo:  # the next one goes further back
+            same_as = earlier.same_as or earlier.execution_count
+            self._image.moment = moment._replace(title=earlier.title, before=earlier.before, same_as=same_as)
+        sys.stdout.write(f"lakeshore: {opening} variables are as they were after {earlier}.\n")
         sys.stdout.write("".join(f"{line}\n" for line in _report(state, replacement, last)))
 
 
@@ -118,7 +126,6 @@ def _listed(items: Iterable[str]) -> str:
 
 
 def _report(state: State, replacement: Replacement, last: Moment | None) -> Iterator[str]:
-    yield f"lakeshore: the variables are as they were after {state.moment}."
     unsaved = list(filter(str.isidentifier, state.head.save.missing))
     for heading, names in (
         ("Restored", replacement.restored),

@@ -1,0 +1,93 @@
+"""The history of a kernel on a full disk, and the copying of its saves."""
+
+import os
+import sysconfig
+
+import pytest
+from small_disk import mounted
+
+from lakeshore.cells.parcel import Parcel
+from lakeshore.errors import DispatchError
+from lakeshore.kernel.moving.endpoint import Endpoint
+from lakeshore.kernel.moving.transfer import Transfer
+from lakeshore.kernel.options import KernelFolder
+from lakeshore.kernel.saving import history
+from lakeshore.kernel.saving.head import Save, heads
+from lakeshore.kernel.saving.index import Moment
+from lakeshore.kernel.saving.store import Store
+from lakeshore.wire.parcel_records import Record
+
+PYTHON = sysconfig.get_python_version()
+
+
+def store_of(folder):
+    return Store(KernelFolder(folder).saves(0))
+
+
+def save(store, cell, megabytes=2):
+    data = os.urandom(megabytes << 20)
+    parcel = Parcel([Record("data", [len(data)], [], b"")], [memoryview(data)])
+    store.commit(Save(cell, None, 0.0, {}), store.put(parcel, Moment(cell, cell, "", None)))
+    store.wait()
+    return data
+
+
+def cells_in(store):
+    return [head.save.cell for head in heads(store.folder) if store.read(head)[1] == []]
+
+
+@pytest.fixture
+def disk(tmp_path, monkeypatch):
+    monkeypatch.setattr(history, "_SPARE_BYTES", 0)
+    with mounted(tmp_path / "disk", 100) as disk:
+        yield disk
+
+
+def test_the_history_gives_way_to_a_save_and_so_does_that_of_a_stopped_kernel(disk):
+    own, stopped, running = stores = [store_of(disk.path / name) for name in "abc"]
+    for store in stores:
+        for cell in range(5):
+            save(store, cell)
+    KernelFolder(disk.path / "c").address.touch()
+    disk.fill(16 << 20)
+    save(own, 5, megabytes=10)
+    assert cells_in(own)[:2] == [5, 4]
+    assert (cells_in(stopped), cells_in(running)) == ([4, 3], [4, 3, 2, 1, 0])
+
+
+def test_the_history_gives_way_to_other_files(disk):
+    store = store_of(disk.path / "a")
+    for cell in range(5):
+        save(store, cell)
+    disk.fill(0)
+    store.give_way()
+    assert cells_in(store) == [4, 3]
+
+
+def transfer(folder, python=PYTHON, show=len):
+    def calls(name):
+        endpoint = Endpoint(KernelFolder(folder / name))
+        return lambda verb, *arguments: getattr(endpoint, verb)(*arguments)
+
+    return Transfer(calls("laptop/a"), calls("host/b"), python, 7, show)
+
+
+def test_another_python_is_refused_before_anything_is_copied(tmp_path):
+    save(store_of(tmp_path / "laptop/a"), 1)
+    with pytest.raises(ValueError, match=f"saved by Python {PYTHON}, and this kernel runs Python 3.9"):
+        transfer(tmp_path, "3.9").run()
+    assert not (tmp_path / "host").exists()
+
+
+def test_a_transfer_follows_a_source_that_replaces_its_save_and_refuses_a_damaged_one(tmp_path, monkeypatch):
+    monkeypatch.setenv("LAKESHORE_HISTORY_SIZE", "0")
+    source = store_of(tmp_path / "laptop/a")
+    save(source, 1, megabytes=24)
+    later = []
+    transfer(tmp_path, show=lambda _: later or later.extend([save(source, 2), save(source, 3)])).run()
+    target = Store(KernelFolder(tmp_path / "host/b").incoming)
+    assert target.read(*heads(target.folder))[0].parts == later[1:]
+    save(source, 4, megabytes=3)
+    next(source.folder.glob(f"content/*-{3 << 20}")).write_bytes(bytes(3 << 20))
+    with pytest.raises(DispatchError, match="damaged"):
+        transfer(tmp_path).run()
