@@ -18,6 +18,7 @@ SAFE_DEPTH: Final = 25_000
 _LEAST_DEPTH: Final = 5000
 """So do this many levels of any Python code, such as a ``__getattr__`` that calls itself."""
 _REMAINING_OFFSET: Final = 3 * ctypes.sizeof(ctypes.c_void_p) + 2 * ctypes.sizeof(ctypes.c_int)
+_GetPointer: Final = ctypes.PYFUNCTYPE(ctypes.c_void_p)
 _is_limited = ContextVar("lakeshore_limits_depth", default=False)
 
 
@@ -28,7 +29,7 @@ def safe_depth() -> Iterator[None]:
         yield
         return
     sys.setrecursionlimit(sys.getrecursionlimit())  # this thread's counter may be for an earlier limit
-    state = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("PyThreadState_Get", ctypes.pythonapi))()
+    state = _GetPointer(("PyThreadState_Get", ctypes.pythonapi))()
     remaining = ctypes.c_int.from_address(state + _REMAINING_OFFSET)
     excess = remaining.value - min(max(remaining.value, _LEAST_DEPTH), SAFE_DEPTH)
     token = _is_limited.set(True)

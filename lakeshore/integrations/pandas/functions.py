@@ -17,7 +17,8 @@ class _Blocks(Layout):
                 values = getattr(block.values, "_ndarray", block.values)  # that of dates and times
                 if is_array(values) and values.nbytes >= LARGE and values.flags.c_contiguous:
                     low = values.__array_interface__["data"][0]
-                    yield from range(low, low + values.nbytes, values.nbytes // len(values))
+                    column_bytes = values.shape[-1] * values.itemsize  # categories have only one dimension
+                    yield from range(low, low + values.nbytes, column_bytes)
 
 
 class _Tables(Layout):

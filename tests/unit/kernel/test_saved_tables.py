@@ -47,6 +47,13 @@ class Saves:
         crashes = Crashes(self.store.folder / "crashes")
         return WholePacker(WholeTable({}, ()), crashes, self.secrets).pack_all(values)
 
+    def peak_bytes(self, **values):
+        tracemalloc.start()
+        self.pack(**values)
+        _, peak = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+        return peak
+
     def save(self, **values):
         """Return the number of bytes that the previous save did not have."""
         with transient_pass():
@@ -132,11 +139,14 @@ def test_a_strided_array_is_not_copied(saves, view_of):
     view = view_of(np.arange(N * 8).reshape(N, 8))
     saves.save(view=view)
     assert np.array_equal(saves.load()["view"], view)
-    tracemalloc.start()
-    saves.pack(view=view)
-    _, peak = tracemalloc.get_traced_memory()
-    tracemalloc.stop()
-    assert peak < view.nbytes / 4
+    assert saves.peak_bytes(view=view) < view.nbytes / 4
+
+
+@pytest.mark.parametrize("kind", sorted(COLUMNS.keys() - {"objects", "Python strings"}))
+def test_a_column_is_not_copied(saves, kind):
+    values = with_views(COLUMNS[kind]())
+    saves.pack(**values)
+    assert saves.peak_bytes(**values) < 6 * N
 
 
 def test_unchanged_data_is_neither_named_nor_pickled_again_but_any_change_is_seen(saves, monkeypatch):
