@@ -212,9 +212,12 @@ def audit(event: str, arguments: tuple[Any, ...], events: frozenset[str] = _ALL_
         if event == "os.chdir":
             shortcuts.clear()
             return
-        if event == "open" and not (_wanting_reads or arguments[2] & _WRITING or is_importing()):
-            return
         caller = sys._getframe(1)
+        if event == "open" and not (_wanting_reads or arguments[2] & _WRITING):
+            # An ``import`` holds a lock, which is much faster to rule out than its frames.
+            may_import = _IMPORTLIB.get("_module_locks", True) or caller.f_globals is _LOADERS
+            if not (may_import and is_importing()):
+                return
         if is_tracking_itself(caller) or is_unobserved():
             return
         for listener, wanted in _event_listeners.copy().items():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 
@@ -24,6 +25,7 @@ def main(connection_file: str, socket_path: str, bell: str, stop: str) -> None:
     from lakeshore.kernel.process.kernel import DurableKernel
 
     sys.argv = [ipykernel_launcher.__file__, "-f", connection_file]  # libraries recognize a notebook by these
+    gc.freeze()  # the modules loaded so far are permanent, so collections can skip them
     app = IPKernelApp.instance(kernel_class=DurableKernel)
     app.initialize()
     app.kernel.prepare(KernelOptions(**options), keeper, Start(*start))

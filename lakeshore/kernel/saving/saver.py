@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
+from types import CodeType
 from typing import Any, Final
 
 from lakeshore.cells.own_modules import module_origins
@@ -27,6 +28,7 @@ from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.resume.tracebacks import without_wrappers
 from lakeshore.cells.set_up.recorder import recording
 from lakeshore.kernel.process.keeper_link import KeeperLink
+from lakeshore.kernel.process.library_imports import imports_libraries, with_few_collections
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import Budget, chosen_interval
 from lakeshore.kernel.saving.cell_session import CellRunner, CellSession, Source
@@ -318,8 +320,11 @@ def _ignore(*_: object) -> None:
     pass
 
 
-def _run_code(run_code: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+def _run_code(run_code: Callable[..., Any], code_obj: CodeType, *args: Any, **kwargs: Any) -> Any:
     """Record the user's new modules before a statement can change them."""
+    is_import = False
     with tolerating("record the imported modules"):
         module_origins.record_new()
-    return run_code(*args, **kwargs)
+        is_import = imports_libraries(code_obj)
+    statement = run_code(code_obj, *args, **kwargs)
+    return with_few_collections(statement) if is_import else statement
