@@ -34,6 +34,7 @@ CLIENT_ENVIRONMENT: Final = "LAKESHORE_CLIENT_ENVIRONMENT"
 """The variable in which an agent tells a worker the id of the client environment that it is a copy of."""
 ALLOCATION: Final = "LAKESHORE_ALLOCATION"
 """The variable in which an agent tells a worker the id of its SLURM allocation."""
+ALLOCATION_LOGS: Final = "LAKESHORE_ALLOCATION_LOGS"
 SLOTS: Final = "LAKESHORE_SLOTS"
 """The variable in which an agent tells a worker how many workers its queue may have on this machine."""
 KERNEL_HOST: Final = "LAKESHORE_KERNEL_HOST"
@@ -241,6 +242,11 @@ def kernel_host() -> str | None:
 def allocation() -> str | None:
     """Return the id of the SLURM allocation that an agent has requested for this worker, or None."""
     return _text(ALLOCATION)
+
+
+def allocation_logs() -> str | None:
+    """Return the directory with the logs of the agent's allocations, or None outside an allocation."""
+    return _text(ALLOCATION_LOGS)
 
 
 def slots() -> int:

@@ -382,6 +382,9 @@ class Allocations:
         """Deal with the jobs of an allocation that was killed before its workers could return them."""
         job = self._listed.get(id)
         state = None if job is None else job.state
+        if state and kernel_of(allocation.queue) and allocation.has_worked:
+            with contextlib.suppress(OSError), self._log_of(id).open("a", encoding="utf-8") as log:
+                log.write(f"lakeshore: the allocation ended as {state}\n")  # see `endings`
         claims = self._claims_of(allocation)
         if is_out_of_memory(state, self._log_of(id)):
             claims.fail_for_memory(id)

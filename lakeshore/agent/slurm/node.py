@@ -31,6 +31,7 @@ from lakeshore.agent.environments import WorkerSpec
 from lakeshore.agent.layout import Layout
 from lakeshore.agent.slurm.clock import Clock
 from lakeshore.agent.slurm.commands import own_allocation
+from lakeshore.agent.slurm.endings import LAST_CALL, LIMIT_IS_NEAR
 from lakeshore.agent.slurm.messages import REPORT, Orders, Report
 from lakeshore.agent.workers import Workers
 from lakeshore.errors import DispatchError, LakeshoreError
@@ -120,7 +121,7 @@ class _Node:
         self._drain_at = self._stop_at = self._killed_at = math.inf
         self._limit = math.inf
         self._is_starting = True
-        self._is_at_limit = False
+        self._is_at_limit = self._has_warned = False
         self._started: dict[str, float] = {}
         self._n_executed, self._is_asked_to_drain = 0, False
         self._error: str | None = None
@@ -151,7 +152,8 @@ class _Node:
     def _login(self, id: str) -> dict[str, str]:
         """Return what workers inherit. They keep a notebook's objects for as long as the allocation waits."""
         assert self._orders is not None
-        return {settings.HOLD: f"{self._orders.idle}s", **os.environ}
+        logs = str(self._layout.folder("logs"))
+        return {settings.HOLD: f"{self._orders.idle}s", **os.environ, settings.ALLOCATION_LOGS: logs}
 
     def _on_termination(self, *_: object) -> None:
         self._killed_at = min(self._killed_at, time.monotonic() + _TERM_SECONDS)
@@ -187,6 +189,9 @@ class _Node:
             if self._killed_at == math.inf:  # SLURM signals every process, and a second signal stops a job
                 self._workers.drain()
             self._report = replace(self._report, is_draining=True)
+        if now >= self._stop_at - Margins.of(self._limit).stop and not self._has_warned:
+            _log.info(LAST_CALL)
+            self._has_warned = True
         if now >= self._stop_at and not self._is_at_limit:
             self._reach_limit(now)
         if self._report.is_draining:
@@ -199,7 +204,7 @@ class _Node:
         if self._killed_at < math.inf or self._is_asked_to_drain:
             return "a signal has arrived"
         if now >= self._drain_at:
-            return "the time limit is near"
+            return LIMIT_IS_NEAR
         if orders.action == "drain":
             return "the queue's SLURM options or the login environment have changed"
         idle = _KERNEL_IDLE_SECONDS if kernel_of(self._report.queue) else orders.idle

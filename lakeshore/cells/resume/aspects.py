@@ -80,6 +80,11 @@ class Session(Protocol):
         """The least number of seconds between two snapshots."""
         ...
 
+    @property
+    def is_in_wait(self) -> bool:
+        """Whether the cell is being saved while it waits for a program."""
+        ...
+
     def is_stopping(self) -> bool:
         """Return whether the process has been asked to end."""
         ...

@@ -71,6 +71,10 @@ class Pace:
             return -math.inf
         return self._started_at + (self._spent + seconds) / SHARE
 
+    def is_affordable(self) -> bool:
+        """Return whether the snapshots so far have left time for another one."""
+        return self._affordable_at(0.0) <= self._clock()
+
     def is_stopping(self) -> bool:
         """Return whether the cell should be saved at once, and then leave its worker."""
         is_short = self._clock() < self._started_at + min(_SHORT_SECONDS, self.interval)

@@ -149,6 +149,11 @@ class Session(abc.ABC):
         """The least number of seconds between two snapshots."""
         return self._pace.interval
 
+    @property
+    def is_in_wait(self) -> bool:
+        """Whether the cell is being saved while it waits for a program, which only a kernel does."""
+        return False
+
     def _is_due(self, depth: int) -> bool:
         if self._has_given_up or self._is_saving or self.sink.has_own_checkpoints:
             return False
@@ -228,7 +233,7 @@ class Session(abc.ABC):
             self._unreported = None
             self._report.obstacle = None
             self._report.send()
-            if self._pace.is_stopping():
+            if self._pace.is_stopping() and not self.is_in_wait:
                 self.sink.leave()
         self._set_flags()
         return is_stored
@@ -255,8 +260,8 @@ def described(error: BaseException) -> str:
 
 
 @contextlib.contextmanager
-def ticking(tick: Callable[[], Any]) -> Iterator[None]:
-    """Call a function regularly from another thread, until the block ends."""
+def ticking(*ticks: Callable[[], Any]) -> Iterator[None]:
+    """Call functions regularly from another thread, until the block ends."""
     done = threading.Event()
 
     def repeat() -> None:
@@ -264,7 +269,8 @@ def ticking(tick: Callable[[], Any]) -> Iterator[None]:
             # Without this thread, no snapshot would become due any more.
             with tolerating("prepare the next snapshot"):
                 try:
-                    tick()
+                    for tick in ticks:
+                        tick()
                 except ClaimLost:  # the worker has exited
                     return
 

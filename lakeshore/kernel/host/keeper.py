@@ -40,7 +40,6 @@ _INTERRUPT_SECONDS: Final = 20.0
 """The time that ``kernel stop`` gives a cell to react to its interrupt."""
 _PROGRESS_SECONDS: Final = 10.0
 """An earlier first snapshot of a process may only repeat the one from which the cell has resumed."""
-_WORKER_LOST: Final = "the kernel lost its worker, its allocation or its machine"
 _EXITED: Final = "exit() has emptied the kernel. `%lakeshore kernel restore` brings back its last save."
 _NO_RECORDS: Final = (
     "the kernel has ended, and its list of cells is gone, because its disk was full or its files were "
@@ -119,7 +118,7 @@ class Keeper:
     # The processes
 
     async def _run_processes(self) -> None:
-        death = Death(self._facts.cause)
+        death = recovery.explained(self._facts.cause)
         n_failed_starts = 0
         while not (self._is_discarded or self._is_deposed):
             life = self._life = self._start_process(death)
@@ -160,7 +159,7 @@ class Keeper:
         continues = cell is not None and recovery.may_continue(cell, death)
         resumes = continues and recovery.is_within(latest(self._saves), cell)
         self._traffic.resumed = cell if resumes else None
-        self._facts.cause = _WORKER_LOST
+        self._facts.cause = recovery.worker_lost()
         self._ledger.commit(*filter(None, [cell]))
         repeated = None
         if cell is not None and cell.request is not None and continues and not resumes:
@@ -170,7 +169,7 @@ class Keeper:
             restores=not resumes,
             execution_count=self._facts.execution_count - continues,
             repeated=repeated,
-            has_crashed=death.cause is not None,
+            has_crashed=death.is_accident,
         )
         process = KernelProcess(self._options, start, self._private / "calls", self._traffic.on_message)
         return Life(process, start, death, continues=continues)
@@ -391,7 +390,7 @@ class Keeper:
         if cells and self._traffic.prompt is None:
             self._idleness.note_work()
         if self.is_cancelled.is_set() or self._is_deposed:
-            life.end(0.0 if self._is_deposed else _LAST_SECONDS, Death(_WORKER_LOST))
+            life.end(0.0 if self._is_deposed else _LAST_SECONDS, recovery.explained(recovery.worker_lost()))
         elif self.is_draining.is_set():
             life.process.ask_to_leave()
         elif self._options.notebook is None and self._options.host is None and self._relay.has_left:

@@ -9,7 +9,7 @@ import time
 from typing import Final
 
 from lakeshore.kernel.host.kernel_process import KernelProcess
-from lakeshore.kernel.host.recovery import Death
+from lakeshore.kernel.host.recovery import Death, stopped
 from lakeshore.kernel.packets import Ending, Start
 from lakeshore.kernel.saving.head import Save
 from lakeshore.worker.outcome import how_ended
@@ -97,7 +97,7 @@ class Life:
             cause = self.earlier.cause or "the kernel was stopped"
             self._expected = Death(f"{cause}. The cell cannot resume, because {cannot_resume}", is_fatal=True)
         elif not self.is_replaced:
-            self._expected = Death(None)
+            self._expected = stopped()
         await self.process.settle()
 
     def death(self, code: int) -> Death:

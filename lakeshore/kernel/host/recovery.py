@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final, NamedTuple
 
+from lakeshore import settings
+from lakeshore.agent.slurm import endings
 from lakeshore.kernel.host.ledger import Cell, Ledger
 from lakeshore.kernel.packets import Saving
 from lakeshore.kernel.saving.head import Save
@@ -11,14 +14,44 @@ from lakeshore.text import timestamp
 from lakeshore.worker.children.crashes import MOST_CRASHES
 
 _LISTED: Final = 30
+_WORKER_LOST: Final = "the kernel lost its worker, its allocation or its machine"
+_STOPPED: Final = "the kernel was stopped, because "
+_KILLED: Final = "the kernel was ended, because "
+"""The causes if SLURM has taken the allocation of a process that left in order, and of one that did not."""
 
 
 class Death(NamedTuple):
-    """The end of a process. `cause` is None if it was saved first. A fatal end is not worth a second try."""
+    """The end of a process. A fatal end is not worth a second try.
+
+    `cause` is None for an orderly end without a known reason. The ledger stores nothing but this text.
+    """
 
     cause: str | None
     is_fatal: bool = False
     is_crash: bool = False
+
+    @property
+    def is_accident(self) -> bool:
+        """Whether neither the user nor a scheduler has ended it, so that a program must not run again."""
+        return self.cause is not None and not self.cause.startswith((_STOPPED, _KILLED))
+
+
+def worker_lost() -> str:
+    """Return the cause for the loss of this keeper. `explained` may find a better one later."""
+    return f"{_WORKER_LOST} (SLURM job {settings.allocation()})" if settings.allocation() else _WORKER_LOST
+
+
+def explained(cause: str | None) -> Death:
+    """Return the death with a stored cause, or with SLURM's reason in place of `worker_lost`."""
+    found = re.fullmatch(rf"{_WORKER_LOST} \(SLURM job (\w+)\)", cause or "")
+    reason = endings.reason_of(found[1]) if found else None
+    return Death(_KILLED + reason if reason else cause)
+
+
+def stopped() -> Death:
+    """Return the death of a process that is leaving in order."""
+    reason = endings.reason_of(settings.allocation())
+    return Death(reason and _STOPPED + reason)
 
 
 def unsaved(ledger: Ledger, save: Save | None) -> list[Cell]:
@@ -49,7 +82,7 @@ def saving(ledger: Ledger, save: Save | None, failure: str | None = None) -> Sav
 def may_continue(cell: Cell, death: Death) -> bool:
     """Count the end of a process in a cell, and return whether the cell gets another one."""
     cell.deaths += death.is_crash
-    cell.stalls += death.cause is not None
+    cell.stalls += death.cause is not None and not death.cause.startswith(_STOPPED)
     return not (death.is_fatal or cell.is_interrupted) and cell.stalls < 2 and cell.deaths <= MOST_CRASHES
 
 

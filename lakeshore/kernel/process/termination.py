@@ -2,14 +2,26 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import signal
+import subprocess
+import time
+from typing import Any, Final
+
+import psutil
 
 from lakeshore import settings
+from lakeshore.agent.slurm import endings
 from lakeshore.kernel.process.keeper_link import KeeperLink
+from lakeshore.kernel.saving.attempt import Interrupts
 from lakeshore.patching import Patches
 from lakeshore.worker import os_process
 from lakeshore.worker.patches import processes
+from lakeshore.worker.patches.wrappers import Function, around
 from lakeshore.worker.sigterm_effects import watch
+
+_SHELLS: Final = ("sh", "bash", "dash", "zsh", "ksh", "csh", "tcsh", "fish")
 
 
 def outlast_termination(keeper: KeeperLink) -> None:
@@ -19,6 +31,48 @@ def outlast_termination(keeper: KeeperLink) -> None:
         os_process.end_by_default()
         watch.start(keeper.is_stopping)
         processes.patch(Patches())
+    Patches().add(lambda: os, "system", around(_system, "os"), on_top=True)
+
+
+def _system(original: Function, command: Any) -> Any:
+    """Be `os.system`, but wait in Python, where the handler of a signal can save the cell."""
+    # The original reports a shell that cannot start, and other threads cannot ignore an interrupt.
+    with contextlib.suppress(OSError, ValueError), Interrupts():
+        # With `cwd`, Python does not use `posix_spawn`, which would omit the variables of `os.putenv`.
+        code = subprocess.call(  # noqa: S603 - the user's own command
+            ["sh", "-c", command],  # noqa: S607 - only its name
+            executable="/bin/sh",
+            cwd=".",
+            close_fds=False,
+            restore_signals=False,
+        )
+        return code << 8 if code >= 0 else -code
+    return original(command)
+
+
+def terminate_at_time_limit() -> None:
+    """Give the programs the SIGTERM that they would get in a batch job, once the limit has almost come."""
+    if watch.is_suspected() or endings.LAST_CALL not in endings.log_of(settings.allocation()):
+        return
+    watch.note_signal()
+    shells = []
+    programs = []
+    for child in psutil.Process().children(recursive=True):
+        with contextlib.suppress(psutil.Error):
+            if child.name() in _SHELLS:  # its end would hang up on a program that is writing a checkpoint
+                child.suspend()
+                shells.append(child)
+            elif "resource_tracker" not in " ".join(child.cmdline()):  # it ignores the signal
+                child.terminate()
+                programs.append(child)
+    for program in programs:
+        with contextlib.suppress(psutil.Error):
+            while program.status() != psutil.STATUS_ZOMBIE:  # the keeper ends all processes at the limit
+                time.sleep(0.05)
+    for shell in shells:
+        with contextlib.suppress(psutil.Error):
+            shell.terminate()
+            shell.resume()
 
 
 def leave_if_affected(keeper: KeeperLink, *, has_failed: bool) -> None:

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple, NoReturn, cast
 
 from blake3 import blake3
 
+from lakeshore import settings
 from lakeshore.analysis import bytecode, dynamic
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resume import aspects, position, variables
@@ -31,15 +32,16 @@ from lakeshore.cells.resume.snapshots import Checkpoint
 from lakeshore.errors import DispatchError
 from lakeshore.kernel import packets
 from lakeshore.kernel.process.keeper_link import KeeperLink
-from lakeshore.kernel.saving import background
+from lakeshore.kernel.saving import background, programs
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import chosen_interval
 from lakeshore.kernel.saving.features import GRADIENT_MODES
 from lakeshore.kernel.saving.head import CHECKPOINT, SUFFIX, Save, heads
 from lakeshore.kernel.saving.image import Image, Losses, facts_of, subject_of
 from lakeshore.kernel.saving.index import Damaged, index_of
-from lakeshore.kernel.saving.repeating import TRAINING, KernelFiles, attaches_to_job
+from lakeshore.kernel.saving.repeating import FINISHED, TOUCHED, TRAINING, KernelFiles, attaches_to_job
 from lakeshore.kernel.saving.shell_state import RESULT
+from lakeshore.kernel.saving.waiting import Waiting
 from lakeshore.operations.stored import SavingReport
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
@@ -48,7 +50,7 @@ from lakeshore.worker.os_process import process_token
 from lakeshore.worker.sigterm_effects import watch
 
 _FIRST_SECONDS: Final = 20.0
-"""When the first snapshot is due if earlier cells are not saved."""
+"""When the first snapshot is due if earlier cells are not saved, or if the cell waits for a program."""
 _SAVED: Final = "saved at"
 _BATCH: Final = ".calls"
 
@@ -63,11 +65,15 @@ class Source(NamedTuple):
 
 
 class StoredPosition(NamedTuple):
-    """Where a cell was, the variables that it reads, and the gradient mode before it started."""
+    """Where a cell was, the variables that it reads, and the gradient mode before it started.
+
+    `can_repeat` is None unless it was waiting for a program. It says whether that statement can run again.
+    """
 
     frames: list[position.StoredFrame]
     needed: set[str]
     had_gradients: bool
+    can_repeat: bool | None = None
 
 
 class CellRunner:
@@ -138,6 +144,7 @@ class CellSession(Session):
         self._store = image.store
         self._keeper = keeper
         self._lacks_earlier_cells = False
+        self._can_repeat: bool | None = None
         self._interrupts = Interrupts()
         self._had_gradients = all(mode.read() for mode in GRADIENT_MODES.active())
         chosen: dict[type, aspects.Aspect] = {type(each): each for each in image.aspects}
@@ -169,7 +176,9 @@ class CellSession(Session):
                 self._pace.hurry(_FIRST_SECONDS)
             self._set_flags()
             stack.enter_context(watch.alerting(self._set_flags))
-            stack.enter_context(ticking(self._tick))
+            waiting = Waiting(self)
+            stack.enter_context(waiting.watching())
+            stack.enter_context(ticking(self._tick, waiting.tick))
             yield
 
     @accesses.unobserved()
@@ -196,6 +205,8 @@ class CellSession(Session):
         if damaged or (self.sink.last(_SAVED) or 0) > head.save.saved_at:
             raise Damaged("its snapshot is damaged")
         at: StoredPosition = facts_of(parcel).position
+        if at.can_repeat is not None:
+            self._check_program(f"the program at line {head.save.line}", can_repeat=at.can_repeat)
         values, losses = self._image.load(parcel, self._aspects)
         for name, why in losses.values.items():
             if _is_needed(name, at.needed):
@@ -210,6 +221,46 @@ class CellSession(Session):
         self._had_gradients = at.had_gradients
         self._report.saved_at = head.save.saved_at
         self._report.line = head.save.line
+
+    def _check_program(self, program: str, *, can_repeat: bool) -> None:
+        """Raise `CannotResume` unless a scheduler has stopped the program in which the cell was saved."""
+        _, start, *_ = self._keeper.call("start")
+        if self.sink.last(FINISHED):
+            raise CannotResume(f"{program} has finished since it was saved. Run only the rest of the cell")
+        if packets.Start(*start).has_crashed:
+            raise CannotResume(f"{program} may have changed files. Check them, and then run it again")
+        if not can_repeat:
+            raise CannotResume(f"more than {program} would run twice. Start it in a plain `!` statement")
+        self.note(f"{program} starts again. Unless it continues from its own checkpoint, it may never finish")
+
+    def has_unsaved_work(self) -> bool:
+        """Return whether the cell could not simply start again, and can afford a snapshot."""
+        return self._pace.is_affordable() and bool(
+            self._lacks_earlier_cells or self.serial or self.sink.last(FINISHED) or self.sink.last(TOUCHED)
+        )
+
+    def is_due_in_wait(self, seconds: float) -> bool:
+        """Return whether to save a cell that has waited this long. Only SLURM's stops repeat a program."""
+        is_due = self.is_stopping() or (seconds > _FIRST_SECONDS and self._pace.is_affordable())
+        return is_due and not self._is_saving and bool(self._lacks_earlier_cells or settings.allocation())
+
+    def save_in_wait(self, point: Point, *, can_repeat: bool) -> None:
+        """Save the cell before the statement whose program is running, if only for the earlier cells."""
+        if not (can_repeat or self._lacks_earlier_cells):
+            return
+        if not can_repeat:
+            self._image.activity.tolerate_running()
+        self._can_repeat = can_repeat
+        try:
+            self.try_to_save(lambda: self._save(point, point.place.depth, is_in_call=False), 1)
+        finally:
+            self._can_repeat = None
+            self._pace.hurry(0.0)  # the snapshot is useless once the program has finished
+
+    @property
+    def is_in_wait(self) -> bool:
+        """Whether the cell is being saved while it waits for a program."""
+        return self._can_repeat is not None
 
     def start_again(self, reason: str) -> NoReturn:
         """End this process. The cell fails, since the variables from before it are gone."""
@@ -231,7 +282,7 @@ class CellSession(Session):
         written = Attempt(self._store, lambda: self._interrupts.has_arrived).run(put)
         if written is None:
             return None
-        if watch.is_affected():  # the snapshot could record a killed script as finished
+        if not self.is_in_wait and watch.is_affected():  # it could record a killed script as finished
             self.sink.leave()
         save, index_name = written
         self._store.commit(save, index_name, suffix)
@@ -250,25 +301,27 @@ class CellSession(Session):
         self._report.line = save.line
         for aspect in self._aspects:
             aspect.stored()
-        self.sink.remember({_SAVED: save.saved_at, TRAINING: None})
+        self.sink.remember({_SAVED: save.saved_at, TRAINING: None, FINISHED: False})
         self._keeper.report_save(save)
         return True
 
     def _put(self, point: Point, *, is_in_call: bool) -> tuple[Save, str] | None:
         began = time.monotonic()
         at = position.capture(self.flow, point, self.namespace, is_in_call=is_in_call)
-        needed = self._needed() - at.dispensable
+        needed = set() if self._can_repeat is False else self._needed() - at.dispensable
         packed = self._image.pack(self._aspects, at.values)
         _refuse(packed.losses, needed, at)
         names = [name for name in packed.packer.probes if _is_needed(name, needed)]
         objects = [obj for name in names for obj in packed.packer.objects_of(name)]
         for aspect in self._aspects:
             aspect.check(objects)
-        if self._pace.postpones(packed.parcel.size, time.monotonic() - began):
+        if not self.is_in_wait and self._pace.postpones(packed.parcel.size, time.monotonic() - began):
             return None
-        stored = StoredPosition(at.frames, needed, self._had_gradients)
+        stored = StoredPosition(at.frames, needed, self._had_gradients, self._can_repeat)
         index_name = self._image.put(packed, self._aspects, stored)
         _refuse(packed.losses, needed, at)
+        if self._can_repeat:
+            packed.losses.others = programs.without_newest(packed.losses.others)
         return Save(
             self._number, line_in_cell(point), time.time(), self._image.missing(packed.losses)
         ), index_name

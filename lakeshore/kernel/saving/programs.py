@@ -40,6 +40,13 @@ def running() -> dict[str, str]:
     return missing
 
 
+def without_newest(missing: dict[str, str]) -> dict[str, str]:
+    """Return `Save.missing` without the program for which the cell is waiting."""
+    children = sorted(psutil.Process().children(), key=lambda child: (child.create_time(), child.pid))
+    newest = tuple(f"(process {child.pid})" for child in children[-1:])
+    return {subject: why for subject, why in missing.items() if not subject.endswith(newest)}
+
+
 def _is_of_kernel(pid: int) -> bool:
     with contextlib.suppress(OSError, psutil.Error):
         session = os.getsid(pid)  # the many threads of the operating system have none

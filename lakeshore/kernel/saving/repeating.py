@@ -14,15 +14,18 @@ from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.files.contents import FileContents
 from lakeshore.cells.resume.files.recent import changed_since, may_write_database
+from lakeshore.cells.resume.files.rollback import Output
 from lakeshore.cells.resume.process.user_code import Code, UserCode, codes_of_cell
 from lakeshore.cells.resume.session import BEGAN
 from lakeshore.kernel.saving.head import Save
-from lakeshore.tracking import accesses
-from lakeshore.tracking.outside import RUNS_PROGRAM, Outside
+from lakeshore.tracking.outside import RUNS_PROGRAM
 
 TRAINING: Final = "checkpoint"
 """The key under which a cell remembers the state of its training call."""
-_TOUCHED: Final = "touched"
+AWAITED: Final = "awaited since"
+FINISHED: Final = "has finished a program"
+"""The keys for the start of a program that it waits for, and for the end of one since its snapshot."""
+TOUCHED: Final = "touched"
 _MOST_TOUCHED: Final = 100
 _RUNS_JOB: Final = re.compile(r"""get_ipython\(\)\.run_cell_magic\('lakeshore', ['"]run\b(?!.*--fresh)""")
 
@@ -46,18 +49,20 @@ class KernelFiles(FileContents):
     def start(self) -> None:
         """Begin to record, and let the cell create its empty directories again."""
         self._observer.before_change = self._remember_version
-        outside = Outside(lambda effect: self.session.sink.remember({effect: True}))
-        self._exits.enter_context(accesses.watching_events(outside.on_event, accesses.COMMANDS))
         versions = _versions_in(self.session.sink.remembered())
         self._remains.leftovers |= {
             path for path in versions if not versions[path] and paths.version_of(path)
         }
         self._allow_leftovers()
 
+    def _outputs(self) -> dict[str, Output]:
+        # A running program may change any of them, and will want to find them as it has left them.
+        return {} if self.session.is_in_wait else super()._outputs()
+
     def _remember_version(self, path: str) -> None:
         if path not in self._touched and len(self._touched) < _MOST_TOUCHED:
             self._touched.add(path)
-            self.session.sink.remember({_TOUCHED: os.fsencode(path), "version": paths.version_of(path)})
+            self.session.sink.remember({TOUCHED: os.fsencode(path), "version": paths.version_of(path)})
 
 
 def objections(
@@ -81,13 +86,17 @@ def objections(
     versions = _versions_in(remembered)
     changed = {path for path, before in versions.items() if _has_other_data(path, before)}
     since = facts.get(BEGAN, save and save.saved_at)  # a cell without calls and loops has no records
-    if since is not None:
-        changed |= changed_since(since, cast("Cell", {"code": source, "texts": texts}), namespace)
+    cell = cast("Cell", {"code": source, "texts": texts})
+    found = set() if since is None else changed_since(since, cell, namespace)
+    if AWAITED in facts and not (has_crashed or facts.get(FINISHED)):
+        # A program that a scheduler has stopped is meant to run again, and to find its files.
+        found -= changed_since(next(each[AWAITED] for each in remembered if AWAITED in each), cell, namespace)
+    changed |= found
     if changed or len(versions) >= _MOST_TOUCHED:
         yield f"It may have changed {paths.shown(changed or versions)}."
     elif may_write_database(code):
         yield "It may have changed a database."
-    elif has_crashed and RUNS_PROGRAM in facts:  # one that a scheduler has stopped is meant to run again
+    elif facts.get(FINISHED) or (has_crashed and RUNS_PROGRAM in facts):
         yield "It has run a program, which may have changed files."
 
 
@@ -98,9 +107,9 @@ def attaches_to_job(source: str) -> bool:
 
 def _versions_in(remembered: list[Any]) -> dict[str, paths.Version | None]:
     """Return the version that each touched file had before the first attempt."""
-    touched = [each for each in reversed(remembered) if _TOUCHED in each]
+    touched = [each for each in reversed(remembered) if TOUCHED in each]
     return {
-        os.fsdecode(each[_TOUCHED]): each["version"] and paths.Version(*each["version"]) for each in touched
+        os.fsdecode(each[TOUCHED]): each["version"] and paths.Version(*each["version"]) for each in touched
     }
 
 

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import threading
+import traceback
 import weakref
 from collections.abc import Callable, Iterator
 from types import FrameType
@@ -64,7 +65,7 @@ class Activity(Aspect):
         def record(obj: object, /, *args: Any, **kwargs: Any) -> None:
             method(obj, *args, **kwargs)
             # Python keeps each of them alive while it runs, even without a variable.
-            if is_users_call(sys._getframe()):
+            if is_users_call(sys._getframe()) and not _is_awaited():
                 with contextlib.suppress(TypeError):  # a subclass may be unhashable
                     self._started.add(obj)
 
@@ -94,6 +95,14 @@ class Activity(Aspect):
         """Install the user's signal handlers."""
         for number, handler in objects.items():
             signal.signal(number, handler)
+
+
+def _is_awaited() -> bool:
+    """Return whether the running call returns only after its program, which thus runs beside nothing."""
+    frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
+    return any(
+        each.f_globals is vars(subprocess) and each.f_code.co_name in ("run", "call") for each in frames
+    )
 
 
 def is_users_call(frame: FrameType | None, through: Trait | None = None) -> bool:

@@ -1,0 +1,174 @@
+"""`Waiting`: follow the program for which a cell waits, so that the next allocation can start it again.
+
+Such a cell reaches no save point. A signal therefore saves it from within the wait, as if the statement had
+not begun. That is only true if the statement has done nothing but start the program.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import linecache
+import re
+import signal
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Iterator
+from dataclasses import dataclass
+from types import FrameType
+from typing import TYPE_CHECKING, Any, Final
+
+from lakeshore import settings
+from lakeshore.analysis.modules import is_users_module
+from lakeshore.analysis.scopes import COMPREHENSIONS
+from lakeshore.analysis.syntax import called_name
+from lakeshore.cells.resume.flow import Point
+from lakeshore.kernel.process.termination import terminate_at_time_limit
+from lakeshore.kernel.saving.repeating import AWAITED, FINISHED
+from lakeshore.tracking import accesses
+from lakeshore.tracking.outside import RUNS_PROGRAM, Outside
+from lakeshore.worker.sigterm_effects import SIGNAL_WAIT, watch
+
+if TYPE_CHECKING:
+    from lakeshore.kernel.saving.cell_session import CellSession
+
+_STARTS: Final = re.compile(r"system|get(status)?output|run(_\w+_magic)?|(check_)?call|check_output|[Pp]open")
+_WITHOUT_EFFECT: Final = re.compile(
+    r"get_ipython|print|open|str|int|float|len|dict|Path|resolve|getenv|copy|format|join|quote|split(lines)?"
+    r"|strip|(de|en)code|loads|append|wait|communicate|check_returncode"
+)
+"""The calls that build a command, or that only run once the program has ended."""
+_WAITS: Final = re.compile(r"\.(wait|communicate)\(|(?<!sys)\.std(out|err)\b")
+_BLOCKING: Final = ("subprocess", "selectors", "threading", "pexpect.utils")
+"""The modules in which a cell waits. Elsewhere it may hold a lock, such as that of its output."""
+
+
+@dataclass(slots=True)
+class Program:
+    """A running program. `call` is the `id` of the user's frame, and the instruction that has started it."""
+
+    point: Point
+    call: tuple[int, int]
+    is_alone: bool
+    started_at: float
+    is_awaited: bool = False
+    is_saved: bool = False
+
+
+class Waiting:
+    """Records which programs a cell has finished since its snapshot, and asks for snapshots."""
+
+    def __init__(self, session: CellSession) -> None:
+        self._session = session
+        self._outside = Outside(lambda _: self._on_start())
+        self._program: Program | None = None
+
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[None]:
+        """Follow the cell that runs in the block. By default, SIGURG is ignored."""
+        handler = signal.signal(signal.SIGURG, self._on_signal)
+        try:
+            with accesses.watching_events(self._on_event, {*accesses.COMMANDS, accesses.COMMAND_ENDED}):
+                yield
+        finally:
+            signal.signal(signal.SIGURG, handler or signal.SIG_DFL)
+
+    def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event == accesses.COMMAND_ENDED:
+            self._on_end()
+        elif event == "subprocess.Popen" and _is_in("ScriptMagics.shebang"):  # `%%bash` has its own thread
+            self._on_start()
+        elif event != "os.posix_spawn" or not _is_in("Popen.__init__"):  # the same program has two events
+            self._outside.on_event(event, arguments)
+
+    def _on_start(self) -> None:
+        session = self._session
+        frame = _users_frame()
+        point = session.flow.running_point(frame)
+        if point is None or self._program or not (_is_main() or _is_in("ScriptMagics.shebang")):
+            session.sink.remember({FINISHED: True})  # the end of one of several programs cannot be told
+        session.sink.remember({RUNS_PROGRAM: True})
+        if point is None:
+            return
+        is_alone = session.flow.frames(frame)[point.body] is frame and _only_starts(point.place.statement)
+        self._program = Program(point, (id(frame), frame.f_lasti), is_alone, time.time())
+        # Later statements wait for the result of `Popen`, so this is the last moment that can be restored.
+        is_direct = _is_in("Popen.__init__") and not _is_in("run", "call", "process_handler")
+        if is_alone and is_direct and settings.allocation() and session.has_unsaved_work():
+            self._save(self._program)
+
+    def _on_end(self) -> None:
+        program = self._program
+        if program is None or not _is_main():
+            return
+        self._program = None
+        may_be_killed = watch.is_suspected() or time.time() > program.started_at + SIGNAL_WAIT
+        if may_be_killed and watch.is_affected():
+            self._save(program)
+            self._session.sink.leave()
+        self._session.sink.remember({FINISHED: True})
+
+    def tick(self) -> None:
+        """Look at the cell from another thread."""
+        program = self._program
+        if program is None:
+            return
+        frame = _users_frame()
+        line = linecache.getline(frame.f_code.co_filename, frame.f_lineno)
+        if (id(frame), frame.f_lasti) != program.call and not _WAITS.search(line):
+            return
+        if not program.is_awaited:
+            program.is_awaited = True
+            self._session.sink.remember({AWAITED: program.started_at})
+        if not program.is_saved and self._session.is_due_in_wait(time.time() - program.started_at):
+            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGURG)
+        elif self._session.is_stopping():
+            terminate_at_time_limit()
+
+    def _on_signal(self, number: int, frame: Any) -> None:
+        if self._program and (frame.f_globals.get("__name__") in _BLOCKING or frame is _users_frame()):
+            self._save(self._program)
+
+    def _save(self, program: Program) -> None:
+        if not program.is_saved:
+            program.is_saved = True
+            frame = _users_frame()
+            can_repeat = program.is_alone and (id(frame), frame.f_lasti) == program.call
+            self._session.save_in_wait(program.point, can_repeat=can_repeat)
+
+
+def _is_main() -> bool:
+    return threading.current_thread() is threading.main_thread()
+
+
+def _frames() -> Iterator[FrameType]:
+    """Yield the frames of the main thread from the inside, up to the first one of the user's code."""
+    for frame, _ in traceback.walk_stack(sys._current_frames()[threading.main_thread().ident or 0]):
+        yield frame
+        if is_users_module(frame.f_globals.get("__name__")):
+            return
+
+
+def _users_frame() -> FrameType:
+    return list(_frames())[-1]
+
+
+def _is_in(*functions: str) -> bool:
+    """Return whether the user's code is within its call of one of these functions."""
+    return any(frame.f_code.co_qualname in functions for frame in list(_frames())[:-1])
+
+
+def _only_starts(statement: ast.stmt) -> bool:
+    """Return whether a statement starts one program, and changes nothing before, as ``todo.pop()`` would."""
+    heads = getattr(statement, "items", [statement.test if isinstance(statement, ast.If) else statement])
+    nodes = [node for head in heads for node in ast.walk(head)]
+    if any(isinstance(node, (ast.NamedExpr, ast.For, ast.While, *COMPREHENSIONS)) for node in nodes):
+        return False
+    # A program uses up its input, and IPython evaluates the braces in a command.
+    if any(re.search(r"stdin=(?!\S*DEVNULL)|\{[^}]*\w\(", ast.unparse(head)) for head in heads):
+        return False
+    names = [called_name(node) for node in nodes if isinstance(node, ast.Call)]
+    others = [name for name in names if not _WITHOUT_EFFECT.fullmatch(name)]
+    return len(others) == 1 and bool(_STARTS.fullmatch(others[0]))
