@@ -187,8 +187,8 @@ class LabMachine:
         finally:
             (self.folder / "down").unlink()
 
-    def close(self, mounts: Iterable[Path] = ()) -> None:
-        """Kill the far user's processes, unmount `mounts`, and delete all files."""
+    def kill_all(self) -> None:
+        """Kill the far user's processes, as a reboot would."""
 
         def killed_all() -> bool:
             rest = self.processes()
@@ -197,8 +197,12 @@ class LabMachine:
                     process.send_signal(signal.SIGKILL)
             return not rest
 
-        (self.folder / "down").touch()
         wait_until(killed_all)
+
+    def close(self, mounts: Iterable[Path] = ()) -> None:
+        """Kill the far user's processes, unmount `mounts`, and delete all files."""
+        (self.folder / "down").touch()
+        self.kill_all()
         for mount in (*mounts, self.folder):
             subprocess.run(["umount", "--lazy", mount], capture_output=True)  # sshfs may have done so
         for folder in (self.folder, *Path("/tmp").glob(f"lakeshore-*-{self.uid}")):

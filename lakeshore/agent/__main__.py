@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 from pathlib import Path
 
 from lakeshore.agent import control
 from lakeshore.agent.layout import Layout
 from lakeshore.errors import LakeshoreError
+from lakeshore.planes.ssh.login import undo_launcher
 from lakeshore.planes.ssh.protocol import NOT_STARTED
 
 
@@ -26,6 +28,7 @@ def main() -> int:
         command.add_argument("home", type=Path)
     options = parser.parse_args()
     layout = Layout(options.home)
+    undo_launcher(os.environ)
     try:
         if options.command == "serve":
             from lakeshore.agent.serve import serve  # a relay starts faster without the server

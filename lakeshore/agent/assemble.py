@@ -10,6 +10,7 @@ import argparse
 import shlex
 import site
 import sys
+import sysconfig
 import venv
 from importlib import metadata
 from pathlib import Path
@@ -23,9 +24,33 @@ import sys
 from importlib.metadata import EntryPoint
 sys.exit(EntryPoint({name!r}, {value!r}, "console_scripts").load()())
 """
+# `lakeshore.planes.ssh.login.undo_launcher` reverses this, for the sake of other environments.
+_LAUNCHER = """\
+#!/bin/sh
+export LAKESHORE_EARLIER_LIBRARIES="${{LD_LIBRARY_PATH:-}}"
+export LD_LIBRARY_PATH="${{LD_LIBRARY_PATH:+$LD_LIBRARY_PATH:}}"{libraries}
+exec "${{0%/*}}/{name}" "$@"
+"""
 
 
-def assemble(work: Path, packages: Path, target: Path, *, existing: bool, also: list[str]) -> None:
+def create_environment(prefix: Path, libraries: str) -> None:
+    """Create a virtual environment whose ``bin/python`` finds its shared `libraries` without a module."""
+    venv.create(prefix, symlinks=True)
+    (prefix / "libraries").write_text(libraries)
+    if libraries:
+        launcher = prefix / "bin" / "python"
+        interpreter = launcher.resolve()
+        link = launcher.with_name(f"python{sysconfig.get_python_version()}")
+        link.unlink()
+        link.symlink_to(interpreter)
+        launcher.unlink()
+        launcher.write_text(_LAUNCHER.format(libraries=shlex.quote(libraries), name=link.name))
+        launcher.chmod(0o755)
+
+
+def assemble(
+    work: Path, packages: Path, target: Path, *, existing: bool, also: list[str], libraries: str = ""
+) -> None:
     """Create the environment in `work`, which is later renamed to `target`.
 
     Parameters
@@ -36,8 +61,10 @@ def assemble(work: Path, packages: Path, target: Path, *, existing: bool, also: 
         Whether to also use the packages of the running interpreter.
     also : list of str
         More directories with packages, which precede those of the running interpreter.
+    libraries : str
+        The LD_LIBRARY_PATH that the running interpreter needs, if any.
     """
-    venv.create(work, symlinks=True)
+    create_environment(work, libraries)
     own = next(work.glob("lib/python*/site-packages"))
     own.rmdir()
     (work / "files").rename(own)
@@ -65,6 +92,7 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser()
     parser.add_argument("--existing", action="store_true")
     parser.add_argument("--also", action="append", default=[])
+    parser.add_argument("--libraries", default="")
     for name in ("work", "packages", "target"):
         parser.add_argument(name, type=Path)
     assemble(**vars(parser.parse_args()))

@@ -18,7 +18,8 @@ from typing import Final, NamedTuple
 
 from lakeshore.cells.settings.environment import slow_digest
 from lakeshore.errors import DispatchError
-from lakeshore.planes.ssh.login import PRINT_VARIABLES, Login
+from lakeshore.planes.kernel_queues import kernel_of
+from lakeshore.planes.ssh.login import PRINT_VARIABLES, KernelVariables, Login, undo_launcher
 from lakeshore.planes.ssh.protocol import SETUP_SECONDS
 from lakeshore.text import duration, one_line
 
@@ -50,8 +51,8 @@ class _Failure(NamedTuple):
 class Logins:
     """The latest login environment, and the results of the setup commands in it."""
 
-    def __init__(self) -> None:
-        self._variables: Mapping[str, str] = dict(os.environ)
+    def __init__(self, variables: Mapping[str, str] = os.environ) -> None:
+        self._variables: Mapping[str, str] = dict(variables)
         self._results: dict[str, Mapping[str, str] | _Failure] = {}
 
     def take(self, login: Login | None, setup: str) -> str:
@@ -85,6 +86,27 @@ class Logins:
         return result
 
 
+class KernelLogins:
+    """Holds the `KernelVariables` of each kernel, so that its next allocation needs no laptop."""
+
+    def __init__(self) -> None:
+        self._texts: dict[str, str] = {}
+        self._logins: dict[str, Logins | None] = {}
+
+    def exchange(self, kernel: str, text: str | None) -> str:
+        """Replace a kernel's variables unless `text` is None, and return them. Empty text means none."""
+        if text is not None and text != self._texts.get(kernel):
+            login = KernelVariables.read(text or "{}").login
+            self._logins[kernel] = Logins(login) if login else None
+            self._texts[kernel] = text
+        return self._texts.get(kernel, "")
+
+    def of(self, queue: str) -> Logins | None:
+        """Return the login of a queue, if it belongs to a kernel whose Jupyter runs here."""
+        kernel = kernel_of(queue)
+        return None if kernel is None else self._logins.get(kernel.id)
+
+
 def _run(setup: str, variables: Mapping[str, str]) -> Mapping[str, str] | _Failure:
     """Run shell commands, and return the environment that they leave behind."""
     path = variables.get("PATH", os.defpath)
@@ -92,7 +114,7 @@ def _run(setup: str, variables: Mapping[str, str]) -> Mapping[str, str] | _Failu
     with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
         try:
             status = subprocess.run(  # noqa: S603 - the user's own commands
-                ["/bin/bash", "-lc", _SCRIPT, "bash", path, sys.executable, PRINT_VARIABLES],
+                ["/bin/bash", "-lc", _SCRIPT, "bash", path, f"{sys.prefix}/bin/python", PRINT_VARIABLES],
                 input=os.fsencode(setup),
                 stdout=output,
                 stderr=errors,
@@ -113,6 +135,7 @@ def _run(setup: str, variables: Mapping[str, str]) -> Mapping[str, str] | _Failu
             result: dict[str, str] = json.loads(output.read().splitlines()[-1])
         except (ValueError, IndexError):
             return _failure("ended the shell, with `exit` or `exec`")
+        undo_launcher(result)
         return result
 
 

@@ -28,7 +28,7 @@ import psutil
 from lakeshore.agent.layout import Layout, open_private
 from lakeshore.agent.slurm.commands import own_allocation
 from lakeshore.planes.place import is_this_machine, machine_id
-from lakeshore.planes.ssh.protocol import known_fields
+from lakeshore.planes.ssh.protocol import SHARED_HOME, known_fields
 from lakeshore.planes.workers import boot_id, pid_namespace, start_mark
 from lakeshore.text import timestamp
 
@@ -124,7 +124,7 @@ class Owner:
         """Explain why an agent on this machine cannot open the store."""
         return (
             f"the store belongs to an agent on {self.host} (process {self.pid}, started "
-            f"{timestamp(self.started_at)}). That host shares this home directory. Running two agents on "
+            f"{timestamp(self.started_at)}). {SHARED_HOME}. Running two agents on "
             f"one store would lose jobs, so no agent was started on {socket.gethostname()}. Connect to "
             f"{self.host} instead, or stop its agent with `lakeshore disconnect {self.host} --stop`. If you "
             "are sure that the agent no longer runs, connect with --take-over"

@@ -23,7 +23,7 @@ from lakeshore.agent.control import GATE_SIGNALS, LOST_RACE, STOP_ALL, kill_work
 from lakeshore.agent.environments import Environments
 from lakeshore.agent.job_files import job_file_routes
 from lakeshore.agent.layout import Layout
-from lakeshore.agent.logins import Logins
+from lakeshore.agent.logins import KernelLogins, Logins
 from lakeshore.agent.ownership import Owner
 from lakeshore.agent.slurm import commands
 from lakeshore.agent.slurm.allocations import Allocations
@@ -79,9 +79,10 @@ class Agent:
         self._environments = Environments(layout)
         store.route_environments(self._environments.share)
         self._logins = Logins()
+        self._kernels = KernelLogins()
         self._workers = Workers(layout, layout.folder("worker-home"), self._expire_leases, self._login_of)
         self._seeing_gpus: set[str] = set()  # the shares whose frameworks have passed their check
-        self._allocations = Allocations(layout, store)
+        self._allocations = Allocations(layout, store, self._kernels)
         self._demand: Demand = {}
         self._witness: subprocess.Popen[bytes] | None = None
         self._lock = Lock()
@@ -94,6 +95,7 @@ class Agent:
         app.routes.append(app.context.route(protocol.STATUS, self._status, answers={}))
         app.routes.append(app.context.route(protocol.REGISTER, self._register, answers={}))
         app.routes.append(app.context.route(protocol.CHECK, self._check, answers={}))
+        app.routes.append(app.context.route(protocol.VARIABLES, self._exchange_variables, answers={}))
         app.routes.append(app.context.route(REPORT, self._report, answers={}))
         app.routes.extend(job_file_routes(app.context))
         self._server = run.server_of(app)
@@ -195,8 +197,13 @@ class Agent:
         commands.use_login(self._logins.variables())
         return digest
 
-    def _login_of(self, id: str) -> Mapping[str, str]:
-        return self._logins.variables(self._environments.choices(id).setup)
+    def _login_of(self, id: str, queue: str) -> Mapping[str, str]:
+        logins = self._kernels.of(queue) or self._logins
+        return logins.variables(self._environments.choices(id).setup)
+
+    async def _exchange_variables(self, call: Call) -> dict[str, Any]:
+        """Hold or return the environment variables of a kernel."""
+        return {"text": self._kernels.exchange(call.sent["kernel"], call.sent.get("text"))}
 
     async def _check(self, call: Call) -> dict[str, Any]:
         """Return a note for each framework of a client's environment that does not see the GPUs."""

@@ -41,6 +41,8 @@ _RETRY_SECONDS: Final = 60.0
 _STOP_SECONDS: Final = 30.0
 _GRACE: Final = "365d"
 """A worker that is asked to make room for another finishes its job, however long that takes."""
+_ALLOW_KERNELS: Final = "--allow-module=lakeshore.kernel.host.job"
+"""The job of a kernel is no pickle, since its client may have another version of Python."""
 _FRESH_SECONDS: Final = 1.0
 _WATCH_SECONDS: Final = 3.0
 """How old the GPUs' load may be when a worker is started, and when an idle one is reconsidered."""
@@ -88,7 +90,8 @@ class Workers:
     on_exit : callable
         Called when workers may have died, to make their jobs ready before their leases expire.
     login : callable
-        Returns the variables that the workers of an environment id inherit. It may raise `SetupFailed`.
+        Returns the variables that the workers of an environment id and a queue inherit. It may
+        raise `SetupFailed`.
 
     Attributes
     ----------
@@ -101,7 +104,7 @@ class Workers:
         layout: Layout,
         home: Path,
         on_exit: Callable[[], object],
-        login: Callable[[str], Mapping[str, str]],
+        login: Callable[[str, str], Mapping[str, str]],
     ) -> None:
         self._layout = layout
         self._home = home
@@ -195,7 +198,7 @@ class Workers:
 
     def _crowding(self, slot: _Slot, occupants: list[Occupant], max_age: float) -> Crowding:
         assignment = Assignment(slot.device)
-        load = self._meter.load(assignment, self._login(slot.id), max_age=max_age)
+        load = self._meter.load(assignment, self._login(slot.id, slot.queue), max_age=max_age)
         return Crowding.of(assignment.gpus, occupants, load)
 
     def _origin(self, found: Record) -> _Origin:
@@ -294,8 +297,8 @@ class Workers:
             path=slot.path,
             log=self._log_of(slot.path),
             wanted=launch.automatic_record(slot.queue, slot.spec.share),
-            daemon=launch.Daemon(python=python, allow_pickled=True, grace=_GRACE),
-            variables=self.variables(slot.namespace, slot.id, slot.spec, slot.device),
+            daemon=launch.Daemon(python=python, allow_pickled=True, grace=_GRACE, arguments=[_ALLOW_KERNELS]),
+            variables=self.variables(slot.namespace, slot.id, slot.spec, slot.device, slot.queue),
             folder=self._layout.folder("work"),
             retry_seconds=_RETRY_SECONDS,
         )
@@ -314,10 +317,10 @@ class Workers:
         return replace(attempt.wanted, pid=child.pid)
 
     def variables(
-        self, namespace: str, id: str, spec: WorkerSpec, device: Mapping[str, str]
+        self, namespace: str, id: str, spec: WorkerSpec, device: Mapping[str, str], queue: str = ""
     ) -> dict[str, str]:
         """Return the environment of a worker on one of `spec.devices`."""
-        login = self._login(id)
+        login = self._login(id, queue)
         prefix = self._layout.environment(spec.digest)
         existing = [(prefix / "path").read_text()] if (prefix / "path").exists() else []
         own = {

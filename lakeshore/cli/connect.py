@@ -14,7 +14,7 @@ from lakeshore.text import parse_duration
 
 _HELP = {name: f"{text[0].upper()}{text[1:]}." for name, text in HELP.items()}
 
-# `kernel add` has these too. Its --idle has another meaning.
+# `kernel add` has these too. Its --idle and its --python differ.
 Host = Annotated[str | None, Argument(metavar="HOST", help=_HELP["host"])]
 Queue = Annotated[str, Option(metavar="NAME", help=_HELP["queue"])]
 Python = Annotated[str | None, Option(metavar="PATH", help=_HELP["python"])]

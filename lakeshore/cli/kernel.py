@@ -49,7 +49,7 @@ def _add(
     host: Annotated[str | None, Argument(metavar="HOST", help=_HELP["host"])] = None,
     name: Annotated[str | None, Option("--name", metavar="NAME", help=_HELP["name"])] = None,
     queue: connect.Queue = "gpu",
-    python: connect.Python = None,
+    python: Annotated[str | None, Option(metavar="PATH", help=_HELP["python"])] = None,
     cd: connect.Cd = None,
     gpus: connect.Gpus = None,
     workers: connect.Workers = 1,
@@ -58,6 +58,8 @@ def _add(
     allocations: connect.Allocations = None,
     idle: Annotated[str | None, Option(metavar="DURATION", help=_HELP["idle"])] = None,
     setup: connect.Setup = None,
+    env: Annotated[list[str] | None, Option(metavar="NAME", help=_HELP["env"])] = None,
+    saves: Annotated[str | None, Option(metavar="DIR", help=_HELP["saves"])] = None,
     take_over: connect.TakeOver = False,
     json: Json = False,
 ) -> None:
@@ -76,6 +78,8 @@ def _add(
         allocations=allocations,
         idle=None if idle is None else read_value(parse_duration, idle, "--idle"),
         setup=setup,
+        env=env,
+        saves=saves,
         take_over=take_over,
     )
     output.answer(
@@ -119,11 +123,13 @@ def _keep(
 
 @kernel_app.command("remove", help=_HELP["remove"])
 def _remove(
-    target: Annotated[str, Argument(metavar="KERNEL|HOST", help=_HELP["target"])], json: Json = False
+    target: Annotated[str, Argument(metavar="KERNEL|HOST", help=_HELP["target"])],
+    force: Annotated[bool, Option("--force", help=_HELP["force"])] = False,
+    json: Json = False,
 ) -> None:
     from lakeshore.kernel.client import commands
 
-    output.answer({"removed": target}, commands.remove(target), json=json)
+    output.answer({"removed": target}, commands.remove(target, force=force), json=json)
 
 
 @kernel_app.command("output", help=_HELP["output"])

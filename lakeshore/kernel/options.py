@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import os
+import shutil
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -15,6 +17,9 @@ INCOMING: Final = 1
 """In an order to restore, this stands for `KernelFolder.incoming` in place of the time of a kept save."""
 ORIGIN: Final = "origin"
 """The file with the result of `origin_of`, in a directory of saves that have come from another kernel."""
+NAMED_VARIABLES: Final = "LAKESHORE_KERNEL_VARIABLES"
+"""The variable that lists the names of ``--env`` in a kernel's process."""
+_LINK: Final = "elsewhere"
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +42,12 @@ class KernelOptions:
         The seconds without work after which the kernel is saved and ended. None means the default.
     has_run : bool
         Whether an earlier job of the kernel has run a cell, so that an empty directory means a loss.
+    generation : int
+        The `Request.generation` of that cell. Only a later restart makes the loss irrelevant.
+    variables : list of str
+        The names of ``--env``.
+    saves : str or None
+        The directory of ``--saves``.
     """
 
     id: str
@@ -47,6 +58,9 @@ class KernelOptions:
     notebook: str | None = None
     idle: float | None = None
     has_run: bool = False
+    generation: int = 0
+    variables: Sequence[str] = ()
+    saves: str | None = None
 
 
 def origin_of(saves: Path) -> str:
@@ -61,18 +75,25 @@ class KernelFolder:
     """The private directory of one kernel. On a cluster, all nodes share it.
 
     It is not part of the plane's database, so that a kernel keeps working while that is full or unreachable.
+    With ``--saves``, its `link` leads to the saves. `path` may be the parent of any directory of saves.
     """
 
     def __init__(self, path: Path) -> None:
-        self.path = path
+        self.path = path = path.parent if path.name == _LINK else path
+        self.link = path / _LINK
         self.address = path / "address"
         self.inbox = path / "inbox"
         self.journal = path / "journal"
         self.ledger = path / "ledger"
 
+    @property
+    def saves_parent(self) -> Path:
+        """The directory that contains the directories of saves."""
+        return self.link if os.path.lexists(self.link) else self.path
+
     def saves(self, generation: int) -> Path:
         """Return the directory of the variables that the kernel has had between two restarts."""
-        return self.path / f"saves-{generation}"
+        return self.saves_parent / f"saves-{generation}"
 
     @property
     def incoming(self) -> Path:
@@ -86,17 +107,24 @@ class KernelFolder:
 
     def generations(self) -> list[int]:
         """Return the generations that have a directory."""
-        return [int(path.name.removeprefix("saves-")) for path in self.path.glob("saves-*")]
+        return [int(path.name.removeprefix("saves-")) for path in self.saves_parent.glob("saves-*")]
 
     def kept(self, saved_at: int) -> Path:
         """Return the directory of a save that could not be restored whole."""
-        return self.path / f"{KEPT_PREFIX}{saved_at}"
+        return self.saves_parent / f"{KEPT_PREFIX}{saved_at}"
 
     def kept_times(self) -> list[int]:
         """Return the times of those saves, the oldest first."""
-        return sorted(int(path.name.removeprefix(KEPT_PREFIX)) for path in self.path.glob(f"{KEPT_PREFIX}*"))
+        return sorted(
+            int(path.name.removeprefix(KEPT_PREFIX)) for path in self.saves_parent.glob(f"{KEPT_PREFIX}*")
+        )
 
     def create(self) -> None:
         """Create the directory if it is missing."""
         for each in (self.path.parent, self.path, self.inbox):
             each.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+    def delete(self) -> None:
+        """Delete the directory and the saves."""
+        for each in (os.path.realpath(self.link), self.path):
+            shutil.rmtree(each, ignore_errors=True)

@@ -27,10 +27,17 @@ class Reset(NamedTuple):
 
 
 class Hello(NamedTuple):
-    """The relay wants the output after `cursor`, or only new output if that is None."""
+    """The relay wants the output after `cursor`, or only new output if that is None.
+
+    `variables` is the text of its `KernelVariables`. This packet is never stored.
+    """
 
     round: int
     cursor: int | None
+    variables: str = ""
+
+    def __repr__(self) -> str:
+        return f"<hello after {self.cursor}>"  # without the credentials
 
 
 class Ping(NamedTuple):

@@ -292,6 +292,9 @@ def _kernel(p: Parser) -> None:
     parsers = {name: actions.add_parser(name, help=what) for name, what in kernel_help.ACTIONS.items()}
     _connect(parsers["add"], texts)
     parsers["add"].add_argument("--name", metavar="NAME", help=texts["name"])
+    parsers["add"].add_argument("--env", action="append", metavar="NAME", help=texts["env"])
+    parsers["add"].add_argument("--saves", metavar="DIR", help=texts["saves"])
+    parsers["remove"].add_argument("--force", action="store_true", help=texts["force"])
     parsers["remove"].add_argument("target", metavar="KERNEL|HOST", help=texts["target"])
     for name in ("stop", "keep", "output", "export"):
         own = "this notebook's, when its cells have finished" if name == "stop" else "this notebook's"

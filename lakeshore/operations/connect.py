@@ -167,6 +167,7 @@ def set_up_host(
     from lakeshore.planes.ssh.address import LOCAL, SshAddress
     from lakeshore.planes.ssh.own_host import plane_at
     from lakeshore.planes.ssh.protocol import GPUS_WITH_SLURM, Choices, options_of
+    from lakeshore.planes.ssh.setup import activates
 
     with contextlib.ExitStack() as stack:
         _check_commands(slurm=slurm, setup=setup)
@@ -179,6 +180,7 @@ def set_up_host(
         if gpus is not None and options is not None:
             raise ValueError(f"{GPUS_WITH_SLURM}.")
         address = SshAddress.read(LOCAL if host is None else host)
+        ignores_activation = python is None and activates(setup or "")
         if address.is_local:
             python = python or sys.executable
             cd = str(Path(cd or address.directory or ".").expanduser().absolute())
@@ -199,6 +201,11 @@ def set_up_host(
             choices, check_name(queue, "queue"), options, take_over=take_over, kernel=kernel
         )
         stack.pop_all()
+    if ignores_activation:
+        plane._ssh.report(
+            "--setup activates an environment, but the packages are those of the notebook's. To use the "
+            "activated one, pass its path as --python"
+        )
     if queues:
         options = options_of(queue, queues)
         n_gpus = options.n_gpus

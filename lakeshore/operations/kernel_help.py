@@ -23,6 +23,12 @@ OPTIONS: Final = connect.HELP | {
     "host": "the host, as you would pass it to ssh; omit it for this machine or its SLURM cluster",
     "name": "the name in Jupyter's list, for a second set of options on one host (default: the host)",
     "idle": "save and end a kernel that has been idle for this long (default: 1h, or 20m on SLURM)",
+    "python": "use this interpreter or environment on the host, or 'copy' for a copy of the local "
+    "environment (default: the one that --setup selects, or else a copy)",
+    "env": "send this environment variable of Jupyter, such as HF_TOKEN, at each start, without storing it; "
+    "can be repeated",
+    "saves": "keep the saved variables in this directory of the kernel's machine, such as '$SCRATCH'",
+    "force": "forget the kernel even if its host cannot be reached",
     "kernel": "the id of a kernel, or the path of its notebook",
     "target": "the id of a kernel, the path of its notebook, or a host",
     "all": "apply to all present and future kernels on the same machine",

@@ -71,6 +71,11 @@ class HiddenFiles:
             return not self._is_selected(self._target_of(name), self._patterns_for_targets)
         return False
 
+    def asks_for(self, name: str) -> bool:
+        """Return whether the user has listed a hidden file, or any other file by its exact path."""
+        parts = _parts_of(name)
+        return (is_hidden(name) or parts in self._patterns) and self._is_selected(parts, self._patterns)
+
     def _is_selected(self, parts: list[str], patterns: list[list[str]]) -> bool:
         """Return whether a pattern asks for a path, and no exclusion covers it."""
         is_listed = any(_starts_with(parts, pattern) for pattern in patterns)

@@ -1,6 +1,7 @@
 """An idle kernel ends only if everything can come back, and otherwise says why it stays."""
 
 import asyncio
+import os
 import signal
 import time
 
@@ -136,5 +137,7 @@ def test_the_check_ends_before_the_memory_does(tmp_path_factory, monkeypatch):
     folder = tmp_path_factory.mktemp("t")
     monkeypatch.setattr(trial, "_SPARE_BYTES", 1 << 60)
     options = KernelOptions("1", str(folder), str(folder))
-    failures = asyncio.run(trial.failures(options, Start(str(folder), True, 1), folder / "s"))
+    failures = asyncio.run(
+        trial.failures(options, dict(os.environ), Start(str(folder), True, 1), folder / "s")
+    )
     assert "memory" in failures["the variables"]

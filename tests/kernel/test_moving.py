@@ -52,7 +52,7 @@ def test_variables_go_to_a_host_across_an_outage_and_only_the_change_returns(
 
 
 def test_what_a_move_would_lose_is_named_first(notebook, folder):
-    Spec("lakeshore-large").install()
+    Spec("lakeshore-large", saves=str(folder.with_name("scratch"))).install()
     small = notebook()
     small.ok("x = 41")
     small.wait_until_saved()

@@ -76,6 +76,8 @@ def test_run_all_waits_for_the_allocation_which_ends_when_the_kernel_is_idle(lab
     assert {"text/plain": "'0,1'"} in [each.get("data") for each in contents]
     assert (nb.record.job, list(lab.jobs())) == (job, [])
     assert nb.ok(f"first, {ALLOCATION} > first") == f"({allocation}, True)"
+    assert nb.ok("len(os.environ['HF_TOKEN'])") == "13"
+    assert "HF_TOKEN" not in nb.process().parent().environ()  # SLURM would have stored it
 
 
 def test_a_reopened_page_sees_why_its_cells_wait_and_can_interrupt_them(lab, on_cluster):
@@ -155,8 +157,11 @@ def test_jobs_run_in_the_kernels_allocation_if_they_get_no_other(lab, on_cluster
     assert nb.ok("int(where)") != own
 
 
-def test_scancel_saves_a_cell_and_repeats_a_script_that_it_has_killed(lab, on_cluster, far_folder):
-    nb = on_cluster("--gres=gpu:1")
+def test_scancel_saves_a_cell_and_repeats_a_script_that_it_has_killed(
+    lab, on_cluster, far_folder, monkeypatch
+):
+    monkeypatch.setenv("HF_TOKEN", "of-the-laptop")
+    nb = on_cluster("--gres=gpu:1", env=["HF_TOKEN"], saves=str(lab.home / "scratch"))
     allocation = nb.ok(f"places = []\n{ALLOCATION}")
     loop = nb.send(f"places.append({ALLOCATION})\n{GATE}\nplaces.append({ALLOCATION})")
     until((far_folder / "started").exists)

@@ -28,7 +28,7 @@ class Host:
         python.parent.mkdir(parents=True)
         python.write_text("#!/bin/sh\nexec sleep 600\n")
         python.chmod(0o755)
-        self.workers = Workers(self.layout, home, lambda: None, lambda id: {"PATH": os.defpath})
+        self.workers = Workers(self.layout, home, lambda: None, lambda id, queue: {"PATH": os.defpath})
 
     def adjust(self, *queues):
         self.workers.adjust(SPECS, {("default", queue): Counter(id=1) for queue in queues})

@@ -16,6 +16,7 @@ from typing import Final
 
 from lakeshore.agent.environments import WorkerSpec
 from lakeshore.agent.layout import Layout, save_json
+from lakeshore.agent.logins import KernelLogins
 from lakeshore.agent.slurm import commands
 from lakeshore.agent.slurm.claims import Claims, is_out_of_memory
 from lakeshore.agent.slurm.commands import SlurmFailed, SlurmJob
@@ -112,7 +113,8 @@ class Allocations:
         See `lakeshore.planes.ssh.protocol.Status`.
     """
 
-    def __init__(self, layout: Layout, store: Dispatch) -> None:
+    def __init__(self, layout: Layout, store: Dispatch, kernels: KernelLogins) -> None:
+        self._kernels = kernels
         self._layout, self._state = layout, _read_state(layout)
         self._store = store
         self._heard_at: dict[str, float] = {}  # for the allocations that are reporting
@@ -460,8 +462,11 @@ class Allocations:
         short_since = self._short_since.setdefault((namespace, queue), time.monotonic())
         for _ in range(0 if serving and time.monotonic() < short_since + _SETTLE_SECONDS else n_wanted):
             allocation = _Allocation(namespace, queue, request)
+            login = self._kernels.of(queue)
             try:
-                id = commands.submit(*self._request(namespace, queue, options))
+                id = commands.submit(
+                    *self._request(namespace, queue, options), login.variables() if login else None
+                )
             except SlurmFailed as error:
                 self._refused(allocation, error, has_others=bool(own))
                 return

@@ -92,8 +92,12 @@ def use_login(variables: Mapping[str, str]) -> None:
 
 @functools.cache
 def _variables() -> Mapping[str, str]:
+    return _variables_of(_login)
+
+
+def _variables_of(login: Mapping[str, str]) -> Mapping[str, str]:
     """Return the environment for SLURM's programs. Many sites add them to the PATH only in login shells."""
-    variables = dict(_login)
+    variables = dict(login)
     if shutil.which("sbatch", path=variables.get("PATH")) is None:
         with contextlib.suppress(OSError, subprocess.TimeoutExpired):
             output = subprocess.run(  # noqa: S603 - a fixed command
@@ -122,7 +126,7 @@ def _run(*command: str, script: str = "", variables: Mapping[str, str] | None = 
             capture_output=True,
             encoding="utf-8",
             errors="replace",
-            env={**_variables(), **(variables or {})},
+            env=variables or _variables(),
             timeout=_PATIENCE_SECONDS,
             check=False,
         )
@@ -136,9 +140,9 @@ def _run(*command: str, script: str = "", variables: Mapping[str, str] | None = 
     return done.stdout
 
 
-def submit(options: Sequence[str], script: str) -> str:
-    """Submit a batch script, and return the job's id."""
-    output = _run("sbatch", *options, "--parsable", script=script)
+def submit(options: Sequence[str], script: str, login: Mapping[str, str] | None = None) -> str:
+    """Submit a batch script, and return the job's id. `login` replaces that of `use_login`."""
+    output = _run("sbatch", *options, "--parsable", script=script, variables=login and _variables_of(login))
     found = re.findall(r"^(\d+)(?:;.*)?$", output, re.MULTILINE)  # a site's wrapper may print more
     if not found:
         raise SlurmFailed(f"expected sbatch to print a job id, got {one_line(output, 200)!r}")
@@ -166,7 +170,7 @@ def own_jobs() -> dict[str, SlurmJob]:
     """Return this user's jobs by their ids. SLURM forgets a job a few minutes after it has ended."""
     now, jobs = time.monotonic(), {}
     flags = ["--noheader", "--all", "--states=all", f"--user={os.getuid()}", "--format=%A|%T|%l|%L|%S|%r"]
-    for line in _run("squeue", *flags, variables={"SLURM_TIME_FORMAT": "%s"}).splitlines():
+    for line in _run("squeue", *flags, variables={**_variables(), "SLURM_TIME_FORMAT": "%s"}).splitlines():
         if len(fields := line.strip().split("|", 5)) == 6:
             id, state, limit, left, start, reason = fields
             seconds = seconds_in(left) if state == "RUNNING" else None

@@ -149,7 +149,7 @@ class _Node:
             self._sign_off()
         return self._error
 
-    def _login(self, id: str) -> dict[str, str]:
+    def _login(self, id: str, queue: str) -> dict[str, str]:
         """Return what workers inherit. They keep a notebook's objects for as long as the allocation waits."""
         assert self._orders is not None
         logs = str(self._layout.folder("logs"))

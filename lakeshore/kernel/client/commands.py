@@ -7,7 +7,7 @@ import os
 import shutil
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -63,6 +63,8 @@ class KernelSummary:
         """Yield what the user may need to do about the kernel."""
         if self.stays_for and self.state == "idle":
             yield stay_text(self.id, self.stays_for)
+        if self.state == "unreachable":
+            yield f"kernel {self.id} cannot be reached. {_forget_advice(self.id)}"
         if self.deleted_at is not None:
             yield (
                 f"kernel {self.id} is unused, and may be deleted after {timestamp(self.deleted_at)}. To "
@@ -84,14 +86,19 @@ class KernelSummary:
         )
 
 
-def add(host: str | None, *, name: str | None, take_over: bool, **options: Any) -> Spec:
-    """Install a kernelspec and the JupyterLab extension. The options are those of `lakeshore.connect`."""
+def add(
+    host: str | None, *, name: str | None, take_over: bool, env: Iterable[str] | None = None, **options: Any
+) -> Spec:
+    """Install a kernelspec and the JupyterLab extension. The options are those of `Spec`."""
+    from lakeshore.kernel.client import adding  # a relay starts faster without it
+
+    options["env"] = adding.variable_names(env or ())
     if host is None and options.get("slurm") is None:
-        spec = _local_spec(name, options)
+        spec = adding.resolved(_local_spec(name, options))
     else:
-        spec = _host_spec(host, name, options)
+        spec = adding.resolved(_host_spec(host, name, options))
         with Host(spec) as site:
-            site.prepare(take_over=take_over)
+            adding.prepare(site, take_over=take_over)
     try:
         spec.install()
         specs.install_extension()
@@ -104,12 +111,14 @@ def add(host: str | None, *, name: str | None, take_over: bool, **options: Any) 
 
 
 def _local_spec(name: str | None, options: dict[str, Any]) -> Spec:
-    spec = Spec(specs.name_for(name) if name else specs.LOCAL, idle=options.get("idle"))
+    spec = Spec(
+        specs.name_for(name) if name else specs.LOCAL, idle=options.get("idle"), saves=options.get("saves")
+    )
     for option, value in options.items():
         if value != getattr(spec, option):
             raise ValueError(
                 f"--{option.replace('_', '-')} needs a host, as in `kernel add gpubox`, or --slurm. A kernel "
-                "for this machine takes only --name and --idle."
+                "for this machine takes only --name, --idle and --saves."
             )
     return spec
 
@@ -138,6 +147,8 @@ def _site_of(record: KernelRecord) -> Site:
 
 
 def _job_state(site: Site, record: KernelRecord) -> str | None:
+    if site.runs_elsewhere(record.id):
+        return State.RUNNING
     row = None if record.job is None else site.plane.get(record.job)
     return None if row is None else row["state"]
 
@@ -225,7 +236,7 @@ def keep(record: KernelRecord | None, *, is_for_all: bool, undoes: bool) -> str:
     return f"withdrew the request to keep {subject}" if undoes else f"{subject} will be kept until removed"
 
 
-def remove(target: str) -> str:
+def remove(target: str, *, force: bool = False) -> str:
     """Delete a kernelspec or a kernel, and return a sentence that says so."""
     known = specs.installed()
     if target == specs.LOCAL and target not in (each.name for each in known):
@@ -246,12 +257,24 @@ def remove(target: str) -> str:
         raise ValueError(f"{error}{nearest(target, [each.host or '' for each in known])}") from None
     if record.is_attached:
         raise ValueError(f"kernel {record.id} is in use. Shut it down in Jupyter, and try again.")
-    with _site_of(record) as site:
-        if record.job is not None:
-            site.plane.cancel(record.job)
-        site.visit("remove", record.id)
+    text = f"removed kernel {record.id} with its variables and its output"
+    try:
+        with _site_of(record) as site:
+            if record.job is not None:
+                site.plane.cancel(record.job)
+            site.visit("remove", record.id)
+    except PlaneUnavailable as error:
+        if not force:
+            raise PlaneUnavailable(f"{error} {_forget_advice(record.id)}") from None
+        text = (
+            f"forgot kernel {record.id}. Its host could not be reached, so nothing was ended or deleted there"
+        )
     record.delete()
-    return f"removed kernel {record.id} with its variables and its output"
+    return text
+
+
+def _forget_advice(id: str) -> str:
+    return f"If the host or its disk is gone for good, run `lakeshore kernel remove {id} --force`."
 
 
 def history_of(record: KernelRecord) -> list[dict[str, object]]:

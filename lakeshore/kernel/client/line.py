@@ -61,6 +61,8 @@ class Line:
         The kernel's directory on its machine, once there is a status.
     number_when_running : int
         A number from the last time that the kernel's job was known to be alive.
+    generation_of_run : int
+        The `KernelRecord.generation` in which a cell has last run, or 0 if that is not the present one.
     changed : Event
         Set when there is a new request or status.
     answer : callable
@@ -84,6 +86,7 @@ class Line:
         self.status: Status | None = None
         self.folder = ""
         self.number_when_running = count()
+        self.generation_of_run = 0 if record.is_restarted else record.generation
         self.changed = asyncio.Event()
         self.answer: Callable[[bytes], bytes | None] = lambda question: None
 
@@ -169,7 +172,7 @@ class Line:
             is_attended = self._first_execution() is not None
             is_refused = False
             try:
-                async with self._connected() as (reader, writer):
+                async with self._connected(is_attended=is_attended) as (reader, writer):
                     pause = 0.0
                     await self._converse(reader, writer)
             except (LakeshoreError, OSError, ValueError) as error:
@@ -205,12 +208,12 @@ class Line:
         self.front.show_progress(f"{problem} Cells that the host already has keep running. {outlook}.")
 
     @contextlib.asynccontextmanager
-    async def _connected(self) -> AsyncIterator[Streams]:
+    async def _connected(self, *, is_attended: bool) -> AsyncIterator[Streams]:
         with contextlib.ExitStack() as stack:
             if isinstance(self.site, Host):
                 if self.record.job is None:
                     await errand(self.front, self.site.prepare)
-                session = await errand(self.front, self.site.dock, self.record.id)
+                session = await errand(self.front, self.site.dock, self.record.id, is_attended)
                 stack.callback(session.close)
                 streams = await pipe_streams(session.output.fileno(), session.input.fileno())
             else:
@@ -270,7 +273,7 @@ class Line:
         self._writer = writer
         self.folder = reset.folder
         self.front.show_progress(None)
-        self._put(Hello(reset.round, self.cursor))
+        self._put(Hello(reset.round, self.cursor, self.site.variables))
         self._start_recall()
         for request in list(self._unconfirmed.values()):
             self._transmit(request)
@@ -278,6 +281,8 @@ class Line:
     async def _deliver(self, output: Output) -> None:
         message = output.message
         self.cursor = output.seq
+        if message.kind == "execute_input":
+            self.generation_of_run = self.record.generation
         if message.kind == "execute_input" and not self.record.has_run:
             self.record.has_run = True
             self.record.save()

@@ -29,7 +29,7 @@ def outputs_of(options: argparse.Namespace, own: KernelRecord | None) -> Iterato
     """Run a command, and yield its streams and displays. `own` is the notebook's own kernel."""
     action = options.action
     if action == "add":
-        chosen = {name: value for name, value in vars(options).items() if name in HELP}
+        chosen = {name: value for name, value in vars(options).items() if name in (*HELP, "env", "saves")}
         yield printed(f"lakeshore: {commands.added_text(commands.add(name=options.name, **chosen))}")
     elif action in (None, "list"):
         rows = commands.summaries()
@@ -41,7 +41,7 @@ def outputs_of(options: argparse.Namespace, own: KernelRecord | None) -> Iterato
         )
         yield printed("To get the variables as they were after cell N, run `%lakeshore kernel restore N`.")
     elif action == "remove":
-        yield printed(f"lakeshore: {commands.remove(options.target)}")
+        yield printed(f"lakeshore: {commands.remove(options.target, force=options.force)}")
     elif action == "stop":
         yield printed(f"lakeshore: {commands.stop(_chosen(options, own))}")
     elif action == "keep":

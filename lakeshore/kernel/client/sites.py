@@ -15,12 +15,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from lakeshore import settings, wire
-from lakeshore.errors import DispatchError
+from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.functions.thunk import thunk
 from lakeshore.kernel.client.records import kernels_folder
 from lakeshore.kernel.client.specs import Spec
+from lakeshore.kernel.host.address import runs_elsewhere
 from lakeshore.kernel.host.dock import READY
-from lakeshore.kernel.host.job import keep_kernel
+from lakeshore.kernel.host.job import keep_kernel, stores_folder
 from lakeshore.kernel.host.visits import VISITS, Survey
 from lakeshore.kernel.options import KernelFolder, KernelOptions
 from lakeshore.kernel.packets import unpacker
@@ -29,7 +30,10 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import open_plane
 from lakeshore.planes.hosted import host_of
-from lakeshore.planes.place import environment_id, machine_id
+from lakeshore.planes.place import environment_id, machine_id, short_id
+from lakeshore.planes.ssh.address import LOCAL
+from lakeshore.planes.ssh.login import KernelVariables
+from lakeshore.planes.ssh.protocol import VARIABLES
 from lakeshore.worker import launch, record
 
 if TYPE_CHECKING:
@@ -38,6 +42,7 @@ if TYPE_CHECKING:
 
 _SAVE_GRACE: Final = "10m"
 """The time that a kernel gets to save itself when its worker is stopped."""
+_NOT_OF_LOGIN: Final = ("JPY_", "PYTHONHOME", "PYTHONPATH")
 
 
 class Site(ABC):
@@ -66,6 +71,20 @@ class Site(ABC):
     def provide_worker(self, queue: str) -> str | None:
         """See to it that a job gets a worker, and return what it waits for. Raise an error if it is stuck."""
 
+    @cached_property
+    def variables(self) -> str:
+        """The text of the `KernelVariables`, or an empty string. Another machine only gets the named ones."""
+        named = {name: os.environ.get(name) for name in self.spec.env}
+        login = {}
+        if self.spec.host in (None, LOCAL):
+            names = os.environ.keys() - named  # SLURM stores the environment of its jobs
+            login = {name: os.environ[name] for name in sorted(names) if not name.startswith(_NOT_OF_LOGIN)}
+        return KernelVariables(named, login).to_text() if named or login else ""
+
+    def runs_elsewhere(self, id: str) -> bool:
+        """Return whether a local kernel is running on another machine with the same home directory."""
+        return self.spec.host is None and runs_elsewhere(KernelFolder(kernels_folder() / id))
+
     def surveys(self, *ids: str) -> list[Survey]:
         """Return the state of the directory of each kernel."""
         return [Survey(*fields) for fields in self.visit("survey", *ids)]
@@ -88,11 +107,12 @@ class Site(ABC):
             "environment": environment_id(),
         }
         call = thunk(keep_kernel, **asdict(options)).with_options(
-            name=f"kernel {Path(options.notebook or options.id).name}"[:60], retries=3, transport="pickle"
+            name=f"kernel {Path(options.notebook or options.id).name}"[:60], retries=3, transport="ref"
         )
         envelope = call.with_cfg(logging=None, shown=[wire.pack([]), wire.pack({})]).__envelope__(
             id=job, plane=None
         )
+        envelope.fn["src_hash"] = None  # the job may outlast an upgrade
         envelope.cfg["origin"] = origin | (host_of(self.plane).placement() or {})
         self.plane.submit(self.queue_of(options.id), envelope.to_bytes(), id=job)
 
@@ -103,7 +123,15 @@ class ThisMachine(Site):
     @cached_property
     def plane(self) -> Plane:
         """The local store, even if LAKESHORE_URL sends the notebook's own jobs elsewhere."""
-        return open_plane(replace(settings.read(), url=None))
+        from lakeshore.planes.sqlite.files import refuse_network
+
+        own = replace(settings.read(), url=None)
+        try:
+            if not own.allow_network_fs:
+                refuse_network(own.home)
+        except PlaneUnavailable:  # a kernel's own directory has all that must outlast a reboot
+            own = replace(own, home=stores_folder() / short_id(str(own.home), machine_id()))
+        return open_plane(own)
 
     def visit(self, verb: str, *ids: str) -> list[Any]:
         """Visit the directories."""
@@ -154,18 +182,30 @@ class Host(Site):
             return
         spec = self.spec
         options = asdict(replace(spec, idle=None if spec.slurm is None else spec.idle))
-        del options["name"]
+        del options["name"], options["env"], options["saves"]
         options["kernel"] = kernel_queues.group_of(spec.name)
         self.plane = set_up_host(**options, take_over=take_over).plane
         self._is_prepared = True
 
+    def prepare_again(self) -> None:
+        """Prepare a host that may have lost its disk."""
+        self._is_prepared = False
+        self.prepare()
+
+    def _send_variables(self, id: str) -> None:
+        if self.variables:
+            self.plane._request("start", VARIABLES, {"kernel": id, "text": self.variables})
+
     def submit(self, job: str, options: KernelOptions) -> None:
         """Prepare the host, and submit the job of a kernel."""
         self.prepare()
+        self._send_variables(options.id)
         super().submit(job, replace(options, directory=self.plane.placement()["directory"]))
 
     def provide_worker(self, queue: str) -> str:
         """Return what the agent is doing about a kernel's job."""
+        with contextlib.suppress(DispatchError):  # the agent may be new, or else of an earlier release
+            self._send_variables(queue.rpartition(":")[2])
         note = self.plane.worker_note(queue)
         if note.is_stuck:
             self._is_prepared = False  # connecting again gives SLURM another try
@@ -197,8 +237,8 @@ class Host(Site):
         python = '"$(cd "$home/current" && pwd -P)/bin/python"'
         return self._ssh.start(f"exec {python} -P -m lakeshore.kernel {arguments}", is_lasting=is_lasting)
 
-    def dock(self, id: str) -> Session:
-        """Start a dock. If the host lacks this version of lakeshore, install it first."""
+    def dock(self, id: str, repairs: bool = False) -> Session:
+        """Start a dock. Install lakeshore if the host lacks it, but a second time only if this `repairs`."""
         with contextlib.ExitStack() as stack:
             session = self.start(f'dock "$home"/kernels/{shlex.quote(id)}', is_lasting=True)
             stack.callback(session.close)
@@ -207,9 +247,9 @@ class Host(Site):
                 stack.pop_all()
                 return session
             error = session.failure()
-        if self._is_prepared or not error.is_of_script:
+        if (self._is_prepared and not repairs) or not error.is_of_script:
             raise error
-        self.prepare()
+        self.prepare_again()
         return self.dock(id)
 
     def visit(self, verb: str, *ids: str) -> list[Any]:

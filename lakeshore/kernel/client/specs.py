@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 import sys
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from importlib.resources import files
 from pathlib import Path
@@ -20,7 +21,7 @@ _OPTIONS: Final = "lakeshore.json"
 
 @dataclass(frozen=True, slots=True)
 class Spec:
-    """The name of a kernelspec, and its options of `lakeshore.connect`. Without a host, it is local."""
+    """The name of a kernelspec, and its options of ``kernel add``. Without a host, it is local."""
 
     name: str = LOCAL
     host: str | None = None
@@ -34,6 +35,8 @@ class Spec:
     allocations: int | None = None
     idle: float | None = None
     setup: str | None = field(default=None, repr=False)
+    env: Sequence[str] = field(default_factory=list)
+    saves: str | None = None
 
     @classmethod
     def read(cls, folder: Path) -> Spec:

@@ -13,6 +13,7 @@ from lakeshore.ids import new_id
 from lakeshore.kernel.client.errands import errand
 from lakeshore.kernel.client.front_end import Waiting
 from lakeshore.kernel.client.line import UNREACHABLE, Line
+from lakeshore.kernel.client.sites import Host
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.planes.contract import JobRow
@@ -21,6 +22,10 @@ from lakeshore.states import TERMINAL, State
 _LOOK_SECONDS: Final = 0.5
 _QUIET_SECONDS: Final = 3.0
 """A shorter wait is not explained."""
+_ELSEWHERE: Final = (
+    "this kernel runs on another machine with the same home directory, so cells travel through files. To "
+    "move it here, run `%lakeshore kernel stop`."
+)
 
 
 class Waker:
@@ -78,7 +83,10 @@ class Waker:
     async def _wake(self) -> None:
         record = self._record
         number = self._line.count()
-        row = await errand(self._front, self._row)
+        if self._site.runs_elsewhere(record.id):  # a second keeper would end the first one
+            self._front.show_progress(_ELSEWHERE)
+            return
+        row = await self._look_up()
         if row and row["state"] in (State.FAILED, State.CANCELLED) and self._mourned != record.job:
             self._mourned = record.job
             how = "was cancelled" if row["state"] == State.CANCELLED else f"has failed: {row['error']}"
@@ -103,6 +111,16 @@ class Waker:
         if delay and is_long and not self._line.has_keeper:
             self._front.show_progress(f"{delay}. The queued cells run even if you close this notebook.")
 
+    async def _look_up(self) -> JobRow | None:
+        """Return the kernel's job. If a cell is waiting, prepare a host again whose files are gone."""
+        try:
+            return await errand(self._front, self._row)
+        except PlaneUnavailable as error:
+            if not (isinstance(self._site, Host) and self._needs() and "is not installed" in str(error)):
+                raise
+            await errand(self._front, self._site.prepare_again)
+        return await errand(self._front, self._row)
+
     def _row(self) -> JobRow | None:
         return None if self._record.job is None else self._site.plane.get(self._record.job)
 
@@ -116,13 +134,20 @@ class Waker:
             notebook=record.notebook,
             idle=self._site.spec.idle,
             has_run=record.has_run,
+            generation=self._line.generation_of_run,
+            variables=list(self._site.spec.env),
+            saves=self._site.spec.saves,
         )
 
     def _report(self, error: Exception) -> None:
         self._is_eager = False
         if self._line.has_keeper:
             return
-        if isinstance(error, PlaneUnavailable) and not getattr(error, "is_of_script", False):
+        if (
+            self._record.host
+            and isinstance(error, PlaneUnavailable)
+            and not getattr(error, "is_of_script", False)
+        ):
             # The job may start during the outage, so its cells must stay queued.
             self._front.show_progress(f"{error} Trying again. To give up, interrupt the kernel.")
         elif self._needs():

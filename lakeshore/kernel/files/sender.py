@@ -115,7 +115,7 @@ class Sender:
             name = tree.name_of(name)
             version = tree.mark(name)
             named = Named()
-            if is_file(version) and (name in self._wanted or not _is_private(name)):
+            if is_file(version) and (name in self._wanted or not self._is_private(name)):
                 named = self._naming.like(name)
                 named.files.add(name)
             elif version == FOLDER and need in ("list", "remove", "tree"):
@@ -155,7 +155,7 @@ class Sender:
         for name in sorted(map(tree.name_of, known)):
             if tree.look(name) == FOLDER and name not in tree.listed:
                 tree.list(name)
-        self._wanted.update(name for name in sent if name in tree.versions and not _is_private(name))
+        self._wanted.update(name for name in sent if name in tree.versions and not self._is_private(name))
         tree.changed.update(tree.versions)
         for root in Environment().editable_roots():
             self._add_package(root)
@@ -170,7 +170,7 @@ class Sender:
         if has_no_place or any(each.endswith(".so") for each in names) or not tree.reach(name):
             return
         self._packages[root.stem] = parent_of(name)
-        sizes = {each: size_in(tree.reach(each)) for each in names if not _is_private(each)}
+        sizes = {each: size_in(tree.reach(each)) for each in names if not self._is_private(each)}
         self._wanted.update(small_files(sizes), (each for each in sizes if each.endswith(".py")))
 
     def _add_project(self) -> None:
@@ -240,8 +240,8 @@ class Sender:
 
     def _withheld(self) -> dict[str, str]:
         tree = self.tree
-        self._private.update(filter(_is_private, tree.changed))
-        reasons = dict.fromkeys(self._private - self._wanted, _CREDENTIAL)
+        self._private.update(filter(may_be_credential, tree.changed))
+        reasons = dict.fromkeys(filter(self._is_private, self._private - self._wanted), _CREDENTIAL)
         if self.notebook in tree.versions:
             reasons[self.notebook] = _NOTEBOOK
         files = {name: why for name, why in reasons.items() if is_file(tree.versions[name])}
@@ -300,6 +300,5 @@ class Sender:
             self._say(IN_USE.format(some(sorted(new))))
         return {name: text for name, text in texts.items() if text != IN_USE}
 
-
-def _is_private(name: str) -> bool:
-    return may_be_credential(name) and not name.endswith(".py")
+    def _is_private(self, name: str) -> bool:
+        return may_be_credential(name) and not name.endswith(".py") and not self.tree.hidden.asks_for(name)

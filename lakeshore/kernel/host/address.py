@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import time
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from lakeshore import settings
 from lakeshore.kernel.host.record_file import read_records, write_records
 from lakeshore.kernel.options import KernelFolder
-from lakeshore.planes.place import machine_id
+from lakeshore.planes.place import is_this_machine, machine_id
 from lakeshore.posix import is_private
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+BEAT_SECONDS: Final = 5.0
+"""How often a keeper touches its address."""
+_SILENT_SECONDS: Final = 60.0
 
 
 class Address(NamedTuple):
     """The address of one keeper. `gate` has the fields of a `GateAddress`."""
 
-    machine: str  # only earlier releases check it, since it may change with the host name
+    machine: str  # `dial` ignores it, since it may change with the host name
     socket: str
     gate: dict[str, Any] | None
 
@@ -53,3 +58,12 @@ class Address(NamedTuple):
         if not is_private(Path(self.socket).parents[1].lstat()):
             raise ConnectionRefusedError
         return await asyncio.open_unix_connection(self.socket)
+
+
+def runs_elsewhere(folder: KernelFolder) -> bool:
+    """Return whether a keeper shows signs of life on another machine with the same home directory."""
+    with contextlib.suppress(OSError):
+        address = Address.of(folder)  # opening the file also makes NFS refresh its time
+        if address is not None and not is_this_machine(address.machine):
+            return time.time() < folder.address.stat().st_mtime + _SILENT_SECONDS
+    return False

@@ -39,7 +39,7 @@ class Attachment:
     def __init__(
         self,
         journal: Journal,
-        on_hello: Callable[[], object],
+        on_hello: Callable[[Hello], object],
         on_request: Callable[[Request], object],
         status: Callable[[], Status],
         past: Callable[[], Past],
@@ -85,7 +85,7 @@ class Attachment:
                     self._recalling = None
                     self._expected_until = -math.inf
                     self._sent = self._journal.cursor if packet.cursor is None else packet.cursor
-                    self._on_hello()  # stored requests were sent before the ones that follow now
+                    self._on_hello(packet)  # stored requests were sent before the ones that follow now
                 if writer is not self._writer:
                     return
                 self._catch_up(writer)

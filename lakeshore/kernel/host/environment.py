@@ -12,12 +12,12 @@ import shlex
 import shutil
 import sys
 import sysconfig
-import venv
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
 from lakeshore import settings
+from lakeshore.agent.assemble import create_environment
 from lakeshore.kernel.options import KernelOptions
 
 _FIRST_PIP: Final = """\
@@ -53,9 +53,10 @@ def _build(prefix: Path) -> None:
     """Put the layer on top of this process's environment. What pip has installed in it stays."""
     base = Path(sys.prefix)
     for link in (prefix / "base", *prefix.glob("bin/python*")):
-        if link.is_symlink():
+        if link.is_symlink() or link.name == "python":
             link.unlink()
-    venv.create(prefix, symlinks=True)
+    libraries = base / "libraries"
+    create_environment(prefix, libraries.read_text() if libraries.exists() else "")
     _write_programs(base, prefix)
     shared = Path(sysconfig.get_path("purelib"))
     lines = [f"import site; site.addsitedir({str(shared)!a})"]

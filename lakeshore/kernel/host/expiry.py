@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -66,7 +65,7 @@ def delete_expired(parent: Path) -> None:
     """Delete the kernels in a directory whose period of notice is over."""
     for folder, moment in _expiring(parent):
         if moment < time.time():
-            shutil.rmtree(folder.path, ignore_errors=True)
+            folder.delete()
 
 
 def set_kept(path: Path, *, is_kept: bool) -> None:

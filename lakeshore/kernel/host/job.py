@@ -13,8 +13,11 @@ from typing import Any, Final
 
 from lakeshore import posix
 from lakeshore.context import run
-from lakeshore.kernel.host import expiry
+from lakeshore.kernel.host import expiry, saves_link
+from lakeshore.kernel.host.address import BEAT_SECONDS
 from lakeshore.kernel.host.keeper import Keeper
+from lakeshore.kernel.host.ledger import Ledger
+from lakeshore.kernel.host.variables import Variables
 from lakeshore.kernel.options import KernelFolder, KernelOptions
 from lakeshore.worker.sigterm_effects import watch
 
@@ -28,13 +31,18 @@ def keep_kernel(**fields: Any) -> None:
     folder = KernelFolder(Path(options.folder))
     folder.create()
     watch.finish_job()  # the kernel itself decides whether a SIGTERM has affected a cell
+    variables = Variables(options)
+    if not variables.fetch():
+        _postpone(folder, options)
+        return
+    warnings = list(saves_link.prepare(folder, options.saves))
     with (
         tempfile.TemporaryDirectory(prefix="", dir=posix.private_folder("kernels")) as private,
         ThreadPoolExecutor(1) as thread,  # the worker stops a job by raising an exception in this thread
     ):
-        keeper = Keeper(options, Path(private))
-        serving = thread.submit(asyncio.run, keeper.run())
-        tidy_at = 0.0
+        keeper = Keeper(options, Path(private), variables)
+        serving = thread.submit(asyncio.run, keeper.run(warnings))
+        tidy_at = beat_at = 0.0
         try:
             while not wait([serving], _POLL_SECONDS).done:
                 if run.stopping:
@@ -44,15 +52,44 @@ def keep_kernel(**fields: Any) -> None:
                     # The worker gives up on a job without progress. Here the keeper does, cell by cell.
                     run.checkpoint(time.time())
                     _tidy(folder, Path(private))
+                elif variables.is_new:
+                    variables.hand_back()
+                if time.monotonic() >= beat_at:
+                    beat_at = time.monotonic() + BEAT_SECONDS
+                    _beat(folder)
         finally:
             keeper.is_cancelled.set()
+    variables.hand_back(is_needed=serving.result())
     if serving.result():
         run.checkpoint(time.time())  # on a stopping worker, this returns the job to its queue
+
+
+def stores_folder() -> Path:
+    """Return the directory that has the jobs of local kernels if the home is on the network."""
+    return posix.private_folder("stores")
+
+
+def _postpone(folder: KernelFolder, options: KernelOptions) -> None:
+    """Note why the cells stay queued. The next relay that sees them submits another job."""
+    ledger = Ledger(folder.ledger)
+    if not ledger.is_new:
+        ledger.facts.notes.append(
+            f"the kernel has waited for this notebook to send {', '.join(options.variables)} again, because "
+            "the host's agent was restarted."
+        )
+        ledger.commit()
+        ledger.file.close()
+
+
+def _beat(folder: KernelFolder) -> None:
+    with contextlib.suppress(OSError):
+        os.utime(folder.address)
+        saves_link.renew(folder)
 
 
 def _tidy(folder: KernelFolder, private: Path) -> None:
     """Delete the kernels that have long been unused, and keep the same from happening to our own files."""
     with contextlib.suppress(OSError):
-        for path in (folder.path, private, *private.rglob("*")):
+        for path in (folder.path, private, *private.rglob("*"), *stores_folder().rglob("*")):
             os.utime(path)
         expiry.delete_expired(folder.path.parent)

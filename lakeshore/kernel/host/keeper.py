@@ -10,7 +10,7 @@ import shutil
 import signal
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
@@ -27,8 +27,9 @@ from lakeshore.kernel.host.life import Life
 from lakeshore.kernel.host.recall import Past
 from lakeshore.kernel.host.recovery import Death
 from lakeshore.kernel.host.traffic import LOSS, Traffic
+from lakeshore.kernel.host.variables import Variables
 from lakeshore.kernel.options import INCOMING, KernelFolder, KernelOptions
-from lakeshore.kernel.packets import ORDERS, Request, Start, Status, packed, values
+from lakeshore.kernel.packets import ORDERS, Hello, Request, Start, Status, packed, values
 from lakeshore.kernel.saving import kept, scratch
 from lakeshore.kernel.saving.head import Save, latest
 from lakeshore.kernel.saving.history import History
@@ -58,17 +59,18 @@ class Keeper:
         Set these to end the attempt after the next save, or within a few seconds.
     """
 
-    def __init__(self, options: KernelOptions, private: Path) -> None:
+    def __init__(self, options: KernelOptions, private: Path, variables: Variables) -> None:
         self.has_started = threading.Event()
         self.is_draining = threading.Event()
         self.is_cancelled = threading.Event()
         self._options = options
         self._private = private
+        self._variables = variables
         self._folder = KernelFolder(Path(options.folder))
         self._ledger = Ledger(self._folder.ledger)
         self._facts = self._ledger.facts
         self._journal = Journal(self._folder.journal)
-        self._relay = Attachment(self._journal, self._read_inbox, self._on_request, self._status, self._past)
+        self._relay = Attachment(self._journal, self._on_hello, self._on_request, self._status, self._past)
         self._traffic = Traffic(self._ledger, self._journal, self._relay.publish)
         self._idleness = Idleness(options)
         self._life: Life | None = None
@@ -78,8 +80,8 @@ class Keeper:
         self._is_deposed = False
         self._has_had_cell = False
 
-    async def run(self) -> bool:
-        """Serve the kernel. Return whether it has cells left for another attempt."""
+    async def run(self, warnings: Sequence[str]) -> bool:
+        """Serve the kernel, and show `warnings`. Return whether it has cells left for another attempt."""
         await asyncio.start_unix_server(self._relay.serve, self._private / "relay")
         await asyncio.start_unix_server(self._serve_call, self._private / "calls")
         self._address = Address.publish(self._folder, self._private / "relay")
@@ -87,6 +89,8 @@ class Keeper:
             self._recover_without_records()
         self._traffic.disconnect()
         self._read_inbox()
+        for text in warnings:
+            self._traffic.warn(text)
         async with asyncio.TaskGroup() as tasks:
             watchers = [tasks.create_task(self._watch()), tasks.create_task(self._maintain_files())]
             await self._run_processes()
@@ -101,7 +105,7 @@ class Keeper:
 
     def _recover_without_records(self) -> None:
         self._facts.variables = max(self._folder.generations(), default=0)
-        self._facts.generation = self._facts.variables
+        self._facts.generation = max(self._facts.variables, self._options.generation)
         self._facts.loss = f"{_NO_RECORDS}."
 
     def _close(self) -> None:
@@ -111,7 +115,7 @@ class Keeper:
             file.sync()
             file.close()
         if self._is_discarded:
-            shutil.rmtree(self._folder.path, ignore_errors=True)
+            self._folder.delete()
         elif not self._is_deposed:
             self._folder.address.unlink(missing_ok=True)
 
@@ -171,7 +175,14 @@ class Keeper:
             repeated=repeated,
             has_crashed=death.is_accident,
         )
-        process = KernelProcess(self._options, start, self._private / "calls", self._traffic.on_message)
+        for text in self._variables.warnings():
+            self._traffic.warn(text)
+        process = KernelProcess(
+            self._options,
+            self._variables.of_process(self._saves),
+            self._private / "calls",
+            self._traffic.on_message,
+        )
         return Life(process, start, death, continues=continues)
 
     async def _on_ready(self, life: Life, restored: list[Any] | None, objections: list[str]) -> None:
@@ -262,6 +273,10 @@ class Keeper:
 
     def _past(self) -> Past:
         return Past(self._journal.outputs.copy(), self._ledger.unanswered(), self._live_from)
+
+    def _on_hello(self, hello: Hello) -> None:
+        self._variables.take(hello.variables)
+        self._read_inbox()
 
     def _read_inbox(self) -> None:
         with contextlib.suppress(OSError):  # an outage of a network file system must not end the kernel
@@ -425,7 +440,9 @@ class Keeper:
             return
         losses = self._known_losses(life)
         if not losses and life.save is not None:
-            losses = await trial.failures(self._options, life.start, self._private / "trial")
+            losses = await trial.failures(
+                self._options, self._variables.of_process(self._saves), life.start, self._private / "trial"
+            )
             losses |= self._known_losses(life)
         self._facts.stays_for = losses
         self._ledger.commit()

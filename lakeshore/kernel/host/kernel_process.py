@@ -11,7 +11,6 @@ import signal
 import subprocess
 import tempfile
 import time
-import zlib
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -22,8 +21,7 @@ import zmq.asyncio
 
 from lakeshore.kernel.host.environment import activate
 from lakeshore.kernel.messages import Message, Signer
-from lakeshore.kernel.options import KernelOptions, origin_of
-from lakeshore.kernel.packets import Start
+from lakeshore.kernel.options import KernelOptions
 from lakeshore.metrics.memory import MemoryKills
 
 _CHANNELS: Final = ("iopub", "shell", "stdin", "control")
@@ -45,7 +43,11 @@ class KernelProcess:
     """
 
     def __init__(
-        self, options: KernelOptions, start: Start, calls: Path, on_message: Callable[[Message], object]
+        self,
+        options: KernelOptions,
+        variables: dict[str, str],
+        calls: Path,
+        on_message: Callable[[Message], object],
     ) -> None:
         self._on_message = on_message
         self._files = contextlib.ExitStack()
@@ -62,9 +64,6 @@ class KernelProcess:
         bell, self._bell = self._pipe()
         stop, self._stop = self._pipe()
         arguments = [str(each) for each in (connection_file, calls, bell, stop)]
-        variables = _variables(options)
-        # Sets of strings then have the same order in all processes that get these variables.
-        variables.setdefault("PYTHONHASHSEED", str(zlib.crc32(origin_of(Path(start.saves)).encode())))
         python = activate(options, variables)
         self._process = subprocess.Popen(  # noqa: S603 - our own module
             [python, "-Xfrozen_modules=off", "-c", _RUN_MODULE, "lakeshore.kernel", "process", *arguments],
@@ -181,12 +180,3 @@ class KernelProcess:
             for listener in self._listeners:
                 listener.cancel()
             self._files.close()
-
-
-def _variables(options: KernelOptions) -> dict[str, str]:
-    """Return the environment with which the worker was started, without what it sets for ordinary jobs."""
-    variables: dict[str, str] = psutil.Process(os.getppid()).environ()
-    variables["JPY_PARENT_PID"] = str(os.getpid())
-    if options.notebook is not None:
-        variables["JPY_SESSION_NAME"] = options.notebook
-    return variables

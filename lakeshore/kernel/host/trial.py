@@ -24,7 +24,9 @@ _SPARE_SHARE: Final = 0.25
 """The part of the free memory that the second process must leave."""
 
 
-async def failures(options: KernelOptions, start: Start, socket: Path) -> dict[str, str]:
+async def failures(
+    options: KernelOptions, variables: dict[str, str], start: Start, socket: Path
+) -> dict[str, str]:
     """Return what the newest save would fail to restore, with the reasons."""
     report: asyncio.Future[dict[str, str]] = asyncio.get_running_loop().create_future()
 
@@ -39,7 +41,7 @@ async def failures(options: KernelOptions, start: Start, socket: Path) -> dict[s
     spare_bytes = max(_SPARE_BYTES, _SPARE_SHARE * free_memory())
     deadline = time.monotonic() + _LONGEST_SECONDS
     with contextlib.closing(await asyncio.start_unix_server(serve, socket)):
-        process = KernelProcess(options, start, socket, lambda message: None)
+        process = KernelProcess(options, variables, socket, lambda message: None)
         ended = asyncio.create_task(process.wait())
         try:
             while not report.done():

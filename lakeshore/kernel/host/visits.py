@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import shutil
 import socket
 import sys
 import time
@@ -14,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.kernel.files.pruning import sent_bytes
 from lakeshore.kernel.host import expiry, inbox, recovery
-from lakeshore.kernel.host.address import Address
+from lakeshore.kernel.host.address import Address, runs_elsewhere
 from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.ledger import Ledger
 from lakeshore.kernel.messages import Message
@@ -51,7 +50,7 @@ def _survey(folder: KernelFolder) -> Survey:
     with contextlib.suppress(Damaged):
         saved_bytes = 0 if head is None else index_of(head).size_bytes
     return Survey(
-        size_bytes=bytes_in(folder.path) + sent_bytes(folder.path),
+        size_bytes=bytes_in(folder.path) + bytes_in(folder.link) + sent_bytes(folder.path),
         n_cells=len(ledger.unfinished()) + sum(each.is_cell for each in inbox.read(folder, removes=False)),
         n_unsaved=len(recovery.unsaved(ledger, save)),
         saved_at=None if save is None else save.saved_at,
@@ -74,7 +73,7 @@ def _history(folder: KernelFolder) -> list[tuple[Moment, Save, int]]:
 def _has_keeper(folder: KernelFolder) -> bool:
     """Return whether a keeper is running. One on a compute node may be, even if it cannot be reached."""
     address = Address.of(folder)
-    if address is None or address.gate is not None:
+    if address is None or address.gate is not None or runs_elsewhere(folder):
         return address is not None
     with socket.socket(socket.AF_UNIX) as probe:
         return probe.connect_ex(address.socket) == 0
@@ -92,7 +91,7 @@ def _remove(folder: KernelFolder) -> None:
     if _has_keeper(folder):
         folder.address.unlink(missing_ok=True)
         time.sleep(1.0)  # the keeper notices that, and kills its process
-    shutil.rmtree(folder.path, ignore_errors=True)
+    folder.delete()
 
 
 VISITS: Final[dict[str, Callable[[KernelFolder], Any]]] = {

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from lakeshore.kernel.files.channel import serve
+from lakeshore.kernel.host import saves_link
 from lakeshore.kernel.host.ledger import Ledger
 from lakeshore.kernel.options import ORIGIN, KernelFolder, origin_of
 from lakeshore.kernel.saving import kept
@@ -32,7 +33,10 @@ class Offer(NamedTuple):
 class Endpoint:
     """The saves of one kernel. What has arrived stays in its directory, so a later transfer continues."""
 
-    def __init__(self, folder: KernelFolder) -> None:
+    def __init__(self, folder: KernelFolder, directory: str | None = None) -> None:
+        if directory and not folder.ledger.exists():  # no job has applied ``--saves`` yet
+            folder.create()
+            list(saves_link.prepare(folder, directory))  # that job repeats the warnings
         self._folder = folder
         self._saves = folder.saves(Ledger(folder.ledger).facts.variables)
         self._incoming = content_of(folder.incoming)
@@ -96,10 +100,10 @@ class Endpoint:
         write_head(self._folder.incoming, Save(*save), index_name)
 
 
-def main(folder: str) -> None:
+def main(folder: str, directory: str) -> None:
     """Serve a relay on the standard input and output, which ssh carries."""
     try:
-        endpoint = Endpoint(KernelFolder(Path(folder)))
+        endpoint = Endpoint(KernelFolder(Path(folder)), directory)
         serve(lambda verb, *arguments: getattr(endpoint, verb)(*arguments))
     except OSError as error:
         sys.exit(f"the variables cannot be copied: {error}")

@@ -31,11 +31,11 @@ _RETRY_SECONDS: Final = 2.0
 def endpoint_of(site: Site, record: KernelRecord) -> Iterator[Call]:
     """Yield a function that calls a method of a kernel's `Endpoint` by its name."""
     if isinstance(site, Host):
-        arguments = f'saves "$home"/kernels/{shlex.quote(record.id)}'
+        arguments = f'saves "$home"/kernels/{shlex.join([record.id, site.spec.saves or ""])}'
         with contextlib.closing(Channel(lambda: site.start(arguments))) as channel:
             yield channel.call
     else:
-        endpoint = Endpoint(KernelFolder(kernels_folder() / record.id))
+        endpoint = Endpoint(KernelFolder(kernels_folder() / record.id), site.spec.saves)
         yield lambda verb, *arguments: getattr(endpoint, verb)(*arguments)
 
 

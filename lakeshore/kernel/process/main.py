@@ -8,6 +8,7 @@ import sys
 
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.packets import Start
+from lakeshore.kernel.process import conda
 from lakeshore.kernel.process.keeper_link import KeeperLink
 
 
@@ -28,5 +29,6 @@ def main(connection_file: str, socket_path: str, bell: str, stop: str) -> None:
     gc.freeze()  # the modules loaded so far are permanent, so collections can skip them
     app = IPKernelApp.instance(kernel_class=DurableKernel)
     app.initialize()
+    conda.redirect_magics(app.shell)
     app.kernel.prepare(KernelOptions(**options), keeper, Start(*start))
     app.start()

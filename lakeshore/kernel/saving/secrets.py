@@ -12,6 +12,7 @@ from typing import Any, Final
 from lakeshore.cells.clients import credentials, search
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.settings import environment
+from lakeshore.kernel.options import NAMED_VARIABLES
 from lakeshore.kernel.saving.key_files import KeyFiles, Origin
 
 _DISTINCT_LENGTH: Final = 6
@@ -32,6 +33,7 @@ class Secrets:
     def __init__(self) -> None:
         self._inherited = dict(os.environ)
         self._texts: set[str] = set()
+        self._sent = os.environ.get(NAMED_VARIABLES, "").split(",")
         self.files = KeyFiles()
         self.origins: dict[str, Origin] = {}
 
@@ -52,8 +54,11 @@ class Secrets:
                 continue
             is_chosen = value != self._inherited.get(name) and not value.isalpha()
             is_named = environment.is_private(name, "-")
-            if _URL_WITH_PASSWORD.search(value) or (
-                is_named and (is_chosen or environment.is_private("", value))
+            is_sent = name in self._sent and environment.is_private(name, value)
+            if (
+                is_sent
+                or _URL_WITH_PASSWORD.search(value)
+                or (is_named and (is_chosen or environment.is_private("", value)))
             ):
                 self._texts.add(value)
 

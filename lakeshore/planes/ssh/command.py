@@ -47,6 +47,7 @@ _PROLOGUE: Final = f"""\
 echo; echo {_MARK}
 set -eu
 home=${{LAKESHORE_HOME:-$HOME/.lakeshore}}/agent
+[ ! -d "$home-$(uname -n)" ] || home=$home-$(uname -n)
 unset PYTHONHOME PYTHONPATH
 """
 _SSH_FAILED: Final = 255

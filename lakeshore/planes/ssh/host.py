@@ -64,6 +64,8 @@ class Host:
         Whether the machine has sbatch.
     is_local : bool
         Whether it is this machine.
+    libraries : str
+        The LD_LIBRARY_PATH that scripts get, if the chosen Python needs one.
 
     Raises
     ------
@@ -75,6 +77,7 @@ class Host:
         self._ssh, self.name = ssh, ssh.address.name
         self.system, self.machine, libc, self.gpu, slurm = ssh.run(_PROBE)
         self.has_slurm, self.is_local = bool(slurm), ssh.address.is_local
+        self.libraries = ""
         self.glibc = int(libc.split(".")[1]) if libc.startswith("glibc 2.") else None
         if self.system not in ("Linux", "Darwin"):
             raise NotSupported(f"cannot connect to {self.name}: expected Linux or macOS, got {self.system}.")
@@ -124,6 +127,8 @@ class Host:
         ``$work`` is a new directory that contains `files`. It is deleted afterwards, unless the script has
         renamed it with ``publish DIRECTORY``. `label` names the files in the progress bar.
         """
+        if self.libraries:
+            script = f"export LD_LIBRARY_PATH={shlex.quote(self.libraries)}\n{script}"
         if files is None:
             return self._ssh.run(_STEP + script, on_line=on_line)
         unpack = 'tar -xzof - -C "$work"\n'

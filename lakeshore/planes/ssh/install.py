@@ -31,6 +31,7 @@ from lakeshore.planes.ssh.packages import (
     too_large,
     without_links,
 )
+from lakeshore.planes.ssh.setup import Setup
 from lakeshore.planes.ssh.tools import UV, Report, UvFailed
 from lakeshore.text import plural
 
@@ -39,13 +40,17 @@ _PROGRESS: Final = re.compile(r"(Downloading|Installed|\s*Building) ")
 _SHOWN_CHARACTERS: Final = 4000
 
 
-def install(host: Host, environment: Environment, python: str | None, report: Report) -> None:
+def install(
+    host: Host, environment: Environment, python: str | None, report: Report, setup: Setup | None = None
+) -> None:
     """Build ``environments/DIGEST`` on a host, unless it exists.
 
     Parameters
     ----------
     python : str or None
         An interpreter on the host whose packages are used. Only lakeshore and its requirements are added.
+    setup : Setup, optional
+        The commands that this interpreter may need.
 
     Raises
     ------
@@ -61,7 +66,7 @@ def install(host: Host, environment: Environment, python: str | None, report: Re
     # The link `python` dangles if the interpreter was removed, for example by an upgrade of the system.
     host.run(f"[ -x {packages}/python ] || rm -rf {packages}; [ -x {target}/bin/python ] || rm -rf {target}")
     if not host.has(packages):
-        _install_packages(host, environment, python, packages, report)
+        _install_packages(host, environment, python, packages, report, setup)
     record = json.loads(host.run(f"touch {packages}; cat {packages}/record.json; echo")[0])
     files, notes = environment.packages[NAME].files()[0], record["notes"]
     notes += _nearest_notes(
@@ -73,7 +78,8 @@ def install(host: Host, environment: Environment, python: str | None, report: Re
     report("sending lakeshore")
     archive = {f"files/{name}": file for name, file in files.items()}
     archive["notes.json"] = json.dumps(notes).encode()
-    flags = [] if python is None else ["--existing"]
+    host.libraries = record.get("libraries", "")
+    flags = [] if python is None else ["--existing", f"--libraries={host.libraries}"]
     if host.is_local and python == sys.executable:  # environment modules add directories through PYTHONPATH
         flags += [f"--also={folder}" for folder in package_folders()]
     host.run(
@@ -85,13 +91,15 @@ def install(host: Host, environment: Environment, python: str | None, report: Re
 
 
 def _install_packages(
-    host: Host, environment: Environment, python: str | None, target: str, report: Report
+    host: Host, environment: Environment, python: str | None, target: str, report: Report, setup: Setup | None
 ) -> None:
     if host.is_local and python == sys.executable and environment.can_be_agent:  # this needs no internet
         record = json.dumps({"notes": [], "unavailable": []}).encode()
         host.run(f'ln -s {shlex.quote(python)} "$work/python"; publish {target}', {"record.json": record})
         return
-    interpreter = None if python is None else tools.existing_python(host, python)
+    interpreter = None
+    if python is not None:
+        interpreter, host.libraries = tools.existing_python(host, python, setup)
     tools.send_uv(host, report)
     interpreter = interpreter or tools.matching_python(host, report)
     _Packages(host, environment, interpreter, report, only_own=python is not None).install(target)
@@ -260,7 +268,12 @@ class _Packages:
         files: Files = {
             name: "".join(f"{line}\n" for line in lines).encode() for name, lines in lists.items()
         }
-        record = {"notes": notes, "unavailable": self.unavailable, "nearest": list(self._nearest)}
+        record = {
+            "notes": notes,
+            "unavailable": self.unavailable,
+            "nearest": list(self._nearest),
+            "libraries": self.host.libraries,
+        }
         files["record.json"] = json.dumps(record).encode()
         python = shlex.quote(self.interpreter)
         publish = f'ln -s {python} "$work/python"; publish "$home/{target}"'

@@ -6,7 +6,7 @@ import json
 import os
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, MutableMapping
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
@@ -22,6 +22,15 @@ _OF_THE_CONNECTION: Final = re.compile(
 """Variables that describe a connection. Two logins through one shared connection do not reveal them."""
 _FORWARDED: Final = re.compile(r"LANG|LC_\w+")
 """Variables that ssh usually copies from the client, where a terminal and a kernel may differ."""
+
+
+def undo_launcher(variables: MutableMapping[str, str]) -> None:
+    """Remove the libraries that the agent's own interpreter was given by `lakeshore.agent.assemble`."""
+    earlier = variables.pop("LAKESHORE_EARLIER_LIBRARIES", None)
+    if earlier:
+        variables["LD_LIBRARY_PATH"] = earlier
+    elif earlier is not None:
+        variables.pop("LD_LIBRARY_PATH", None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +51,7 @@ class Login:
             for name, value in second.items()
             if first.get(name) != value or (_FORWARDED.fullmatch(name) and os.environ.get(name) == value)
         ]
+        undo_launcher(second)
         return cls(second, passing)
 
     def lasting(self, variables: Mapping[str, str]) -> dict[str, str]:
@@ -58,5 +68,30 @@ class Login:
 
     @classmethod
     def read(cls, text: str) -> Login:
+        """Convert the result of `to_text` back."""
+        return known_fields(cls, json.loads(text))
+
+
+@dataclass(frozen=True, slots=True)
+class KernelVariables:
+    """The environment variables that follow a durable kernel from its Jupyter. They are never stored.
+
+    Attributes
+    ----------
+    named : dict
+        Those of ``--env``, with None for one that Jupyter lacks. Only the kernel's own process gets them.
+    login : dict
+        All of Jupyter's, if that runs on the kernel's machine or cluster. ``--setup`` starts from them.
+    """
+
+    named: dict[str, str | None] = field(default_factory=dict, repr=False)
+    login: dict[str, str] = field(default_factory=dict, repr=False)
+
+    def to_text(self) -> str:
+        """Return the variables as JSON."""
+        return json.dumps(asdict(self))
+
+    @classmethod
+    def read(cls, text: str) -> KernelVariables:
         """Convert the result of `to_text` back."""
         return known_fields(cls, json.loads(text))

@@ -210,6 +210,7 @@ class SshDispatch(HttpDispatch):
         Return the host's copy of this environment, and `Status.slurm`.
         """
         self._link.take_over, self._link.resumes = take_over, True
+        self._known.slurm = slurm
         try:
             self._link.open()
             status = self._status()
@@ -246,7 +247,7 @@ class SshDispatch(HttpDispatch):
         digest = environment.digest(choices.python)
         own = before = None if status is None else status.environments.get(id)
         if own is None or own.digest != digest:
-            self._install(environment, choices.python, status, needs_slurm=slurm is not None)
+            self._install(environment, choices, status, needs_slurm=slurm is not None)
             own = None
         is_this_python = self._ssh.address.is_local and choices.python == sys.executable
         if own is None or queue is not None or is_this_python:  # the agent lists the packages again
@@ -306,13 +307,14 @@ class SshDispatch(HttpDispatch):
         return self.with_timeout(self.timeout + seconds)
 
     def _install(
-        self, environment: Environment, python: str | None, status: Status | None, *, needs_slurm: bool
+        self, environment: Environment, choices: Choices, status: Status | None, *, needs_slurm: bool
     ) -> None:
         """Build the environment. Upgrade the agent to its lakeshore, unless the agent has a newer one."""
         from packaging.version import Version
 
         from lakeshore.planes.ssh.host import Host
         from lakeshore.planes.ssh.install import install
+        from lakeshore.planes.ssh.setup import Setup
 
         host = Host(self._ssh)
         if needs_slurm and not host.has_slurm:
@@ -321,7 +323,9 @@ class SshDispatch(HttpDispatch):
                 "one of the cluster's login nodes with `connect HOST --slurm ...`, or omit --slurm to run "
                 f"jobs directly on {self.host}."
             )
-        install(host, environment, python, self._ssh.report)
+        slurm = self._known.slurm
+        setup = Setup(self._ssh, (slurm or choices).setup, is_for_slurm=slurm is not None)
+        install(host, environment, choices.python, self._ssh.report, setup)
         if status is not None:
             is_newer = (status.schema, Version(status.version)) > (
                 engine.newest("sqlite"),
@@ -330,7 +334,7 @@ class SshDispatch(HttpDispatch):
             if is_newer or status.code == environment.code:
                 return
             self._ssh.report("upgrading the agent; its jobs keep running")
-        target = f"environments/{environment.digest(python)}"
+        target = f"environments/{environment.digest(choices.python)}"
         host.run(f"echo {environment.code} >{target}/code; ln -sfn {target} current")
         if status is not None:
             self._ssh.run(agent_script("stop"))
@@ -419,6 +423,8 @@ class _Known:
         That copy.
     earlier_id : str or None
         The id of the registration that a restored kernel had in its previous process.
+    slurm : SlurmOptions or None
+        The options with which this process has connected.
     modules : frozenset of str
         The modules in the directory in which jobs run.
     status : Status or None
@@ -430,6 +436,7 @@ class _Known:
         self.environment: Environment | None = None
         self.registration: Registration | None = None
         self.earlier_id: str | None = None
+        self.slurm: SlurmOptions | None = None
         self.modules: frozenset[str] = frozenset()
         self.status: Status | None = None
         self.status_at = -math.inf

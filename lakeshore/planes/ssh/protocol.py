@@ -24,6 +24,9 @@ STOPPED: Final = 92
 STATUS: Final = Route("GET", "/v1/agent")
 REGISTER: Final = Route("POST", "/v1/agent/environments")
 CHECK: Final = Route("POST", "/v1/agent/frameworks")
+VARIABLES: Final = Route("POST", "/v1/agent/variables")
+SHARED_HOME: Final = "That host shares this home directory"
+"""A part of the error with which a second lab machine refuses to start an agent."""
 SETUP_SECONDS: Final = 120.0
 CHECK_SECONDS: Final = 240.0
 """The time that the commands of ``--setup`` get, and the time for checking that the frameworks see a GPU."""

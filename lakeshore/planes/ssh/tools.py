@@ -12,7 +12,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from importlib import metadata
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import uv
 
@@ -20,6 +20,7 @@ from lakeshore.errors import NotSupported
 from lakeshore.planes.ssh.command import SshFailed
 from lakeshore.planes.ssh.host import Host, quote_path
 from lakeshore.planes.ssh.packages import PYTHON, Files, walk
+from lakeshore.planes.ssh.setup import Setup
 
 Report = Callable[[str], object]
 """A function that shows a line of progress."""
@@ -30,6 +31,9 @@ UV: Final = f'"$home"/{_UV_FOLDER}/uv'
 _SENT_FOLDER: Final = f"tools/python-{PYTHON}"
 _SENT: Final = f'"$home"/{_SENT_FOLDER}/bin/python{PYTHON}'
 _WORKS: Final = "-c 'import bz2, ctypes, lzma, sqlite3, ssl, venv, zlib'"
+_DESCRIBE: Final = (
+    """"$python" -c 'import sys; print(sys.executable); print("%d.%d" % sys.version_info[:2])' 2>&1 || echo"""
+)
 _NOT_NEEDED: Final = ("site-packages", "dist-packages", "test", "idlelib", "sitecustomize.py")
 _RELATIVE_LIBRARIES: Final = b"$ORIGIN/../lib"
 
@@ -108,27 +112,39 @@ def send_uv(host: Host, report: Report) -> None:
         host.run(script, {"uv": folder / "bin" / "uv"}, label="uv")
 
 
-def existing_python(host: Host, path: str) -> str:
-    """Return the absolute path of an interpreter on a host. `path` may also be its environment's directory.
+class Interpreter(NamedTuple):
+    """The absolute path of a Python on a host, and the LD_LIBRARY_PATH without which it does not work."""
+
+    path: str
+    libraries: str = ""
+
+
+def existing_python(host: Host, path: str, setup: Setup | None) -> Interpreter:
+    """Find an interpreter on a host. `path` may also be its environment's directory.
 
     Raises
     ------
     NotSupported
         If there is no such interpreter, or it is too old for lakeshore.
     """
-    found = host.run(f"""\
+    locate = f"""\
 cd; python={quote_path(path)}
 if [ -d "$python" ]; then python=$python/bin/python; fi
-"$python" -c 'import sys; print(sys.executable); print("%d.%d" % sys.version_info[:2])' 2>&1 || echo
-""")
+"""
+    libraries = ""
+    if setup and setup.commands and host.run(f'{locate}"$python" {_WORKS} >/dev/null 2>&1 || echo fails'):
+        *found, libraries = setup.ask(f'{locate}{_DESCRIBE}; echo "${{LD_LIBRARY_PATH:-}}"')
+    else:
+        found = host.run(locate + _DESCRIBE)
     version = re.fullmatch(r"(\d+)\.(\d+)", found[-1])
     if version is None or (int(version[1]), int(version[2])) < (3, 11):
         problem = f"Python {version[0]}" if version else " ".join(found).strip()
         raise NotSupported(
             f"cannot use {path} on {host.name}: expected Python 3.11 or newer, got: {problem}. Activate the "
-            "environment on the host, run `which python`, and pass the path that it prints."
+            "environment on the host, run `which python`, and pass the path that it prints. If it needs a "
+            "module, load that with --setup."
         )
-    return found[-2]
+    return Interpreter(found[-2], libraries)
 
 
 def matching_python(host: Host, report: Report) -> str:
