@@ -1,19 +1,20 @@
 """Cells that wait for a program: they are saved meanwhile, and cross the ends of SLURM's allocations."""
 
 import ast
+import contextlib
 import os
 
 import pytest
 from kernel_front import SECONDS, notebooks
-from slurm_cluster import Cluster, needs_slurm
 from lab_machine import SYSTEM_PYTHON
-import contextlib
-from lakeshore.kernel.client.specs import Spec
+from slurm_cluster import Cluster, needs_slurm
 from waiting import wait_until
 
 from lakeshore.agent.slurm import endings
+from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.saving.waiting import _only_starts
 
+pytestmark = pytest.mark.slow
 SOON = "import lakeshore.kernel.saving.cell_session as session\nsession._FIRST_SECONDS = 0.3\ndel session"
 """It shortens the wait for the first snapshot."""
 UNSAVED = """
@@ -139,7 +140,6 @@ def test_only_the_stopped_script_runs_again(lab, on_cluster, folder, far_folder)
     for name, attempt in ("b", 1), ("b", 2), ("c", 1):
         lab.admin(f"scancel {allocation_of(far_folder / name, attempt)}")
     seen = nb.wait(cell)
-    print(seen.text)
     assert seen.status == "ok", seen.text
     assert "scancel" in seen.text
     assert nb.ok("runs") == "['a', 'b']"
@@ -162,7 +162,6 @@ def test_a_script_crosses_time_limits_and_a_node_failure(lab, on_cluster, folder
         if process.uids().real:
             process.suspend()
     lab.admin(f"scontrol update NodeName={node} State=DOWN Reason=test")
-    print(nb.wait(script).text, nb.wait(bash).text)
     assert "time limit" in nb.wait(script).text
     assert "node failure" in nb.wait(bash).text
     assert nb.ok("data") == "[1, 2]"

@@ -195,7 +195,7 @@ def test_the_local_kernel_runs_with_a_home_that_two_machines_share(lab, folder, 
         nb = notebook()
         assert nb.process() == process
         nb.ok("%lakeshore kernel stop")
-        wait_until(lambda: not process.is_running(), SECONDS)
+        wait_until(lambda: not list(mount.glob("home/kernels/*/address")), SECONDS)
         assert nb.ok("x, socket.gethostname()") == "(42, 'second')"
 
 

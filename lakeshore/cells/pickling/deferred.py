@@ -49,7 +49,7 @@ def chunks_of(part: memoryview) -> Iterator[memoryview]:
         yield part
         return
     size_bytes = 0
-    for chunk in map(memoryview, part.obj.make()):
+    for chunk in (memoryview(each) for each in part.obj.make()):
         passes.step(chunk.nbytes)
         size_bytes += chunk.nbytes
         yield chunk
