@@ -70,7 +70,7 @@ def test_run_all_waits_for_the_allocation_which_ends_when_the_kernel_is_idle(lab
     until(lambda: not list(lab.agent.glob(f"logs/slurm-{allocation}[.-]*")))
     job = nb.record.job
     nb.close()
-    nb = on_cluster("--gres=gpu:2", idle=3)
+    nb = on_cluster("--gres=gpu:2", idle=3, env=["HF_TOKEN"])
     runs, contents = nb.recall()
     assert [run["status"] for run in runs] == ["ok", "ok"]
     assert {"text/plain": "'0,1'"} in [each.get("data") for each in contents]

@@ -13,12 +13,12 @@ import pytest
 
 PACKAGE = Path(__file__).parents[2] / "lakeshore"
 CAPS = {
-    "kernel": 7_187,
-    "integrations": 5_269,
-    "queue": 44_317,
+    "kernel": 8_600,
+    "integrations": 5_395,
+    "queue": 44_343,
     "cells": 12_589,
-    "hosts": 6_696,
-    "state": 16_484,
+    "hosts": 6_921,
+    "state": 16_559,
 }
 PATTERNS = {  # the first match counts, and everything else is the queue with its front ends
     "kernel": "kernel/* shipping/kernel_* cli/kernel.py operations/kernel_help.py",

@@ -27,7 +27,9 @@ class BusySign:
     def update(self, line: Line) -> None:
         """Publish the state if the line has a new status."""
         if self._is_needed and line.status is not None and line.status is not self._seen:
-            is_busy = line.has_keeper and line.status.n_cells > 0
+            # The kernel announces these cells itself, and a strict client expects one message for each.
+            n_unstarted = sum(each.is_cell and not each.has_started for each in line.front.waiting.values())
+            is_busy = line.has_keeper and line.status.n_cells > n_unstarted
             if is_busy or self._is_shown:
                 cell = Message.new("shell", "execute_request")  # Jupyter Server ignores most other parents
                 line.front.send(cell.status("busy" if is_busy else "idle"))

@@ -18,21 +18,19 @@ import traceback
 from collections.abc import Iterator
 from dataclasses import dataclass
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from lakeshore import settings
 from lakeshore.analysis.modules import is_users_module
 from lakeshore.analysis.scopes import COMPREHENSIONS
 from lakeshore.analysis.syntax import called_name
-from lakeshore.cells.resume.flow import Point
+from lakeshore.cells.resume.aspects import Session
+from lakeshore.cells.resume.flow import Flow, Point
 from lakeshore.kernel.process.termination import terminate_at_time_limit
 from lakeshore.kernel.saving.repeating import AWAITED, FINISHED
 from lakeshore.tracking import accesses
 from lakeshore.tracking.outside import RUNS_PROGRAM, Outside
 from lakeshore.worker.sigterm_effects import SIGNAL_WAIT, watch
-
-if TYPE_CHECKING:
-    from lakeshore.kernel.saving.cell_session import CellSession
 
 _STARTS: Final = re.compile(r"system|get(status)?output|run(_\w+_magic)?|(check_)?call|check_output|[Pp]open")
 _WITHOUT_EFFECT: Final = re.compile(
@@ -43,6 +41,16 @@ _WITHOUT_EFFECT: Final = re.compile(
 _WAITS: Final = re.compile(r"\.(wait|communicate)\(|(?<!sys)\.std(out|err)\b")
 _BLOCKING: Final = ("subprocess", "selectors", "threading", "pexpect.utils")
 """The modules in which a cell waits. Elsewhere it may hold a lock, such as that of its output."""
+
+
+class _CellSession(Session, Protocol):
+    flow: Flow
+
+    def has_unsaved_work(self) -> bool: ...
+
+    def is_due_in_wait(self, seconds: float) -> bool: ...
+
+    def save_in_wait(self, point: Point, *, can_repeat: bool) -> None: ...
 
 
 @dataclass(slots=True)
@@ -60,7 +68,7 @@ class Program:
 class Waiting:
     """Records which programs a cell has finished since its snapshot, and asks for snapshots."""
 
-    def __init__(self, session: CellSession) -> None:
+    def __init__(self, session: _CellSession) -> None:
         self._session = session
         self._outside = Outside(lambda _: self._on_start())
         self._program: Program | None = None
