@@ -70,14 +70,12 @@ def test_run_all_waits_for_the_allocation_which_ends_when_the_kernel_is_idle(lab
     until(lambda: not list(lab.agent.glob(f"logs/slurm-{allocation}[.-]*")))
     job = nb.record.job
     nb.close()
-    nb = on_cluster("--gres=gpu:2", idle=3, env=["HF_TOKEN"])
+    nb = on_cluster("--gres=gpu:2", idle=3)
     runs, contents = nb.recall()
     assert [run["status"] for run in runs] == ["ok", "ok"]
     assert {"text/plain": "'0,1'"} in [each.get("data") for each in contents]
     assert (nb.record.job, list(lab.jobs())) == (job, [])
     assert nb.ok(f"first, {ALLOCATION} > first") == f"({allocation}, True)"
-    assert nb.ok("len(os.environ['HF_TOKEN'])") == "13"
-    assert "HF_TOKEN" not in nb.process().parent().environ()  # SLURM would have stored it
 
 
 def test_a_reopened_page_sees_why_its_cells_wait_and_can_interrupt_them(lab, on_cluster):
@@ -182,6 +180,8 @@ def test_scancel_saves_a_cell_and_repeats_a_script_that_it_has_killed(
     lab.admin(f"scancel {nb.ok(f'last = {ALLOCATION}; last')}")
     until(lambda: not lab.jobs())
     assert nb.ok(f"{ALLOCATION} > last") == "True"
+    assert nb.ok("len(os.environ['HF_TOKEN'])") == "13"
+    assert "HF_TOKEN" not in nb.process().parent().environ()  # SLURM would have stored it
 
 
 TRAIN = """\
