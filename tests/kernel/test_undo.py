@@ -44,7 +44,7 @@ def test_an_undo_replaces_only_what_has_changed_and_can_be_undone(nb, folder):
     assert "--force" in refusal(nb, f"{UNDO} --forse")
     text = nb.run(f"# oops\n{UNDO}").text
     assert "Restored: model." in text
-    assert "present objects: link." in text
+    assert "were not saved: link." in text
     assert peek(nb, "type(model) is Net, model.config is config, len(df)") == "(True, True, 1)"
     second = nb.run(UNDO).text
     assert "Restored: df.\nRemoved: added.\n" in second
@@ -98,6 +98,16 @@ def test_the_history_stays_within_its_budget(nb):
     assert nb.ok("%lakeshore kernel restore 4", "n") == "2"
     nb.ok("%env LAKESHORE_HISTORY_SIZE=0", "n = 7", UNDO)
     assert "deleted to save disk space" in refusal(nb, UNDO)
+    nb.ok("%env LAKESHORE_HISTORY_SIZE=plenty")
+    assert "'plenty' is not a size" in nb.run("pass").text
+
+
+def test_unsaved_state_outside_the_variables_is_named(nb):
+    pytest.importorskip("duckdb")
+    nb.ok(
+        "import duckdb\nduckdb.sql('create table trips as from range(5)');", "duckdb.sql('drop table trips');"
+    )
+    assert re.search(r"(?i)Not undone, because.*duckdb", nb.run(UNDO).text)
 
 
 def test_a_training_step_on_a_device_is_undone(nb):

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from IPython.core.error import UsageError
 
+from lakeshore import settings
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.kernel.saving.head import Head
 from lakeshore.kernel.saving.history import State
@@ -45,6 +46,10 @@ class Timeline:
         title = next((line for line in lines if line and not line.startswith("#")), "")
         moment = Moment(number, self._shell.execution_count, first_line(title, 60), None)
         self._next = None if all(map(_WITHOUT_EFFECT.fullmatch, lines)) else moment
+        try:
+            settings.history_bytes()
+        except ValueError as error:
+            self._image.note(f"{error} Until you correct it, only the free disk space limits the history.")
         command = command_in(code)
         with contextlib.ExitStack() as stack:
             if command is not None:
@@ -126,11 +131,10 @@ def _listed(items: Iterable[str]) -> str:
 
 
 def _report(state: State, replacement: Replacement, last: Moment | None) -> Iterator[str]:
-    unsaved = list(filter(str.isidentifier, state.head.save.missing))
     for heading, names in (
         ("Restored", replacement.restored),
         ("Removed", replacement.removed),
-        ("Not saved then, and so left with their present objects", unsaved),
+        ("Not undone, because they were not saved", list(state.head.save.missing)),
     ):
         if names:
             yield f"{heading}: {some(names, _LISTED)}."
