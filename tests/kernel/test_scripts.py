@@ -147,7 +147,7 @@ def test_only_the_stopped_script_runs_again(lab, on_cluster, folder, far_folder)
 
 
 @needs_slurm
-@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="it takes three minutes")
+@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="takes four minutes: LONG_TESTS=1")
 @pytest.mark.timeout(900)
 def test_a_script_crosses_time_limits_and_a_node_failure(lab, on_cluster, folder, far_folder):
     (folder / "train.py").write_text(TRAIN)
@@ -163,6 +163,8 @@ def test_a_script_crosses_time_limits_and_a_node_failure(lab, on_cluster, folder
             process.suspend()
     lab.admin(f"scontrol update NodeName={node} State=DOWN Reason=test")
     assert "time limit" in nb.wait(script).text
+    assert "must write its own checkpoints" in nb.wait(script).text
+    assert "Split its work" not in nb.wait(script).text
     assert "node failure" in nb.wait(bash).text
     assert nb.ok("data") == "[1, 2]"
     assert (far_folder / "done").read_text().split() == ["a", "b"]

@@ -124,7 +124,7 @@ class Session(Protocol):
         """Free all batches of the journal."""
         ...
 
-    def expect_obstacle(self, obstacle: str) -> None:
+    def expect_obstacle(self, obstacle: str | None) -> None:
         """Give the reason to report if the cell does not reach a save point in time."""
         ...
 

@@ -167,7 +167,7 @@ class Session(abc.ABC):
         """Return whether the process has been asked to end."""
         return self._pace.is_worker_stopping()
 
-    def expect_obstacle(self, obstacle: str) -> None:
+    def expect_obstacle(self, obstacle: str | None) -> None:
         """Give the reason to report if the cell does not reach a save point in time."""
         self._unreported = obstacle
 

@@ -32,6 +32,7 @@ from lakeshore.tracking import accesses
 from lakeshore.tracking.outside import RUNS_PROGRAM, Outside
 from lakeshore.worker.sigterm_effects import SIGNAL_WAIT, watch
 
+_UNSAVED: Final = "the progress of a program cannot be saved, so it must write its own checkpoints"
 _STARTS: Final = re.compile(r"system|get(status)?output|run(_\w+_magic)?|(check_)?call|check_output|[Pp]open")
 _WITHOUT_EFFECT: Final = re.compile(
     r"get_ipython|print|open|str|int|float|len|dict|Path|resolve|getenv|copy|format|join|quote|split(lines)?"
@@ -112,6 +113,7 @@ class Waiting:
         if program is None or not _is_main():
             return
         self._program = None
+        self._session.expect_obstacle(None)
         may_be_killed = watch.is_suspected() or time.time() > program.started_at + SIGNAL_WAIT
         if may_be_killed and watch.is_affected():
             self._save(program)
@@ -127,6 +129,7 @@ class Waiting:
         line = linecache.getline(frame.f_code.co_filename, frame.f_lineno)
         if (id(frame), frame.f_lasti) != program.call and not _WAITS.search(line):
             return
+        self._session.expect_obstacle(_UNSAVED)
         if not program.is_awaited:
             program.is_awaited = True
             self._session.sink.remember({AWAITED: program.started_at})
