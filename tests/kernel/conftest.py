@@ -1,5 +1,6 @@
 """`notebook()` opens a notebook on the local kernel, and `far_notebook()` on a lab machine."""
 
+import contextlib
 import subprocess
 import sys
 import sysconfig
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 from kernel_front import notebooks
 from lab_machine import SYSTEM_PYTHON, LabMachine, missing
+from slurm_cluster import Cluster
 
 from lakeshore.kernel.client.specs import Spec
 
@@ -38,6 +40,12 @@ def lab_machine():
     machine.add_gpus(1)
     yield machine
     machine.close()
+
+
+@pytest.fixture(scope="module")
+def cluster(lab_machine):
+    with contextlib.closing(Cluster()) as machines:
+        yield machines
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ import psutil
 import pytest
 from kernel_front import GATE, SECONDS, notebooks
 from lab_machine import SYSTEM_PYTHON
-from slurm_cluster import Cluster, needs_slurm
+from slurm_cluster import needs_slurm
 from waiting import wait_until
 
 from lakeshore.kernel.client.specs import Spec
@@ -30,12 +30,6 @@ def serve():
     threading.Thread(target=server.serve_forever, daemon=True).start()
 serve()
 """
-
-
-@pytest.fixture(scope="module")
-def cluster(lab_machine):
-    with contextlib.closing(Cluster()) as machines:
-        yield machines
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
 """Kernels on a cluster, with the real SLURM."""
 
-import contextlib
 import pickle
 import shutil
 import subprocess
@@ -14,7 +13,7 @@ import pytest
 from kernel_front import GATE, SECONDS, Seen, notebooks, restore_command
 from kernel_uses import use_lakeshore
 from lab_machine import ROOT, SYSTEM_PYTHON
-from slurm_cluster import Cluster, needs_slurm
+from slurm_cluster import needs_slurm
 from waiting import wait_until
 
 from lakeshore.agent.bridge import GateAddress
@@ -24,12 +23,6 @@ from lakeshore.kernel.options import KernelFolder
 
 pytestmark = [pytest.mark.slow, needs_slurm, pytest.mark.timeout(900)]
 ALLOCATION = "int(__import__('os').environ['SLURM_JOB_ID'])"
-
-
-@pytest.fixture(scope="module")
-def cluster(lab_machine):
-    with contextlib.closing(Cluster()) as machines:
-        yield machines
 
 
 @pytest.fixture
