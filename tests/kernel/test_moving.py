@@ -68,3 +68,15 @@ def test_what_a_move_would_lose_is_named_first(notebook, folder):
     assert large.ok(f"{command} --force", "x") == "41"
     large.close(now=False)
     assert "newer" not in notebook(kernel="lakeshore-large").run("x").text
+
+
+def test_a_repeated_transfer_keeps_the_kernels_own_variables(notebook):
+    Spec("lakeshore-large").install()
+    small = notebook()
+    small.ok("x = 1")
+    small.close(now=False)
+    large = notebook(kernel="lakeshore-large")
+    command = restore_command(large.run("mine = 42").text)
+    large.ok(command, command)
+    assert "starts with a transfer" in large.run("%lakeshore undo").text
+    assert large.ok("%lakeshore kernel restore", "mine") == "42"

@@ -92,7 +92,7 @@ class Restoration:
         return (
             f"copied the variables of kernel {other.id}, which keeps them too ({size(transfer.total_bytes)}, "
             f"of which {size(transfer.sent_bytes)} had to be sent). They replace those of this kernel, which "
-            "`%lakeshore kernel restore` brings back"
+            "`%lakeshore kernel restore` brings back until the next restart or transfer"
         )
 
     def _copy(self, other: KernelRecord, show: Callable[[str], None]) -> Transfer:

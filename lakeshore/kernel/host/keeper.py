@@ -28,7 +28,7 @@ from lakeshore.kernel.host.recall import Past
 from lakeshore.kernel.host.recovery import Death
 from lakeshore.kernel.host.traffic import LOSS, Traffic
 from lakeshore.kernel.host.variables import Variables
-from lakeshore.kernel.options import INCOMING, KernelFolder, KernelOptions
+from lakeshore.kernel.options import INCOMING, ORIGIN, KernelFolder, KernelOptions
 from lakeshore.kernel.packets import ORDERS, Hello, Request, Start, Status, packed, values
 from lakeshore.kernel.saving import kept, scratch
 from lakeshore.kernel.saving.head import Save, latest
@@ -371,7 +371,11 @@ class Keeper:
         except OSError:
             self._facts.loss = "the kept save could not be copied. Free some disk space, and try again."
             return
+        earlier = self._facts.earlier_variables
+        is_unused_copy = (self._saves / ORIGIN).exists() and len(self._ledger.finished()) <= 1
         self._restart(variables)
+        if is_unused_copy and earlier is not None:  # a repeated transfer must not drop this kernel's own
+            self._facts.earlier_variables = earlier
         saved = [state.moment.execution_count + 1 for state in History(self._saves).states() if state.moment]
         self._facts.execution_count = max([count, *saved])
 

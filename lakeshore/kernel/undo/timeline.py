@@ -92,6 +92,10 @@ class Timeline:
             raise _refusal(f"the variables after cell [{command.execution_count}] are not kept. {_HISTORY}")
         if last is None:
             raise _refusal("there is no cell to undo. After a restart, use `%lakeshore kernel restore`.")
+        if before is None and command_in(last.title):
+            raise _refusal(
+                "the history starts with a transfer. To reverse that, run `%lakeshore kernel restore`."
+            )
         fate = "were not saved" if before is None else "have been deleted to save disk space"
         raise _refusal(f"the variables from just before {last} {fate}. {_HISTORY}")
 
