@@ -192,7 +192,7 @@ def put_back(name: str, values: dict[str, Any]) -> None:
 
 
 def _may_change(module: ModuleType) -> bool:
-    return is_own(module) and not rebuild.is_keeping_modules()  # a worker may have it as a package
+    return is_own(module) and not rebuild.is_kept(module)  # a worker may have it as a package
 
 
 def _put(origin: Origin, path: str, present: dict[str, Any], value: object) -> None:

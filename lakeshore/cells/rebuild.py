@@ -10,7 +10,7 @@ import os
 import pickle
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextvars import ContextVar
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
@@ -20,7 +20,7 @@ from lakeshore.shipping.moved_paths import moved
 
 FUNCTION_ATTRIBUTES = ("__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")
 
-_keeps_modules = ContextVar("lakeshore_keeps_modules", default=False)
+_kept_modules: ContextVar[Container[str] | None] = ContextVar("lakeshore_kept_modules", default=())
 
 
 def function(code: CodeType, names: Any, name: str, closure: tuple[CellType, ...] | None) -> FunctionType:
@@ -35,7 +35,7 @@ def function(code: CodeType, names: Any, name: str, closure: tuple[CellType, ...
 def set_attributes(obj: object, attributes: dict[str, Any]) -> None:
     """Set attributes of a function, or of a module in the pickles of earlier releases."""
     is_module = isinstance(obj, ModuleType)
-    if is_module and is_keeping_modules():
+    if isinstance(obj, ModuleType) and is_kept(obj):
         return
     for name, value in attributes.items():
         if is_module and is_moved(value, vars(obj).get(name)):
@@ -58,18 +58,19 @@ def is_moved(sent: object, own: object) -> bool:
 
 
 @contextlib.contextmanager
-def keeping_modules() -> Iterator[None]:
-    """Prevent pickles that are loaded in the block from changing the globals of the user's modules."""
-    token = _keeps_modules.set(True)
+def keeping_modules(names: Container[str] | None = None) -> Iterator[None]:
+    """Prevent pickles that are loaded in the block from changing the globals of these modules, or of any."""
+    token = _kept_modules.set(names)
     try:
         yield
     finally:
-        _keeps_modules.reset(token)
+        _kept_modules.reset(token)
 
 
-def is_keeping_modules() -> bool:
-    """Return whether this is within `keeping_modules`."""
-    return _keeps_modules.get()
+def is_kept(module: ModuleType) -> bool:
+    """Return whether `keeping_modules` protects a module."""
+    names = _kept_modules.get()
+    return names is None or module.__name__ in names
 
 
 def cell() -> CellType:

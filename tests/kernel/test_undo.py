@@ -80,6 +80,16 @@ def test_losses_and_failures_are_named_before_anything_changes(nb, folder):
     assert nb.ok(UNDO, "config.RATE, type(model) is Model, a") == "(1, True, 1)"
 
 
+def test_only_a_reloaded_module_keeps_its_globals(nb, folder):
+    (folder / "config.py").write_text("OPTIONS = {'rate': 1}")
+    (folder / "tools.py").write_text("SIZE = 1")
+    nb.ok("import importlib, config, tools\nfrom config import OPTIONS")
+    (folder / "tools.py").write_text("SIZE = 22")
+    nb.ok("importlib.reload(tools)\nOPTIONS['rate'] = 9")
+    assert "tools has been reloaded" in nb.run(UNDO).text
+    assert nb.ok("OPTIONS is config.OPTIONS, OPTIONS['rate'], tools.SIZE") == "(True, 1, 22)"
+
+
 def test_a_moment_that_was_not_saved_is_not_replaced_by_another(notebook):
     nb = notebook()
     nb.ok("import time\nclass Slow:\n    def __reduce__(self): return time.sleep(600)\nx = 1")

@@ -150,11 +150,14 @@ class Replacement:
     def _keeping_edited_modules(self, parcel: Parcel) -> contextlib.AbstractContextManager[None]:
         """Keep the globals of an earlier source from overwriting those of a module that was reloaded."""
         origins = module_origins.recorded_origins()
-        for name, (_, source) in facts_of(parcel).process["sources"].items():
-            if name in origins and origins[name].source != source:
-                self._image.note(f"your modules keep their present state, since {name} has been reloaded.")
-                return rebuild.keeping_modules()
-        return contextlib.nullcontext()
+        sources = facts_of(parcel).process["sources"].items()
+        edited = [name for name, (_, source) in sources if name in origins and origins[name].source != source]
+        for name in edited:
+            self._image.note(
+                f"the module {name} has been reloaded, so it keeps its present globals. Restored variables no "
+                "longer share objects with it."
+            )
+        return rebuild.keeping_modules(edited)
 
     def _apply(self, values: dict[str, Any], losses: Losses) -> None:
         """Hand the values that are no variables to the shell and the libraries."""
