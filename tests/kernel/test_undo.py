@@ -134,6 +134,8 @@ def test_a_training_step_on_a_device_is_undone(nb):
     expected = peek(nb, state)
     nb.ok(UNDO, "del row", UNDO, "del optimizer", UNDO, "del model, optimizer", UNDO, step)
     assert peek(nb, state) == expected
+    nb.ok("loss = model(row).sum()", "row += 1")
+    assert "Repeat the forward pass" in nb.run(UNDO).text
 
 
 SET_UP = """import random, numpy as np

@@ -15,7 +15,7 @@ from lakeshore import settings
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.kernel.saving.head import Head
 from lakeshore.kernel.saving.history import State
-from lakeshore.kernel.saving.image import Image, check_gpu
+from lakeshore.kernel.saving.image import GRAPH, Image, check_gpu
 from lakeshore.kernel.saving.index import Damaged, Moment
 from lakeshore.kernel.undo.command import Command, command_in
 from lakeshore.kernel.undo.replacing import Replacement
@@ -142,8 +142,10 @@ def _report(state: State, replacement: Replacement, last: Moment | None) -> Iter
     ):
         if names:
             yield f"{heading}: {some(names, _LISTED)}."
+    if replacement.restored and any(each.startswith(GRAPH) for each in state.head.save.missing):
+        yield "Repeat the forward pass before you call `backward()`, or restored tensors get no gradients."
     if not (replacement.restored or replacement.removed):
         yield "No saved variable was different. Each `%lakeshore undo` goes back by one more cell."
-    yield "Changes to files, imports, the working directory and environment variables are not undone."
+    yield "Changes to files, the working directory and environment variables are not undone."
     if last is not None:
         yield f"To reverse this, run `%lakeshore kernel restore {last.execution_count}`."
