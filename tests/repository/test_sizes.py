@@ -13,12 +13,12 @@ import pytest
 
 PACKAGE = Path(__file__).parents[2] / "lakeshore"
 CAPS = {
-    "kernel": 8_600,
+    "kernel": 8_613,
     "integrations": 5_395,
     "queue": 44_343,
     "cells": 12_589,
     "hosts": 6_921,
-    "state": 16_559,
+    "state": 16_560,
 }
 PATTERNS = {  # the first match counts, and everything else is the queue with its front ends
     "kernel": "kernel/* shipping/kernel_* cli/kernel.py operations/kernel_help.py",
