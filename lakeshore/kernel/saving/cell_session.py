@@ -178,7 +178,7 @@ class CellSession(Session):
             stack.enter_context(watch.alerting(self._set_flags))
             waiting = Waiting(self)
             stack.enter_context(waiting.watching())
-            stack.enter_context(ticking(self._tick, waiting.tick))
+            stack.enter_context(ticking(waiting.tick, self._tick))  # the latter reports what the former finds
             yield
 
     @accesses.unobserved()

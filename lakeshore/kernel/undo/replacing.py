@@ -154,8 +154,8 @@ class Replacement:
         edited = [name for name, (_, source) in sources if name in origins and origins[name].source != source]
         for name in edited:
             self._image.note(
-                f"the module {name} has been reloaded, so it keeps its present globals. Restored variables no "
-                "longer share objects with it."
+                f"the module {name} has been reloaded, so it keeps its present globals. Restored variables "
+                "no longer share objects with it."
             )
         return rebuild.keeping_modules(edited)
 
