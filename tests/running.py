@@ -35,7 +35,9 @@ class Seen:
         self.text += content.get("text", "") + plain + "\n".join(content.get("traceback", ()))
         if kind == "execute_result":
             self.value = plain
-        if not plain.startswith("lakeshore:"):
+        if plain.startswith("lakeshore:"):
+            self.text += "\n"  # a status line may be repeated, and must not run into the next one
+        else:
             self.outputs.append((kind, content))
 
 

@@ -129,12 +129,13 @@ reached(0, 0)
 
 def test_rows_and_unobserved_changes_that_may_be_doubled_are_named(k):
     cell = """
-import sqlite3
+import sqlite3, time
 db = sqlite3.connect("out/rows.db")
 db.executescript("create table if not exists t (n); insert into t values (1)")
 db.close()
 os.system("cd out; echo 1 >> unseen")
 reached(0, 0)
+time.sleep(1.5)  # the status line is then shown more than once
 """
     k.ok(CRASH, START)
     (note,) = {line for line in k.run(RETRIED + cell).text.splitlines() if "twice" in line}
