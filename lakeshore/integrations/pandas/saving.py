@@ -1,6 +1,7 @@
 """Pickle tables without the copies that this integration's `pickling` and pandas itself would make.
 
-Large blocks that share memory still do after loading. Small ones, as in ``df.head()``, get their own.
+Blocks that share memory still do after loading. pandas copies such a block before it writes to it, so its
+lists of their references are saved too: https://pandas.pydata.org/docs/development/copy_on_write.html
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ _MEMORY: Final = {
     ("pandas.arrays", "ArrowExtensionArray"): (),
 }
 """The extension arrays whose slices are views, with the attributes that hold their mutable data."""
+_SHOWN: Final = "the references of results"
 
 
 def _reduce_table(obj: Any, table: Table, copies: dict[Any, Any]) -> Any:
@@ -35,15 +37,15 @@ def _reduce_table(obj: Any, table: Table, copies: dict[Any, Any]) -> Any:
     _, twin = copies[id(obj)]
     reduced = twin.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
     is_usual = state_of(reduced).get("_mgr") is twin._mgr  # a subclass may have a pickle of its own
-    shared = []
-    for place, block in enumerate(twin._mgr.blocks):
-        memory = _arrays_in(block.values) or []
-        if is_usual and any(array.nbytes >= LARGE for array in memory):
-            shared.append(place)
-        else:
-            table.unshared.update({id(array): array for array in memory})
+    for block, original in zip(twin._mgr.blocks, obj._mgr.blocks, strict=True):
+        for array in _arrays_in(block.values) or ():
+            # An undo of `df.head()` should not have to load the whole table.
+            is_excerpt = array.nbytes < LARGE <= getattr(array.base, "nbytes", 0)
+            if not is_usual or (is_excerpt and original.refs.has_reference()):
+                table.unshared[id(array)] = array
+    manager = Call(with_references, (twin._mgr, [block.refs for block in obj._mgr.blocks]))
     # All tables have the same list of metadata, through which each one's pickle would depend on the first.
-    changed = {"_mgr": Call(copying_on_write, (twin._mgr, shared)), "_metadata": copy.copy(twin._metadata)}
+    changed = {"_mgr": manager, "_metadata": copy.copy(twin._metadata)}
     return with_state(reduced, changed) if is_usual else reduced
 
 
@@ -64,11 +66,46 @@ def _view_of(block: Any) -> Any:
     return block.make_block_same_class(block.values[:])
 
 
-def copying_on_write(manager: Any, places: list[int]) -> Any:
-    """Make pandas copy these blocks before it changes them, since it cannot know what shares their memory."""
-    for place in places:
-        manager.blocks[place].refs.add_index_reference(copying_on_write)  # any object that stays alive
+def _reduce_references(refs: Any, table: Table, copies: dict[Any, Any]) -> Any:
+    """Pin the list if `Out` has a view of its memory. A save lacks most results, but they still count."""
+    if _SHOWN not in copies:
+        names = table.namespace
+        variables = {id(value) for name, value in names.copy().items() if not str(name).startswith("_")}
+        results = [each for each in list(names.get("_oh", {}).values()) if id(each) not in variables]
+        views = [each for each in results if libraries.is_instance(each, "pandas.core.generic", "NDFrame")]
+        copies[_SHOWN] = {id(block.refs) for view in views for block in view._mgr.blocks}
+    was_pinned = any(each() is new_references for each in refs.referenced_blocks)
+    return new_references, (type(refs), was_pinned or (id(refs) in copies[_SHOWN] and refs.has_reference()))
+
+
+def new_references(kind: Any, is_pinned: bool) -> Any:
+    """Return an empty list of references. If it `is_pinned`, pandas never writes to its memory."""
+    refs = kind()
+    if is_pinned:
+        refs.add_index_reference(new_references)  # any object that stays alive
+    return refs
+
+
+def with_references(manager: Any, references: list[Any]) -> Any:
+    """Add each block to the list of those that share its memory."""
+    for block, refs in zip(manager.blocks, references, strict=True):
+        block.refs = refs
+        refs.add_reference(block)
     return manager
+
+
+def _reduce_index(index: Any, *_unused: object) -> Any:
+    if vars(index).get("_references") is None:  # a range computes it, and has no data
+        return None
+    make, arguments, *_ = index.__reduce__()
+    return index_with_references, (Call(make, arguments), index._references)
+
+
+def index_with_references(index: Any, refs: Any) -> Any:
+    """Protect an index from writes to the column that it was made from."""
+    index._references = refs
+    refs.add_index_reference(index)
+    return index
 
 
 def _reduce_arrow(column: Any, *_unused: object) -> Any:
@@ -89,10 +126,12 @@ _NEEDS = Needs(
         "pandas.core.internals.blocks:Block.make_block_same_class",
         "pandas._libs.internals:BlockValuesRefs.add_index_reference",
     ],
-    attributes=["_mgr", *(name for names in _MEMORY.values() for name in names)],
+    attributes=["_mgr", "referenced_blocks", *(name for names in _MEMORY.values() for name in names)],
 )
 LEAN_REDUCERS.add("pandas:DataFrame", _reduce_table, _NEEDS)
 LEAN_REDUCERS.add("pandas:Series", _reduce_table, _NEEDS)
+LEAN_REDUCERS.add("pandas:Index", _reduce_index, _NEEDS)
+LEAN_REDUCERS.add("pandas._libs.internals:BlockValuesRefs", _reduce_references, _NEEDS)
 LEAN_REDUCERS.add("pandas.arrays:ArrowExtensionArray", _reduce_arrow)
 # With protocol 5, a block makes a contiguous copy of its values.
 LEAN_REDUCERS.add("pandas.core.internals.blocks:Block", lambda block, *_: block.__reduce__())

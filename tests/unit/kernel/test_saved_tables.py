@@ -1,6 +1,7 @@
 """Large tables and arrays are saved exactly, without copies, and without repeating the last save's work."""
 
 import datetime
+import random
 import sys
 import tracemalloc
 
@@ -42,10 +43,11 @@ class Saves:
         self.store = Store(folder)
         self.secrets = Secrets()
         self.pieces = set()
+        self.results = {}
 
     def pack(self, **values):
         crashes = Crashes(self.store.folder / "crashes")
-        return WholePacker(WholeTable({}, ()), crashes, self.secrets).pack_all(values)
+        return WholePacker(WholeTable({"_oh": self.results}, ()), crashes, self.secrets).pack_all(values)
 
     def peak_bytes(self, **values):
         tracemalloc.start()
@@ -91,6 +93,40 @@ def test_a_table_and_its_views_change_as_if_they_had_not_been_saved(saves, kind)
             values[name].iloc[row] = values[name].iloc[row + 1]
     for name, value in plain.items():
         assert loaded[name].equals(value), name
+
+
+VIEWS = (
+    "{} = table.to_numpy()",
+    "{} = table['a'].values",
+    "{} = table['a']",
+    "{} = table[1:]",
+    "{} = table.set_index('a')",
+    "{} = pd.Index(table['b'])",
+    "{} = table.copy(deep=False)",
+    "{} = None",
+    "Out[len(Out)] = table['b']",
+    "table.iloc[2] += 1",
+    "table.iloc[3, 0] += 1",
+    "if hasattr({0}, 'iloc'): {0}.iloc[2] += 1",
+)
+
+
+@pytest.mark.parametrize("n_rows", [5, N])
+@pytest.mark.parametrize("seed", range(10))
+def test_arrays_and_views_follow_writes_exactly_as_without_saves(saves, seed, n_rows):
+    draw = random.Random(seed)
+    results = {}
+    plain, saved = (
+        {"table": pd.DataFrame(np.zeros((n_rows, 2)), columns=["a", "b"]), "x": None, "y": None} for _ in "12"
+    )
+    for _ in range(15):
+        code = draw.choice(VIEWS).format(draw.choice("xy"))
+        exec(code, {"pd": pd, "Out": results}, plain)
+        exec(code, {"pd": pd, "Out": saves.results}, saved)
+        if draw.random() < 0.4:
+            saves.save(**saved)
+            saved = saves.load()
+        assert {name: repr(each) for name, each in saved.items()} == {k: repr(v) for k, v in plain.items()}
 
 
 @pytest.mark.parametrize("kind", COLUMNS)
