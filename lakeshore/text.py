@@ -356,6 +356,7 @@ _COMMANDS: Final = {
         ("worker start", "start"),
         ("worker stop", "stop"),
         ("serve", "server"),
+        ("undo", "revert rollback"),
     )
     for word in words.split()
 }

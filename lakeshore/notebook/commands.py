@@ -86,7 +86,8 @@ def check(command: str, cell: str | None = "") -> None:
             raise UsageError(
                 f"%%lakeshore: {problem}{nearest(command, CELL_COMMANDS)} {_how_to_run(command)}"
             )
-        hint = nearest_command(command, COMMANDS)
+        meant = {"history": "ls or kernel history", "restore": "kernel restore"}.get(command)
+        hint = f" Did you mean {meant}?" if meant else nearest_command(command, COMMANDS)
         raise UsageError(f"%lakeshore: {problem}{hint} Available commands: {', '.join(COMMANDS)}")
     if command == "submit" and cell is None:
         raise UsageError(

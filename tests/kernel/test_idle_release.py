@@ -105,7 +105,7 @@ def test_without_its_notebook_it_stays_for_a_failed_save_and_for_a_prompt(brief,
     assert notebook(kernel="lakeshore-brief").process() == process
 
 
-def test_ordinary_state_is_no_loss_but_a_table_in_memory_is(brief, folder):
+def test_ordinary_state_is_no_loss_but_a_temporary_table_is(brief, folder):
     pytest.importorskip("duckdb")
     pytest.importorskip("networkx")
     process = brief.process()
@@ -113,13 +113,16 @@ def test_ordinary_state_is_no_loss_but_a_table_in_memory_is(brief, folder):
     brief.wait_until_saved()
     assert brief.survey().missing == {}
     wait_until(lambda: not process.is_running(), SECONDS)
-    seen = brief.run("logging.warning('after')\ndone = duckdb.sql('create table trips as from range(5)')")
+    seen = brief.run(
+        "logging.warning('after')\ndone = duckdb.sql('create temp table trips as from range(5)')"
+    )
     assert "could not" not in seen.text
     assert (folder / "log.txt").read_text().split() == ["before", "after"]
     stays_for(brief, "trips")
-    brief.ok("assert os.path.isdir(scratch.name)\nduckdb.sql('create temp table stops as from range(5)')")
+    brief.ok("assert os.path.isdir(scratch.name)\nduckdb.sql('create table stops as from range(5)')")
     brief.kill()
-    text = brief.run("duckdb.sql('select 1');").text
+    text = brief.run("print(duckdb.sql('from stops').shape)").text
+    assert "(5, 1)" in text
     assert "trips" in text
     assert "duckdb.sql" in text
     assert "could not be copied" not in text

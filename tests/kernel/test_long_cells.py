@@ -67,7 +67,7 @@ def test_a_long_statement_keeps_its_finished_items(nb, items):
 
 def test_a_function_resumes_with_its_files_beside_an_unsaved_variable(nb, folder):
     nb.ok(
-        "db = sqlite3.connect(':memory:')\nrandom.seed(0)\n"
+        "db = sqlite3.Connection(':memory:')\nrandom.seed(0)\n"
         "def fit():\n    draws = []\n    with open('log', 'a') as log:\n        for n in trange(4):\n"
         "            print(n, file=log, flush=True)\n            if n == 2: crash_once('fit')\n"
         "            draws.append((random.random(), os.getpid()))\n    return draws"
@@ -80,7 +80,7 @@ def test_a_function_resumes_with_its_files_beside_an_unsaved_variable(nb, folder
     assert nb.ok("len({pid for _, pid in draws})") == "2"
 
     seen = nb.run(
-        "db = sqlite3.connect(':memory:')\nfor n in range(3):\n    db.execute(f'create table t{n} (x)')\n"
+        "db = sqlite3.Connection(':memory:')\nfor n in range(3):\n    db.execute(f'create table t{n} (x)')\n"
         "    with open('log', 'a') as log: print(n, file=log)\n    if n == 1: crash_once('db')"
     )
     assert seen.error == "KernelDied"

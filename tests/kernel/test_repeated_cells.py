@@ -58,7 +58,7 @@ os.remove('old.txt')
 
 
 def test_a_harmless_cell_starts_again_if_its_inputs_are_back(nb):
-    define = "client = sqlite3.connect(':memory:')\ndef ask(): return client.total_changes"
+    define = "client = sqlite3.Connection(':memory:')\ndef ask(): return client.total_changes"
     nb.ok(define)
     seen = killed(nb, "ask()")
     assert seen.error == "KernelDied"

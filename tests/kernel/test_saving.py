@@ -74,7 +74,7 @@ class Noisy:
 random.seed(0)
 options = {'rate': 1}
 a_broken = Unloadable(); a_broken.options = options
-db, noisy, ticks = sqlite3.connect(':memory:'), Noisy(), []
+db, noisy, ticks = sqlite3.Connection(':memory:'), Noisy(), []
 headers = {'Authorization': f'Bearer {password}'}
 os.environ['HF_TOKEN'] = token = 'hf_' + 'abc123' * 4
 ipywidgets.interact(lambda x=1: x);

@@ -42,6 +42,8 @@ def test_an_undo_replaces_only_what_has_changed_and_can_be_undone(nb, folder):
     before = peek(nb, identities)
     nb.ok("df = df.dropna()\ndf.to_csv('clean.csv')\nadded = []", "del model")
     assert "--force" in refusal(nb, f"{UNDO} --forse")
+    assert "Did you mean undo?" in refusal(nb, "%lakeshore undoo")
+    assert "kernel restore?" in refusal(nb, "%lakeshore restore 3")
     text = nb.run(f"# oops\n{UNDO}").text
     assert "Restored: model." in text
     assert "were not saved: link." in text
@@ -114,10 +116,12 @@ def test_the_history_stays_within_its_budget(nb):
 
 def test_unsaved_state_outside_the_variables_is_named(nb):
     pytest.importorskip("duckdb")
-    nb.ok(
-        "import duckdb\nduckdb.sql('create table trips as from range(5)');", "duckdb.sql('drop table trips');"
-    )
+    nb.ok("n = 1", "import duckdb\nduckdb.sql('create table trips as from range(5)');", UNDO, "import duckdb")
+    assert nb.ok("duckdb.sql('show tables').fetchall()") == "[]"
+    nb.ok("duckdb.sql('create temp table stops as from range(5)');", "n = 2")
     assert re.search(r"(?i)Not undone, because.*duckdb", nb.run(UNDO).text)
+    nb.ok("duckdb.sql('create table trips as from range(5)');")
+    assert "`stops`" in refusal(nb, UNDO)
 
 
 def test_a_training_step_on_a_device_is_undone(nb):

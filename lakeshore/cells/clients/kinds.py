@@ -37,6 +37,8 @@ class Client(NamedTuple):
         Returns whether it may commit changes on a server, which a resumed cell would repeat.
     has_own_pickle : bool
         Whether its library pickles it. Its credentials are then stored if it might not load otherwise.
+    check_whole : callable
+        Raises `Obstacle` if a kernel has saved its data, but not all of its state.
     """
 
     reduce: Callable[[Any, Any], Any]
@@ -47,6 +49,7 @@ class Client(NamedTuple):
     is_connected: Callable[[Any], bool] = lambda _: False
     has_database_server: Callable[[Any], bool] = lambda _: False
     has_own_pickle: bool = False
+    check_whole: Callable[[Any], object] = lambda _: None
 
 
 CLIENTS: Final = Feature[Client]("clients")
@@ -77,9 +80,10 @@ def remember_loaded(client: T) -> T:
     return remember(client)
 
 
-def with_kinds() -> list[tuple[Any, Client]]:
-    """Return the `known` clients, each with its declaration."""
-    found = ((each, CLIENTS.for_class(type(each))) for each in list(known.values()))
+def with_kinds(clients: list[Any] | None = None) -> list[tuple[Any, Client]]:
+    """Return some clients, or all `known` ones, each with its declaration."""
+    chosen = list(known.values()) if clients is None else clients
+    found = ((each, CLIENTS.for_class(type(each))) for each in chosen)
     return [(each, kind) for each, kind in found if kind is not None]
 
 

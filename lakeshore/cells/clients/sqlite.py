@@ -1,7 +1,8 @@
-"""Open a connection to a SQLite file again, with its options, functions and pragmas.
+"""Open a connection to SQLite again, with its options, functions and pragmas.
 
 A plain connection reveals neither its options nor its functions, and its class cannot be patched. The
 user's own calls of `sqlite3.connect` therefore return a subclass that records them.
+Only a kernel's saves have the databases that are in memory.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
+import pickle
 import sqlite3
 import sys
 from collections.abc import Callable, Iterator
@@ -22,6 +24,8 @@ from lakeshore.cells.clients.calls import Recorded
 from lakeshore.cells.clients.cursors import Cursor
 from lakeshore.cells.clients.kinds import Client, remember
 from lakeshore.cells.clients.places import Place, SentPath, job
+from lakeshore.cells.pickling import passes
+from lakeshore.cells.pickling.deferred import Deferred
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.patching import Patches
 
@@ -44,6 +48,8 @@ _PRAGMAS: Final = (
     "wal_autocheckpoint", "query_only",
 )  # fmt: skip
 """The settings that belong to a connection: https://www.sqlite.org/pragma.html"""
+_MOST_BYTES: Final = 2_000_000_000
+"""`serialize` needs one block of memory, whose size SQLite limits: https://www.sqlite.org/limits.html"""
 
 Pairs = tuple[tuple[str, Any], ...]
 
@@ -62,12 +68,12 @@ class _State(NamedTuple):
 
 
 class Connection(sqlite3.Connection):
-    """A connection to a file."""
+    """A connection to a file, or without a `_place` to a database in memory."""
 
     __slots__ = ("__weakref__", "_opening", "_place")
     __module__ = "sqlite3"  # libraries choose their SQL dialect by it
     _opening: _Opening
-    _place: Place
+    _place: Place | None
 
     def cursor(self, factory: Any = Cursor) -> Any:
         """Return a cursor for the connection."""
@@ -90,11 +96,12 @@ def _recording(connect: Callable[..., Any]) -> Callable[..., Any]:
         options = dict(zip(_PARAMETERS, args, strict=False)) | keywords
         is_users = is_users_module(str(sys._getframe(1).f_globals.get("__name__")))
         path, query = _file_of(options.pop("database", ""))
-        if not is_users or not path or "factory" in options:
+        is_shared_memory = not path and "cache=shared" in query
+        if not is_users or is_shared_memory or "factory" in options:
             return connect(*args, **keywords)
         db = connect(*args, **keywords, factory=Connection)
         db._opening = _Opening(tuple(options.items()), query)
-        db._place = Place(path)
+        db._place = Place(path) if path else None
         return remember(db)
 
     recorded.__module__ = "sqlite3"  # a variable that has this function is pickled by name
@@ -196,10 +203,51 @@ def _reduce(db: Any, pickler: Any) -> tuple[Any, ...] | None:
         return None
     if not _is_open(db):
         return blank, (), (), None, None, update
+    if db._place is None:
+        return _reduce_data(db) if pickler.table.is_for_save else None
     path = db._place.send(pickler)
     with _unobserved(db):
         check(db, pickler)
     return blank, (), (path, db._opening, _state_of(db)), None, None, update
+
+
+def _reduce_data(db: Connection) -> tuple[Any, ...]:
+    with _unobserved(db):
+        ((n_pages,),), ((page_bytes,),) = _rows(db, "pragma page_count"), _rows(db, "pragma page_size")
+    size_bytes = n_pages * page_bytes
+    if size_bytes > _MOST_BYTES:
+        raise Obstacle("its database in memory is larger than 2 GB. Use a file instead")
+    data = pickle.PickleBuffer(Deferred(functools.partial(_content_of, db, size_bytes), size_bytes))
+    return blank, (), (data, db._opening, _state_of(db), db.in_transaction), None, None, fill
+
+
+def _content_of(db: Connection, size_bytes: int) -> list[bytes]:
+    """Return the pages of a database, with the changes of its open transaction."""
+    passes.step(2 * size_bytes)
+    with _unobserved(db):
+        return [db.serialize()] if size_bytes else []
+
+
+def fill(db: Connection, saved: tuple[Any, _Opening, _State, bool]) -> None:
+    """Give a new connection a database in memory."""
+    data, opening, state, is_in_transaction = saved
+    _open(db, None, opening)
+    if len(data):
+        # A deserialized database could not grow beyond 1 GiB.
+        with contextlib.closing(sqlite3.Connection(":memory:")) as source:
+            source.deserialize(data)
+            source.backup(db)
+    _configure(db, state)
+    if is_in_transaction and not db.in_transaction:
+        _rows(db, "begin")
+
+
+def _check_whole(db: Any) -> None:
+    if type(db) is Connection and _is_open(db) and db._place is None:
+        if db.in_transaction:
+            raise Obstacle("its uncommitted changes are saved, but cannot be rolled back. Call `commit()`")
+        with _unobserved(db):
+            _check_data(db)
 
 
 def blank() -> Connection:
@@ -215,15 +263,16 @@ def update(db: Connection, sent: tuple[SentPath, _Opening, _State] | tuple[()]) 
         db.close()
         return
     path, opening, state = sent
-    if _is_open(db):
+    if _is_open(db) and db._place is not None:
         db._place.received = path
     else:
         _open(db, Place.of(path), opening)
     _configure(db, state)
 
 
-def _open(db: Connection, place: Place, opening: _Opening) -> None:
-    name = f"file:{quote(place.path)}?{opening.query}" if opening.query else place.path
+def _open(db: Connection, place: Place | None, opening: _Opening) -> None:
+    path = ":memory:" if place is None else place.path
+    name = f"file:{quote(path)}?{opening.query}" if opening.query else path
     sqlite3.Connection.__init__(db, name, **dict(opening.options))  # this clears the slots
     db._place = place
     db._opening = opening
@@ -279,4 +328,4 @@ def _reopen(db: Connection) -> None:
     _configure(db, state)
 
 
-CONNECTION: Final = Client(_reduce, _database, checkpoint, _reopen, refresh)
+CONNECTION: Final = Client(_reduce, _database, checkpoint, _reopen, refresh, check_whole=_check_whole)

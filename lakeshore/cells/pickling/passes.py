@@ -19,7 +19,7 @@ class Pass:
     Attributes
     ----------
     refreshed : dict
-        The CPU copies of storages that are up to date, by `id`.
+        The copies that are up to date, of storages on devices and of databases, by `id`.
     unchanged : dict
         The arrays that have the same bytes in the process that will load this pass's pickles, by `id`.
     structured : dict

@@ -13,7 +13,8 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.cells.resume.process.addresses import Address, is_same
 from lakeshore.cells.settings import environment, process_settings
-from lakeshore.integrations.registry import package_of
+from lakeshore.integrations.base import Trait
+from lakeshore.integrations.registry import has_trait, package_of
 from lakeshore.patching import Patches
 
 _LARGEST_BYTES: Final = 1024 * 1024
@@ -86,6 +87,12 @@ def has_credential(name: str, texts: list[str]) -> bool:
     return any(environment.is_private(names, text) for text in texts)
 
 
+def _outside_databases(packages: dict[str, str]) -> list[str]:
+    return [
+        label for label, package in packages.items() if not has_trait(package, Trait.HAS_DEFAULT_DATABASE)
+    ]
+
+
 class Record:
     """The changes to libraries that this process has made or received.
 
@@ -146,9 +153,19 @@ class Record:
                 self.omissions[label] = omission
                 self.missing[label] = omission.package
 
+    def has_changed(self, package: str) -> bool:
+        """Return whether any statement has set a package up."""
+        called = [package_of(call.subject.module) for call in self.calls]
+        return package in (*called, *(each.package for each in self.omissions.values()))
+
+    def unsaved(self) -> list[str]:
+        """Return the changes that a kernel's save lacks. Unlike a job, it has the default databases."""
+        omitted = {label: each.package for label, each in self.omissions.items() if label not in self.missing}
+        return sorted(_outside_databases(omitted))
+
     def take_missing(self) -> list[str]:
         """Return what this process lacks, and forget it. A restored kernel names all its losses at once."""
-        labels = list(self.missing)
+        labels = _outside_databases(self.missing)
         for label in labels:
             self.omissions.pop(label, None)
         self.missing.clear()

@@ -1,10 +1,11 @@
-"""Open a connection to a DuckDB file again.
+"""Open a connection to a DuckDB file again. A kernel also saves those whose data is in `memory`.
 
 A connection that can write locks its file against all other processes, so only its successor can open it.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import importlib
 import weakref
@@ -17,7 +18,9 @@ from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.cells.set_up.record import current as set_up
 from lakeshore.integrations.base import Needs
+from lakeshore.integrations.duckdb import memory
 
 _NEEDS: Final = Needs("open a connection again", since="2.0")
 """In earlier versions, our queries would discard the rows that the user has not fetched yet."""
@@ -26,19 +29,41 @@ _OF_CONNECTION: Final = """
     union all select view_name from duckdb_views() where temporary and not internal
     union all select sequence_name from duckdb_sequences() where temporary
     union all select function_name from duckdb_functions() where database_name = 'temp'
-    union all select name from duckdb_variables()
+    union all select name from duckdb_variables() where not $has_set_up
     union all select name from duckdb_prepared_statements()
+    union all select name from duckdb_secrets() where $has_set_up and not persistent
+    union all select database_name from duckdb_databases() where $has_set_up and path is not null
 """
+_SET_UP: Final = """
+    select format('load "{}"', extension_name) from duckdb_extensions()
+    where loaded and install_mode <> 'STATICALLY_LINKED'
+    union all select format(
+        'set variable "{}" = {}::{}', replace(name, '"', '""'),
+        coalesce(chr(39) || replace(value, chr(39), repeat(chr(39), 2)) || chr(39), 'null'), type
+    ) from duckdb_variables() order by 1
+"""
+_UNREAD: Final = "it has rows that were not read yet. Read them first, as with `fetchall()`"
 _SETTINGS: Final = """
     select name, value from duckdb_settings()
-    where name not in ('access_mode', 'temp_directory') order by name
+    where name not in ('access_mode', 'temp_directory') and not (
+        name in ('schema', 'search_path') and current_database() in (
+            select database_name from duckdb_databases() where not internal
+            qualify path is not null and count(*) over () > 1
+        )
+    ) order by name
 """
+"""An attached file is not opened again, so it cannot be the current database."""
+
+Settings = tuple[tuple[str, str], ...]
 
 _places: Final[weakref.WeakKeyDictionary[Any, Place]] = weakref.WeakKeyDictionary()
 
 
 def _reduce(db: Any, pickler: Any) -> Reduction | None:
     duckdb = importlib.import_module("duckdb")
+    instance = memory.instance_of(db) if pickler.table.is_for_save else None
+    if instance is not None:
+        return connect_to, (instance, *_state_of(db, instance))
     if _NEEDS.problem("duckdb"):
         return None
     try:
@@ -47,7 +72,7 @@ def _reduce(db: Any, pickler: Any) -> Reduction | None:
         _places.pop(db, None)
         return closed, ()
     except duckdb.ResourceInUseException:
-        raise Obstacle("it has rows that were not read yet. Read them first, as with `fetchall()`") from None
+        raise Obstacle(_UNREAD) from None
     (path, is_read_only), *attached = files
     if attached or not path:
         return None
@@ -56,17 +81,42 @@ def _reduce(db: Any, pickler: Any) -> Reduction | None:
     if job.folder is not None and id(db) not in loaded and pickler.table.reduce_live is None:
         return None  # a copy in the notebook would stop later jobs from opening the file for writing
     _check(db)
-    settings = tuple(each for each in db.sql(_SETTINGS).fetchall() if each not in _default_settings())
-    arguments = _places.setdefault(db, Place(path)).send(pickler), is_read_only, settings
+    arguments = _places.setdefault(db, Place(path)).send(pickler), is_read_only, _settings_of(db)
     return (connect, arguments) if is_read_only else live.reduction(db, Rebuild(connect, arguments))
 
 
-def _check(db: Any) -> None:
+def _state_of(db: Any, instance: memory.Instance) -> tuple[list[tuple[str]], Settings]:
+    """Return the statements that set a connection up, and its settings, or else those of its instance."""
+    if not _NEEDS.problem("duckdb"):
+        with contextlib.suppress(importlib.import_module("duckdb").Error):  # `_check_whole` names the loss
+            return db.sql(_SET_UP).fetchall(), _settings_of(db)
+    return instance.cursor.sql(_SET_UP).fetchall(), _settings_of(instance.cursor)
+
+
+def _settings_of(db: Any) -> Settings:
+    return tuple(each for each in db.sql(_SETTINGS).fetchall() if each not in _default_settings())
+
+
+def _check_whole(db: Any) -> None:
+    """Raise `Obstacle` if a connection to data in memory has more than a save has."""
+    duckdb = importlib.import_module("duckdb")
+    if memory.instance_of(db) is None:
+        return
+    if not _NEEDS.problem("duckdb"):
+        try:
+            _check(db, has_set_up=True)
+        except duckdb.Error as error:  # it is busy, or its transaction has failed
+            raise Obstacle(_UNREAD if type(error) is duckdb.ResourceInUseException else str(error)) from None
+    elif db is not duckdb.default_connection() or set_up.has_changed("duckdb"):
+        raise Obstacle("before DuckDB 2.0, the settings and temporary tables of a connection are not saved")
+
+
+def _check(db: Any, *, has_set_up: bool = False) -> None:
     first, second = (db.sql("select txid_current()").fetchall() for _ in range(2))
     if first == second:
         raise Obstacle("its connection has an open transaction. Call `commit()` after each change")
-    for (name,) in db.sql(_OF_CONNECTION).fetchall():
-        raise Obstacle(f"its connection has `{name}`, which is not in its file. Drop it after each use")
+    for (name,) in db.sql(_OF_CONNECTION, params={"has_set_up": has_set_up}).fetchall():
+        raise Obstacle(f"its connection has `{name}`, which is not in its database. Drop it after each use")
     for call in calls.calls_of(db):
         raise Obstacle(f"another connection would lack the effect of `{call.name}`")
 
@@ -77,17 +127,29 @@ def _default_settings() -> frozenset[tuple[str, str]]:
         return frozenset(db.sql(_SETTINGS).fetchall())
 
 
-def connect(path: SentPath, is_read_only: bool, settings: tuple[tuple[str, str], ...]) -> Any:
+def connect(path: SentPath, is_read_only: bool, settings: Settings) -> Any:
     """Return a new connection."""
     if live.is_trial.get() and not is_read_only:  # the running kernel still has the file's lock
         return importlib.import_module("duckdb").connect()
     place = Place.of(path)
     db = importlib.import_module("duckdb").connect(place.path, read_only=is_read_only)
+    _places[db] = place
+    return _configured(db, settings)
+
+
+def connect_to(instance: memory.Instance, statements: list[tuple[str]], settings: Settings) -> Any:
+    """Return a new connection to data in memory."""
+    db = instance.connect()
+    for (statement,) in statements:
+        db.execute(statement)
+    return _configured(db, settings)
+
+
+def _configured(db: Any, settings: Settings) -> Any:
     present = set(db.sql(_SETTINGS).fetchall())
     for name, value in settings:
         if value is not None and (name, value) not in present:
             db.execute(f"set {name} = ?", [value])
-    _places[db] = place
     return remember_loaded(db)
 
 
@@ -98,4 +160,4 @@ def closed() -> Any:
     return db
 
 
-CLIENTS.add("_duckdb:DuckDBPyConnection", Client(_reduce, _places.get))
+CLIENTS.add("_duckdb:DuckDBPyConnection", Client(_reduce, _places.get, check_whole=_check_whole))

@@ -1,20 +1,26 @@
-"""Name the tables of the default connection, which is in memory and needs no variable."""
+"""Save the default connection, which `duckdb.sql` uses and which needs no variable."""
 
-import sys
+from typing import Any
 
-from lakeshore.kernel.saving.features import UNSAVED
-
-_IN_MEMORY = """
-    select table_name from information_schema.tables
-    where table_catalog in (select database_name from duckdb_databases() where path is null)
-"""
+from lakeshore.cells.resume.aspects import Aspect
+from lakeshore.integrations import libraries
+from lakeshore.kernel.saving.features import DEFAULT_DATABASES
 
 
-def _tables() -> dict[str, str]:
-    # A cursor has its own results and transaction, so the user's stay as they are.
-    with sys.modules["duckdb"].cursor() as cursor:
-        names = cursor.execute(_IN_MEMORY).fetchall()
-    return {f"the DuckDB table {name}": "its database is in memory" for (name,) in names}
+class DuckDBConnection(Aspect):
+    """The default connection. It is pickled like any other."""
+
+    SUBJECT = "the database of `duckdb.sql`"
+
+    def objects(self) -> Any:
+        """Return the connection, or None if DuckDB has not been imported."""
+        duckdb = libraries.loaded("duckdb")
+        return duckdb and duckdb.default_connection()
+
+    def restore(self, objects: Any) -> None:
+        """Replace the connection. An undo may return to a moment before the import."""
+        if duckdb := libraries.loaded("duckdb"):
+            duckdb.set_default_connection(objects or duckdb.connect())
 
 
-UNSAVED.add("duckdb", _tables)
+DEFAULT_DATABASES.add("duckdb", DuckDBConnection)

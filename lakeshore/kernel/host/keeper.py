@@ -207,7 +207,7 @@ class Keeper:
         cell = self._ledger.running()
         has_cells = bool(self._ledger.unfinished())
         lost = recovery.unsaved(self._ledger, save)
-        text = recovery.account(self._ledger, life.earlier.cause, save)
+        text = recovery.account(self._ledger, life.earlier, save)
         text += recovery.refusal(objections)
         if cell is not None and (lost or objections or not life.continues):
             self._traffic.fail_cells(LOSS, text)
@@ -353,7 +353,7 @@ class Keeper:
             self._life.replace(0.0, after=Death(None))
             self._life.exit()
         elif self._life is not None:
-            self._life.replace(_LAST_SECONDS, after=Death(None))
+            self._life.replace(_LAST_SECONDS, after=Death(None, is_for_other_variables=True))
         self._traffic.fail_cells("KernelRestarted", "the kernel was restarted.")
         self._use_variables(variables)
         self._facts.loss = self._facts.unseen = None

@@ -9,7 +9,7 @@ from lakeshore import settings
 from lakeshore.agent.slurm import endings
 from lakeshore.kernel.host.ledger import Cell, Ledger
 from lakeshore.kernel.packets import Saving
-from lakeshore.kernel.saving.head import Save
+from lakeshore.kernel.saving.head import MADE_WITH, Save
 from lakeshore.text import timestamp
 from lakeshore.worker.children.crashes import MOST_CRASHES
 
@@ -29,6 +29,7 @@ class Death(NamedTuple):
     cause: str | None
     is_fatal: bool = False
     is_crash: bool = False
+    is_for_other_variables: bool = False
 
     @property
     def is_accident(self) -> bool:
@@ -86,9 +87,10 @@ def may_continue(cell: Cell, death: Death) -> bool:
     return not (death.is_fatal or cell.is_interrupted) and cell.stalls < 2 and cell.deaths <= MOST_CRASHES
 
 
-def account(ledger: Ledger, cause: str | None, save: Save | None) -> str:
+def account(ledger: Ledger, death: Death, save: Save | None) -> str:
     """Describe the variables after a recovery, and all that is missing."""
-    text = f"{cause or 'the kernel had been stopped'}. "
+    orderly = "has started a new process" if death.is_for_other_variables else "had been stopped"
+    text = f"{death.cause or 'the kernel ' + orderly}. "
     if save is None:
         text += "No variables could be restored."
     else:
@@ -102,6 +104,8 @@ def account(ledger: Ledger, cause: str | None, save: Save | None) -> str:
         text += _listed(
             "These could not be restored", [f"{name}: {why}" for name, why in save.missing.items()]
         )
+        if any(MADE_WITH in why for why in save.missing.values()):
+            text += "\nCheck a statement before you run it again, since it may overwrite a file."
     cells = [f"[{cell.count}] {cell.title}" for cell in unsaved(ledger, save)]
     if len(cells) > _LISTED:
         cells[_LISTED:] = ["and all later cells"]

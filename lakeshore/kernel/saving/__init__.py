@@ -13,6 +13,7 @@ A save runs in the kernel's main thread, in short steps. A forked child could no
 `store`          The files: a `head`, an `index` and `pieces`. `history` chooses those that stay.
 `process_state`  The environment and the imports. `shell_state` is IPython's own state.
 `background`     The threads and widgets, which no save has. `programs` and `scratch` find the rest.
+`assignments`    The statement that has made each variable, which the note on a lost one quotes.
 `versions`       The packages with which a save was made.
 `kept`           Keeps a save that did not load whole. `unloaded` carries the failed variables forward.
 ===============  ====================================================================================

@@ -35,7 +35,7 @@ from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving import background, programs
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import chosen_interval
-from lakeshore.kernel.saving.features import GRADIENT_MODES
+from lakeshore.kernel.saving.features import DEFAULT_DATABASES, GRADIENT_MODES
 from lakeshore.kernel.saving.head import CHECKPOINT, SUFFIX, Save, heads
 from lakeshore.kernel.saving.image import Image, Losses, facts_of, subject_of
 from lakeshore.kernel.saving.index import Damaged, index_of
@@ -150,6 +150,7 @@ class CellSession(Session):
         chosen: dict[type, aspects.Aspect] = {type(each): each for each in image.aspects}
         chosen[FileContents] = KernelFiles(self, runner.folder)
         kinds = [kind for kind in all_aspects() if kind not in (Surroundings, FileRecords)]
+        kinds += DEFAULT_DATABASES.declared()
         self._use([image.shell_state, *(chosen.get(kind) or kind(self) for kind in kinds)], source.file)
 
     @contextlib.contextmanager
@@ -214,7 +215,7 @@ class CellSession(Session):
                 raise CannotResume(f"{subject} could not be restored ({why})")
         for subject, why in losses.others.items():
             raise CannotResume(f"{subject} could not be restored ({why})")
-        for subject, why in losses.missing().items():
+        for subject, why in self._image.missing(losses).items():
             self.note(f"{subject} could not be restored: {why}")
         self.flow.resume(position.activations(at.frames, values, self.namespace))
         self._image.moment = index_of(head).moment
@@ -397,7 +398,7 @@ class CellSession(Session):
 def _is_needed(name: str, needed: set[str]) -> bool:
     if Kind.VARIABLE.includes(name) or name.startswith(RESULT):
         return label_of(name) in needed
-    return True
+    return all(kind.__name__ != label_of(name) for kind in DEFAULT_DATABASES.declared())
 
 
 def _refuse(losses: Losses, needed: set[str], at: position.Position) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells.pickling.table import Table
+from lakeshore.cells.resume.aspects import Aspect
 from lakeshore.integrations.features import Feature
 
 
@@ -29,5 +30,5 @@ SINGLETONS: Final = Feature[bool]("saving")
 """The classes of immutable objects that unrelated values share."""
 DISPLAY_CLASSES: Final = Feature[Callable[[], type]]("saving")
 """Returns a class whose display methods its library replaces. A save has those of only the first class."""
-UNSAVED: Final = Feature[Callable[[], dict[str, str]]]("saving")
-"""Returns the entries of `Save.missing` for the data that a library holds outside of all variables."""
+DEFAULT_DATABASES: Final = Feature[type[Aspect]]("saving")
+"""The data that a library holds outside of all variables. If it cannot be saved, a cell still resumes."""

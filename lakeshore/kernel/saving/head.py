@@ -16,6 +16,8 @@ from lakeshore.planes.blobs import sync
 SUFFIX: Final = ".save"
 CHECKPOINT: Final = ".checkpoint"
 """The suffix of a head that has the state of a training call, but no variables."""
+MADE_WITH: Final = "made it with"
+"""In a reason of `Save.missing`, this precedes the statement that has assigned the variable."""
 
 
 class Save(NamedTuple):

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays, module_state
+from lakeshore.cells.clients import kinds
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling import passes, set_order
@@ -39,7 +40,8 @@ from lakeshore.cells.shell import apply_settings, read_settings
 from lakeshore.kernel.moving.arrival import with_own_paths
 from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_workers
 from lakeshore.kernel.saving import background, kept, programs, scratch, unloaded, versions
-from lakeshore.kernel.saving.features import UNSAVED
+from lakeshore.kernel.saving.assignments import Assignments
+from lakeshore.kernel.saving.features import DEFAULT_DATABASES
 from lakeshore.kernel.saving.head import heads
 from lakeshore.kernel.saving.index import Damaged, Moment
 from lakeshore.kernel.saving.leftovers import Leftovers
@@ -63,7 +65,13 @@ _SET_UP_AGAIN: Final = "it is in the library's own state, so run its statement a
 @functools.cache
 def _lasting() -> Mapping[type[Aspect], str]:
     """Return the aspects that are not about one cell, with what messages call them."""
-    return {**lasting_aspects(), DefaultPlane: "the choice of a plane", AutoMode: "%lakeshore auto"}
+    databases = {kind: str(kind.SUBJECT) for kind in DEFAULT_DATABASES.declared()}
+    return {
+        **lasting_aspects(),
+        **databases,
+        DefaultPlane: "the choice of a plane",
+        AutoMode: "%lakeshore auto",
+    }
 
 
 class Facts(NamedTuple):
@@ -75,6 +83,7 @@ class Facts(NamedTuple):
     aspects: dict[str, Any]
     position: Any
     versions: Mapping[str, str] = {}
+    assignments: Mapping[str, str] = {}
 
 
 @dataclass(slots=True)
@@ -152,6 +161,7 @@ class Image:
         session = cast("Session", self)
         self.shell_state = ShellState(session, shell, self.secrets)
         self.process = ProcessState(self.secrets, self.shell_state.sources)
+        self.assignments = Assignments(self.namespace, self.shell_state.sources)
         self.aspects = [self.shell_state, *(kind(session) for kind in _lasting())]
         self.activity = next(each for each in self.aspects if isinstance(each, Activity))
         self._reducers: list[Any] = [MemoryMaps(0), Attributes(session), Leftovers(session)]
@@ -214,6 +224,8 @@ class Image:
                 losses.parts[name] = f"{min(probe.left_behind)} cannot be pickled"
             try:
                 check_pickles(packer.objects_of(name) if Kind.VARIABLE.includes(name) else ())
+                for client, kind in kinds.with_kinds(packer.clients_in(name)):
+                    kind.check_whole(client)
             except Obstacle as obstacle:
                 losses.parts[name] = str(obstacle)
         variables = filter(Kind.VARIABLE.includes, packer.probes)
@@ -225,10 +237,7 @@ class Image:
         losses.others |= self.running()
         cells = self._shell.history_manager.input_hist_raw
         losses.others |= scratch.files(self.store.folder, packer.originals.values(), cells)
-        losses.others |= dict.fromkeys(sorted(set_up.omissions.keys() - set_up.missing), _SET_UP_AGAIN)
-        for unsaved in UNSAVED.active():
-            with losses.noting("the data in a library"):
-                losses.others |= unsaved()
+        losses.others |= dict.fromkeys(set_up.unsaved(), _SET_UP_AGAIN)
         losses.others |= lost_workers()
         if background.has_widget_callbacks():
             losses.others["the widgets"] = "they work again when you run their cells"
@@ -250,7 +259,9 @@ class Image:
         """Write the content of a save, and return the name of its index. This may add to its losses."""
         check_gpu()  # another thread may have broken it meanwhile
         process = self.process.read()
-        facts = Facts(_FORMAT, sys.version_info[:2], process, {}, position, versions.read(process["modules"]))
+        packages = versions.read(process["modules"])
+        sentences = {name: self.secrets.redacted(each) for name, each in self.assignments.sentences.items()}
+        facts = Facts(_FORMAT, sys.version_info[:2], process, {}, position, packages, sentences)
         for aspect in aspects:
             with packed.losses.noting(name_of(aspect)):
                 facts.aspects[name_of(aspect)] = aspect.facts()
@@ -271,8 +282,11 @@ class Image:
         return index_name
 
     def missing(self, losses: Losses) -> dict[str, str]:
-        """Return `Save.missing`. An object's own error may quote a secret."""
-        return {name: self.secrets.redacted(why) for name, why in losses.missing().items()}
+        """Return `Save.missing`, with the statements of variables. An object's error may quote a secret."""
+        missing = losses.missing()
+        for name in missing.keys() & self.assignments.sentences.keys():
+            missing[name] = missing[name].removesuffix(".") + self.assignments.sentences[name]
+        return {name: self.secrets.redacted(why) for name, why in missing.items()}
 
     def load(self, parcel: Parcel, aspects: Sequence[Aspect]) -> tuple[dict[str, Any], Losses]:
         """Restore the state in a parcel as far as possible. Return its values, and what has failed."""
@@ -297,6 +311,7 @@ class Image:
                     values[name] = value
                 elif not name.startswith(RESULT):
                     losses.values[name] = _reason(error)
+        self.assignments.restore(facts.assignments, facts.assignments)
         self.shell_state.restore_results(values)
         apply_settings(self._shell, values)  # the workers of a data loader inherit them
         for aspect in reversed(aspects):

@@ -29,6 +29,7 @@ from lakeshore.cells.resume.tracebacks import without_wrappers
 from lakeshore.cells.set_up.recorder import recording
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.process.library_imports import imports_libraries, with_few_collections
+from lakeshore.kernel.saving.assignments import Assignments
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import Budget, chosen_interval
 from lakeshore.kernel.saving.cell_session import CellRunner, CellSession, Source
@@ -96,7 +97,7 @@ class Saver:
         for aspect in self._image.aspects:
             self._watches.enter_context(aspect.watching())
         # These are no `Patches`, since unloading the extension would remove those together with its own.
-        shell.run_code = functools.partial(_run_code, shell.run_code)
+        shell.run_code = functools.partial(_run_code, shell.run_code, self._image.assignments)
         shell.compile.cache = functools.partial(self._cache, shell.compile.cache)
         shell.transform_ast = functools.partial(self._transform, shell.transform_ast)
         shell._get_exc_info = functools.partial(without_wrappers, shell._get_exc_info)
@@ -131,7 +132,7 @@ class Saver:
         losses.values |= dict.fromkeys(damaged, "its file is damaged")
         self._image.moment = index_of(head).moment
         self._number = self._saved_number = head.save.cell
-        return head.save._replace(missing=head.save.missing | losses.missing())
+        return head.save._replace(missing=head.save.missing | self._image.missing(losses))
 
     def try_to_load(self) -> dict[str, str]:
         """Load the newest save as a test, and return what does not come back as it was."""
@@ -320,11 +321,13 @@ def _ignore(*_: object) -> None:
     pass
 
 
-def _run_code(run_code: Callable[..., Any], code_obj: CodeType, *args: Any, **kwargs: Any) -> Any:
+def _run_code(
+    run_code: Callable[..., Any], assignments: Assignments, code_obj: CodeType, *args: Any, **kwargs: Any
+) -> Any:
     """Record the user's new modules before a statement can change them."""
     is_import = False
     with tolerating("record the imported modules"):
         module_origins.record_new()
         is_import = imports_libraries(code_obj)
-    statement = run_code(code_obj, *args, **kwargs)
+    statement = assignments.recording(code_obj, run_code(code_obj, *args, **kwargs))
     return with_few_collections(statement) if is_import else statement

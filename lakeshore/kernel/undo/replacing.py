@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import gc
 from collections.abc import Iterator
 from typing import Any
@@ -19,7 +20,7 @@ from lakeshore.cells.resume.variables import name_of
 from lakeshore.cells.shell import apply_settings
 from lakeshore.kernel.saving.attempt import Interrupts, keeping_random_states, silenced, transient_pass
 from lakeshore.kernel.saving.head import Head
-from lakeshore.kernel.saving.image import FACTS, GRAPH, PART, Image, Losses, facts_of
+from lakeshore.kernel.saving.image import FACTS, GRAPH, PART, Facts, Image, Losses, facts_of, subject_of
 from lakeshore.kernel.saving.index import index_of
 from lakeshore.kernel.saving.shell_state import RESULT
 from lakeshore.kernel.saving.unloaded import UNLOADED
@@ -78,11 +79,12 @@ class Replacement:
 
     def losses(self) -> Iterator[str]:
         """Yield what `load` would lose for good, or put at risk."""
+        subjects = list(filter(None, map(subject_of, self._changed)))
         if self._present is None:
             yield "the present values: they could not be saved"
         else:
-            yield from _gaps_in(self._present, [*self.restored, *self.removed])
-        yield from _gaps_in(self._wanted, self.restored)
+            yield from _gaps_in(self._present, [*subjects, *self.removed])
+        yield from _gaps_in(self._wanted, subjects)
         if (self.restored or self.removed) and self._image.is_changing():
             yield "the work of a running thread or task: it would go on with the present objects"
         size_bytes = sum(value.record.size_bytes for value in self._changed.values())
@@ -112,7 +114,12 @@ class Replacement:
         for subject, why in self._image.missing(losses).items():
             self._image.note(f"{subject} could not be restored: {why}.")
         self.restored = [name for name in self.restored if name in values]
+        self._image.assignments.restore(self._facts.assignments, self.restored)
         return {}
+
+    @functools.cached_property
+    def _facts(self) -> Facts:
+        return facts_of(self._image.store.read(self._wanted, {FACTS})[0])
 
     def _delete(self, names: list[str]) -> None:
         for name in names:
@@ -128,11 +135,11 @@ class Replacement:
             stack.callback(module_state.put_back, name, module_state.values_of(name))
 
     def _unpack(self) -> tuple[dict[str, Any], Losses]:
-        parcel, damaged = self._image.store.read(self._wanted, {*self._changed, FACTS})
+        parcel, damaged = self._image.store.read(self._wanted, self._changed)
         table = Table(self._image.namespace)
         values = {}
         losses = Losses(dict.fromkeys(damaged, "its file is damaged"))
-        with live.resuming(), keeping_random_states(), self._keeping_edited_modules(parcel):
+        with live.resuming(), keeping_random_states(), self._keeping_edited_modules():
             for position, (record, parts) in enumerate(parcel.by_record()):
                 if record.name not in self._changed:
                     for place in range(record.n_objects):
@@ -147,10 +154,10 @@ class Replacement:
                     losses.values.setdefault(name, described(error))
         return values, losses
 
-    def _keeping_edited_modules(self, parcel: Parcel) -> contextlib.AbstractContextManager[None]:
+    def _keeping_edited_modules(self) -> contextlib.AbstractContextManager[None]:
         """Keep the globals of an earlier source from overwriting those of a module that was reloaded."""
         origins = module_origins.recorded_origins()
-        sources = facts_of(parcel).process["sources"].items()
+        sources = self._facts.process["sources"].items()
         edited = [name for name, (_, source) in sources if name in origins and origins[name].source != source]
         for name in edited:
             self._image.note(
@@ -178,9 +185,9 @@ def _layout(record: Record) -> Record:
     return record._replace(sizes=record.sizes[:1])
 
 
-def _gaps_in(head: Head, variables: list[str]) -> Iterator[str]:
-    """Yield what a save lacks of some variables."""
+def _gaps_in(head: Head, subjects: list[str]) -> Iterator[str]:
+    """Yield what a save lacks of some values."""
     for subject, why in head.save.missing.items():
         names = subject.removeprefix(PART).removeprefix(GRAPH).split(", ")
-        if not set(names).isdisjoint(variables):
+        if not set(names).isdisjoint(subjects):
             yield f"{subject}: {why}"

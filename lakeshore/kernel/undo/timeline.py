@@ -22,7 +22,9 @@ from lakeshore.kernel.undo.replacing import Replacement
 from lakeshore.text import first_line, some
 from lakeshore.tracking import accesses
 
-_WITHOUT_EFFECT: Final = re.compile(r"|#.*|%load_ext\s+lakeshore|%lakeshore\s+(undo|kernel|help)\b.*")
+_WITHOUT_EFFECT: Final = re.compile(
+    r"|#.*|%load_ext\s+lakeshore|%lakeshore\s+(un\w*|kernel|help|history|restore)\b.*"
+)
 _HISTORY: Final = (
     "`%lakeshore kernel history` lists the kept states, and `%lakeshore kernel restore N` loads one."
 )

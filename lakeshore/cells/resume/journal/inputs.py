@@ -38,7 +38,8 @@ from lakeshore.cells.updates import set_items
 from lakeshore.functions.capture import type_name
 from lakeshore.functions.uses import module_of
 from lakeshore.integrations import libraries
-from lakeshore.integrations.registry import package_of
+from lakeshore.integrations.base import Trait
+from lakeshore.integrations.registry import has_trait, package_of
 
 TOO_SLOW: Final = "recording them would have taken more than 5 % of the time"
 _BYTES_A_SECOND: Final = 1e9
@@ -266,6 +267,9 @@ class Inputs:
             self._follow(code, found)
             modules.update(each.module for each in imports.all_imports(code))
         found.packages = {package_of(name) for name in (*modules, *probe.used, module_of(value))}
+        for package in found.packages:
+            if has_trait(package, Trait.HAS_DEFAULT_DATABASE):
+                raise NotKept(f"they may change the database of {package}")
         found.identifiers = {name for code in probe.all_codes for name in bytecode.identifiers(code)}
         for name in sorted(modules):
             if is_own(sys.modules.get(name)):

@@ -1,0 +1,61 @@
+"""`Assignments`: the statement that has made each variable, with which a user can make a lost one again."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Awaitable, Iterable, Mapping
+from types import CodeType
+from typing import Any, Final
+
+from lakeshore.analysis import syntax
+from lakeshore.cells.request import CellSource
+from lakeshore.kernel.saving.head import MADE_WITH
+from lakeshore.patching import tolerating
+
+_MOST_CHARACTERS: Final = 1000
+
+
+class Assignments:
+    """Compares the namespace around each statement, so that a failed or skipped assignment does not count.
+
+    Attributes
+    ----------
+    sentences : dict
+        For the name of each variable, a sentence that quotes its statement.
+    """
+
+    def __init__(self, namespace: dict[str, Any], cells: Mapping[str, CellSource]) -> None:
+        self.sentences: dict[str, str] = {}
+        self._namespace = namespace
+        self._cells = cells
+        self._before: dict[str, int] = {}
+
+    def _ids(self) -> dict[str, int]:
+        """Identify the values without keeping them alive."""
+        return {name: id(value) for name, value in self._namespace.copy().items()}
+
+    async def recording(self, code: CodeType, statement: Awaitable[Any]) -> Any:
+        """Run a statement that was compiled to `code`."""
+        self._before = self._ids()
+        try:
+            return await statement
+        finally:
+            with tolerating("record the assignments of a statement"):
+                assigned = dict(self._ids().items() - self._before.items())
+                self.sentences |= dict.fromkeys(assigned, self._sentence_for(code) if assigned else "")
+
+    def _sentence_for(self, code: CodeType) -> str:
+        cell = self._cells.get(code.co_filename)
+        trees = syntax.statements_of(code)
+        if cell is None or not trees:
+            return ""
+        text = syntax.source_of(trees[-1], cell.text.splitlines(keepends=True))
+        if len(text) > _MOST_CHARACTERS:
+            return f". Cell [{cell.number}] {MADE_WITH} its statement at line {trees[-1].lineno}"
+        quoted = ":\n" + textwrap.indent(text, 6 * " ") if "\n" in text else f" `{text}`"
+        return f". Cell [{cell.number}] {MADE_WITH}{quoted}"
+
+    def restore(self, saved: Mapping[str, str], names: Iterable[str]) -> None:
+        """Take the sentences of loaded variables from their save, instead of from the running statement."""
+        self.sentences |= {name: saved.get(name, "") for name in names}
+        self._before = self._ids()

@@ -1,0 +1,170 @@
+"""Databases in memory are saved by their content, and a lost variable is named with its statement."""
+
+import pytest
+
+SQLITE = """
+import sqlite3
+db = sqlite3.connect(':memory:', detect_types=sqlite3.PARSE_COLNAMES)
+db.executescript('''
+    pragma page_size = 1024; pragma foreign_keys = on;
+    create table city (id integer primary key, name text);
+    create table trip (city references city);
+    create view names as select shout(name) as name from city;
+    insert into city values (1, 'Oslo');
+''')
+db.create_function('shout', 1, lambda text: text.upper())
+db.row_factory = sqlite3.Row
+cursor, store, empty = db.cursor(), {'db': db}, sqlite3.connect('')
+"""
+DUCKDB = """
+import duckdb
+db, other = duckdb.connect(), duckdb.connect()
+db.execute('''
+    create type mood as enum ('calm', 'wild'); create sequence ids; create schema "odd "" one";
+    create table sea (id int primary key default nextval('ids'), mood mood, depth double, span interval);
+    insert into sea (mood, depth, span) values ('calm', 0, '30 days');
+    create view calm as from sea where mood = 'calm'; create macro twice(x) as 2 * x;
+    create table "odd "" one"."it's" as select 7 as "$ {}";
+    attach ':memory:' as more; create table more.t as from range(3);
+    set integer_division = true; set variable note = 'it''s';
+''')
+cursor = db.cursor()
+duckdb.sql("create schema trips; use trips; create table stop as from range(5)")
+duckdb.sql("set default_order = 'desc'")
+"""
+
+
+def recovered(nb):
+    """Kill the kernel, and return what the next cell says about its losses."""
+    nb.kill()
+    return nb.run("pass").text.partition("\n")[2]
+
+
+def undone(nb, cell):
+    """Run a cell, and return what its undo says."""
+    nb.wait_until_saved()
+    nb.ok(cell)
+    seen = nb.run("%lakeshore undo")
+    assert seen.status == "ok", seen.text
+    return seen.text
+
+
+@pytest.mark.quick
+def test_sqlite_keeps_its_rows_and_its_set_up(notebook):
+    nb = notebook()
+    nb.ok(SQLITE)
+    assert recovered(nb) == ""
+    assert (
+        nb.ok("cursor.execute('select * from names').fetchall()[0][0], store['db'] is db") == "('OSLO', True)"
+    )
+    assert nb.run("db.execute('insert into trip values (9)')").error == "IntegrityError"
+    nb.ok("db.rollback()\nempty.execute('create table t (x)');")
+
+    undone(nb, "db.executescript('drop view names; delete from city');")
+    assert (
+        nb.ok("db.execute('select * from names').fetchone()['name'], cursor.connection is db")
+        == "('OSLO', True)"
+    )
+    assert "Restored" not in undone(nb, "n = len(db.execute('select * from city').fetchall())")
+
+    nb.ok(
+        """db.execute("insert into city values (2, 'Bern')");""", "empty.execute('create temp table s (x)');"
+    )
+    text = recovered(nb)
+    assert "a part of db: its uncommitted changes are saved" in text
+    assert "a part of empty: its connection has the temporary table `s`" in text
+    assert nb.ok("db.execute('commit')\ndb.execute('select count(*) from city').fetchone()[0]") == "2"
+
+
+def test_duckdb_keeps_its_data_and_its_set_up(notebook):
+    pytest.importorskip("duckdb")
+    nb = notebook()
+    nb.ok(DUCKDB)
+    assert recovered(nb) == ""
+    nb.ok("cursor.execute(\"insert into sea (mood) values ('calm')\").close()")
+    for query, rows in {
+        """db.sql("select twice(id), 7 / 2, getvariable('note') from calm")""": [
+            (2, 3, "it's"),
+            (4, 3, "it's"),
+        ],
+        """db.sql('select count(*), max("$ {}") from more.t, "odd "" one"."it\\'s"')""": [(3, 7)],
+        "other.sql('show all tables')": [],
+        "duckdb.sql('from stop order by 1 limit 2')": [(4,), (3,)],
+    }.items():
+        assert nb.ok(f"{query}.fetchall()") == str(rows)
+
+    assert "Restored" not in undone(nb, "n = db.sql('select count(*) from sea').fetchall()")
+    look = "db.sql('select depth::text, span::text, twice(1) from sea').fetchall()"
+    look += ", duckdb.sql('from stop').shape"
+    before = nb.ok(look)
+    for change in (
+        "db.sql(\"update sea set depth = '-0.0' where id = 1\")",
+        "db.sql(\"update sea set span = '1 month' where id = 1\")",
+        "db.sql('create or replace macro twice(x) as 3 * x')",
+        "duckdb.sql('drop table stop')",
+    ):
+        undone(nb, change)
+        assert nb.ok(look) == before
+
+    nb.ok(
+        "db.execute('create temp table draft as select 1')",
+        "other.execute('create table t as select 1; from t')",
+        "named = duckdb.connect(':memory:named')\nnamed.execute('create table t as select 2')",
+        "duckdb.sql(\"attach 'file.duckdb'; use file\")",
+    )
+    text = recovered(nb)
+    for loss in ("`draft`", "other: it has rows", ":memory:named", "`duckdb.sql`: its connection has `file`"):
+        assert loss in text
+    tables = "[each.sql('from t').fetchall() for each in (other, named)], duckdb.sql('from trips.stop').shape"
+    assert nb.ok(tables) == "([[(1,)], [(2,)]], (5, 1))"
+
+
+@pytest.mark.parametrize("every", ["0", "1h"])
+def test_a_resumed_cell_inserts_each_row_once(notebook, every):
+    pytest.importorskip("duckdb")
+    nb = notebook()
+    nb.ok(
+        f"%env LAKESHORE_SNAPSHOT_EVERY={every}",
+        "import duckdb, os, sqlite3, time\n"
+        "db = sqlite3.connect(':memory:', isolation_level=None)\n"
+        "for each in (duckdb, db): each.execute('create table t (n int)')\n"
+        "def add(n):\n"
+        "    duckdb.sql(f'from range({n}, {n + 1})').insert_into('t')\n"
+        "    time.sleep(0.3)\n"
+        "    if n == 5 and not os.path.exists('crashed'):\n"
+        "        os.mkdir('crashed')\n"
+        "        os.kill(os.getpid(), 9)\n"
+        "    return n",
+    )
+    nb.wait_until_saved()
+    cell = "added = list(map(add, range(7)))"
+    if every == "0":
+        cell = "for n in range(7):\n    db.execute('insert into t values (?)', [n])\n    add(n)"
+    nb.ok(cell)
+    rows = str([(n,) for n in range(7)])
+    assert nb.ok("duckdb.sql('from t').fetchall()") == rows
+    assert every != "0" or nb.ok("db.execute('select * from t').fetchall()") == rows
+
+
+def test_a_lost_variable_is_named_with_the_statement_that_made_it(notebook, folder):
+    nb = notebook()
+    nb.ok(
+        "import socket\nclass Unloadable:\n    def __reduce__(self): return int, ('x',)\n"
+        "def connect():\n    global inner\n    inner = socket.socket()\n"
+        "    print(end='x', file=open('ran', 'a'))",
+        "n = 1; first = socket.socket(); n = 2\nconnect()\n"
+        "long = [\n    socket.socket(),\n]\nbroken = Unloadable()",
+        "late = [1]",
+    )
+    undone(nb, "late = [2]")
+    nb.ok("late.append(socket.socket())")
+    assert nb.run("if n == 0: first = None\n1 / 0\nfirst = socket.socket(socket.AF_UNIX)").error
+    text = recovered(nb)
+    lines = {line.split(":")[0].strip(): line for line in text.splitlines()}
+    assert lines["first"].endswith("Cell [2] made it with `first = socket.socket()`")
+    assert lines["inner"].endswith("`connect()`")
+    assert lines["broken"].endswith("`broken = Unloadable()`")
+    assert lines["late"].endswith("Cell [3] made it with `late = [1]`")
+    assert "long = [\n          socket.socket(),\n      ]" in text
+    assert (folder / "ran").read_text() == "x"
+    assert "`broken = Unloadable()`" in recovered(nb)
