@@ -1,6 +1,12 @@
 """Databases in memory are saved by their content, and a lost variable is named with its statement."""
 
+import pickle
+import tempfile
+
 import pytest
+
+from lakeshore.cells.pickling import passes
+from lakeshore.integrations.duckdb import memory
 
 SQLITE = """
 import sqlite3
@@ -117,6 +123,25 @@ def test_duckdb_keeps_its_data_and_its_set_up(notebook):
         assert loss in text
     tables = "[each.sql('from t').fetchall() for each in (other, named)], duckdb.sql('from trips.stop').shape"
     assert nb.ok(tables) == "([[(1,)], [(2,)]], (5, 1))"
+
+
+def test_the_copy_of_a_large_database_gives_way_and_leaves_nothing_behind(tmp_path, monkeypatch):
+    db = pytest.importorskip("duckdb").connect()
+    db.execute("create table t as select range::text from range(3e6::int)")
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+
+    def step(_):
+        if any(tmp_path.iterdir()):
+            raise KeyboardInterrupt
+
+    with passes.one_pass():
+        passes.current().on_step = step
+        with pytest.raises(KeyboardInterrupt):
+            pickle.dumps(memory.instance_of(db), 5)
+    assert db.sql("show databases").fetchall() == [("memory",)]
+    assert not any(tmp_path.iterdir())
+    copy = pickle.loads(pickle.dumps(memory.instance_of(db), 5)).connect()
+    assert copy.sql("from t").shape == (3_000_000, 1)
 
 
 @pytest.mark.parametrize("every", ["0", "1h"])

@@ -13,11 +13,13 @@ import pickle
 import tempfile
 import weakref
 from collections.abc import Iterator
+from concurrent import futures
 from pathlib import Path
 from typing import Any, Final
 
 from lakeshore.cells.pickling import passes
 
+_POLL_SECONDS: Final = 0.005
 _OURS: Final = "lakeshore_copy"
 _IN_MEMORY: Final = "select database_name from duckdb_databases() where not internal and path is null"
 _CATALOGS: Final = """
@@ -59,10 +61,9 @@ class Instance:
         return db
 
     def __reduce__(self) -> tuple[Any, ...]:
-        names = [name for (name,) in self.cursor.execute(_IN_MEMORY).fetchall()]
         refreshed = (passes.current() or passes.Pass()).refreshed
         if id(self) not in refreshed:
-            self._copies = {name: self._up_to_date(name) for name in names}
+            self._copies = {name: self._up_to_date(name) for (name,) in self._in_steps(_IN_MEMORY)}
             refreshed[id(self)] = self
         return load, ({name: pickle.PickleBuffer(file) for name, (_, file) in self._copies.items()},)
 
@@ -71,7 +72,19 @@ class Instance:
         catalogs = self.cursor.execute(_CATALOGS).fetchall()
         queries = [(f"from {each}() where database_name = ?", [name]) for (each,) in catalogs]
         queries += self.cursor.execute(_CHECKSUMS, [name]).fetchall()
-        return [self.cursor.execute(*query).fetchall() for query in queries]
+        return [self._in_steps(*query) for query in queries]
+
+    def _in_steps(self, *query: Any) -> Any:
+        """Run a query that may be long in a thread, so that the save can give way to a cell."""
+        with futures.ThreadPoolExecutor(1) as thread:
+            rows = thread.submit(lambda: self.cursor.execute(*query).fetchall())
+            try:
+                while not futures.wait([rows], _POLL_SECONDS).done:
+                    passes.step()
+            finally:
+                while not futures.wait([rows], _POLL_SECONDS).done:
+                    self.cursor.interrupt()
+        return rows.result()
 
     def _up_to_date(self, name: str) -> tuple[list[Any], mmap.mmap]:
         checksums = self._checksums(name)
@@ -92,7 +105,7 @@ class Instance:
             if data is not None:
                 path.write_bytes(data)
             with _attached(self.cursor, str(path)):
-                self.cursor.execute(f"copy from database {source} to {target}")
+                self._in_steps(f"copy from database {source} to {target}")
             with path.open("rb") as file:
                 return mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import copy
 import pickle
+import sys
 from typing import Any, Final
 
 from lakeshore.cells import arrays
@@ -37,11 +38,12 @@ def _reduce_table(obj: Any, table: Table, copies: dict[Any, Any]) -> Any:
     _, twin = copies[id(obj)]
     reduced = twin.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
     is_usual = state_of(reduced).get("_mgr") is twin._mgr  # a subclass may have a pickle of its own
+    copies_on_write = not sys.modules["pandas"].__version__.startswith("2.")
     for block, original in zip(twin._mgr.blocks, obj._mgr.blocks, strict=True):
         for array in _arrays_in(block.values) or ():
             # An undo of `df.head()` should not have to load the whole table.
             is_excerpt = array.nbytes < LARGE <= getattr(array.base, "nbytes", 0)
-            if not is_usual or (is_excerpt and original.refs.has_reference()):
+            if not is_usual or (is_excerpt and copies_on_write and original.refs.has_reference()):
                 table.unshared[id(array)] = array
     manager = Call(with_references, (twin._mgr, [block.refs for block in obj._mgr.blocks]))
     # All tables have the same list of metadata, through which each one's pickle would depend on the first.
