@@ -282,7 +282,8 @@ def test_files_beside_it_travel_to_other_machines(open_plane, make, tmp_path, ho
 
 SLOW = (
     "import os, time\nprint('kernel', os.getpid())",
-    "try:\n    time.sleep(1000)\nexcept KeyboardInterrupt:\n    open('stopped', 'w').close()\n    raise",
+    "try:\n    os.mkdir(f'sleeping-{os.getpid()}')\n    time.sleep(1000)\n"
+    "except KeyboardInterrupt:\n    open('stopped', 'w').close()\n    raise",
 )
 
 
@@ -321,6 +322,7 @@ def test_no_kernel_outlives_its_job(isolation, make, home):
     assert printed(read_notebook(q.plane, job)).startswith("kernel")
     with daemon(isolation) as worker:  # it runs again
         second = wait_until(lambda: (pid := kernel_of(q, job)) != kernel and pid, timeout=60)
+        wait_until(lambda: os.path.exists(f"sleeping-{second}"), timeout=60)
         q.cancel(job)
         wait_until(lambda: not exists(second))
         assert os.path.exists("stopped")  # it was interrupted first
