@@ -10,8 +10,9 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Callable, Iterator
+from contextvars import ContextVar
 from types import FunctionType, MethodDescriptorType, MethodType
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
@@ -173,3 +174,17 @@ def keep_pickle_name(obj: T) -> T:
         if isinstance(member, (FunctionType, type)):
             member.__module__ = "lakeshore.worker.patches"
     return obj
+
+
+class Assigned(Generic[T]):
+    """Gives a context variable a value within a block."""
+
+    def __init__(self, variable: ContextVar[T], value: T) -> None:
+        self._variable = variable
+        self._value = value
+
+    def __enter__(self) -> None:
+        self._token = self._variable.set(self._value)
+
+    def __exit__(self, *error: object) -> None:
+        self._variable.reset(self._token)

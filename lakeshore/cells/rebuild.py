@@ -10,12 +10,13 @@ import os
 import pickle
 import threading
 import weakref
-from collections.abc import Container, Iterator
+from collections.abc import Container
 from contextvars import ContextVar
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from lakeshore.cells.settings.base import loaded_functions
+from lakeshore.patching import Assigned
 from lakeshore.shipping.moved_paths import moved
 
 FUNCTION_ATTRIBUTES = ("__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")
@@ -57,14 +58,9 @@ def is_moved(sent: object, own: object) -> bool:
     return own.startswith(os.sep) and os.path.relpath(sent, move.old) == os.path.relpath(own, move.new)
 
 
-@contextlib.contextmanager
-def keeping_modules(names: Container[str] | None = None) -> Iterator[None]:
+def keeping_modules(names: Container[str] | None = None) -> contextlib.AbstractContextManager[None]:
     """Prevent pickles that are loaded in the block from changing the globals of these modules, or of any."""
-    token = _kept_modules.set(names)
-    try:
-        yield
-    finally:
-        _kept_modules.reset(token)
+    return Assigned(_kept_modules, names)
 
 
 def is_kept(module: ModuleType) -> bool:

@@ -14,6 +14,7 @@ from lakeshore.functions import capture, exceptions
 from lakeshore.functions.pooled import EXCEPTION, PICKLED_EXCEPTION
 from lakeshore.functions.results import own_names
 from lakeshore.functions.source import inner_function
+from lakeshore.patching import Assigned
 from lakeshore.queues.sync import SyncQueue
 
 
@@ -67,18 +68,9 @@ class Sent(Mapping[str, type]):
         return len(self._classes)
 
 
-@contextlib.contextmanager
-def _loading(sent: Sent) -> Iterator[None]:
-    token = own_names.set(sent)
-    try:
-        yield
-    finally:
-        own_names.reset(token)
-
-
 def result(queue: SyncQueue, id: str, sent: Sent) -> Any:
     """Return the result of a finished job. Raises the same errors as `SyncQueue.result`."""
-    with _loading(sent):
+    with Assigned(own_names, sent):
         value = queue.result(id, timeout=0)
         if sent.is_streamed:
             return list(queue.stream(id))
@@ -95,7 +87,7 @@ def exception(queue: SyncQueue, id: str, failure: InvocationFailed, sent: Sent) 
     """Return the exception that a job raised, chained to `failure`, or `failure` if it cannot be rebuilt."""
     last = error = None
     # The stream loads a pickle only if the plane is trusted.
-    with _loading(sent), contextlib.suppress(Exception):  # the failure's text is the fallback
+    with Assigned(own_names, sent), contextlib.suppress(Exception):  # the failure's text is the fallback
         for value in yielded(queue, id):
             last = value
         if type(last) is dict and (row := queue.status(id)) and last[EXCEPTION][0] == row["fence"]:

@@ -9,6 +9,7 @@ from typing import Any, Final
 from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.functions.pickler import loads
 from lakeshore.locks import Lock
+from lakeshore.patching import Assigned
 
 SEARCHES: Final = 4
 """The number of searches for which a worker caches the shared values."""
@@ -21,11 +22,8 @@ _lock = Lock()
 
 def load_batch(data: bytes, search: str, fetch: Callable[[str], Any]) -> Any:
     """Unpickle a batch. `fetch` returns the result of a job."""
-    token = _fetch.set((search, fetch))
-    try:
+    with Assigned(_fetch, (search, fetch)):
         return loads(data)
-    finally:
-        _fetch.reset(token)
 
 
 class _Writable:

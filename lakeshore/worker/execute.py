@@ -40,6 +40,7 @@ from lakeshore.keys import join, strings
 from lakeshore.locks import Lock
 from lakeshore.metrics.logged import Logger
 from lakeshore.metrics.numbers import numbers_in
+from lakeshore.patching import Assigned
 from lakeshore.planes.content.store import StorageError
 from lakeshore.planes.contract import RESULT_SUFFIX, Claimed
 from lakeshore.queues.notice import KIND as NOTICE
@@ -486,11 +487,8 @@ class _Run:
     def _pack(self, pack: Callable[..., T], value: Any, *args: Any) -> T:
         """Pack a result or a yielded value, and store its large parts."""
         split = Split(self._splits)
-        reader = readers.accepts.set(self._envelope.accepts)
-        try:
+        with Assigned(readers.accepts, self._envelope.accepts):
             packed = self._split(split, pack, value, *args)
-        finally:
-            readers.accepts.reset(reader)
         if split.parts:
             self._put(split)
         return packed
@@ -678,13 +676,10 @@ class _Run:
             raise self.refused
         from lakeshore.functions.results import own_names  # few jobs load a pickle
 
-        token = own_names.set(self._names)
-        try:
+        with Assigned(own_names, self._names):
             if type(value) is wire.Pickled:
                 return value.load(copy=False)
             return {key: part.load() if type(part) is wire.Pickled else part for key, part in value.items()}
-        finally:
-            own_names.reset(token)
 
     def _refused_value(self, exc: PackError, value: Any) -> PackError:
         """Display an unserializable value in the log, and return an error that prevents a pointless retry."""

@@ -11,6 +11,8 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
 
+from lakeshore.patching import Assigned
+
 
 @dataclass(slots=True)
 class Pass:
@@ -77,9 +79,5 @@ def one_pass() -> Iterator[None]:
         yield
         return
     new = Pass()
-    token = _current.set(new)
-    try:
-        with new.at_end:
-            yield
-    finally:
-        _current.reset(token)
+    with Assigned(_current, new), new.at_end:
+        yield

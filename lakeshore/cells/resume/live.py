@@ -6,11 +6,12 @@ Snapshots refer to `rebuild` and `complete` by name.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
 
 from lakeshore.cells.resume.aspects import Rebuild
+from lakeshore.patching import Assigned
 
 _is_resuming: ContextVar[bool] = ContextVar("lakeshore_resuming", default=False)
 is_trial: ContextVar[bool] = ContextVar("lakeshore_trial", default=False)
@@ -27,14 +28,9 @@ class LeftInJob:
         return f"<a {self.type_name} that exists only in the job>"
 
 
-@contextlib.contextmanager
-def resuming() -> Iterator[None]:
+def resuming() -> contextlib.AbstractContextManager[None]:
     """Rebuild the objects that are loaded in the block."""
-    token = _is_resuming.set(True)
-    try:
-        yield
-    finally:
-        _is_resuming.reset(token)
+    return Assigned(_is_resuming, True)
 
 
 def reduction(obj: object, how: Rebuild) -> tuple[Any, ...]:

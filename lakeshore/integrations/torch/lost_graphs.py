@@ -6,9 +6,11 @@ import contextlib
 import functools
 import sys
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
+
+from lakeshore.patching import Assigned
 
 _guard: ContextVar[Guard | None] = ContextVar("lakeshore_graph_guard", default=None)
 
@@ -20,14 +22,9 @@ class Guard:
         self.action: Callable[[], object] | None = None
         self.nodes: weakref.WeakSet[Any] = weakref.WeakSet()
 
-    @contextlib.contextmanager
-    def loading(self) -> Iterator[None]:
+    def loading(self) -> contextlib.AbstractContextManager[None]:
         """Guard the tensors that are loaded or updated in the block."""
-        token = _guard.set(self)
-        try:
-            yield
-        finally:
-            _guard.reset(token)
+        return Assigned(_guard, self)
 
     def trigger(self) -> None:
         """Call the action."""
