@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -38,6 +39,16 @@ def after_fork(function: Callable[[], object]) -> None:
     """Call `function` in each child that this process forks."""
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(after_in_child=function)
+
+
+@contextlib.contextmanager
+def opened(path: str | Path, flags: int, mode: int = 0o777) -> Iterator[int]:
+    """Open a file with `os.open`, and close its descriptor after the block."""
+    descriptor = os.open(path, flags, mode)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
 
 
 def is_mine(status: os.stat_result) -> bool:

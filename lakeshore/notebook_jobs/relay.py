@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore import context
+from lakeshore import context, posix
 from lakeshore.locks import RLock
 from lakeshore.metrics.logged import Logger
 from lakeshore.worker import output, patches
@@ -85,8 +85,6 @@ def receiving(folder: Path, sink: output.Sink) -> Iterator[Receiver]:
     """Create the pipe in a private directory, and keep it open for the block."""
     path = folder / "metrics"
     os.mkfifo(path, 0o600)
-    descriptor = os.open(path, os.O_RDWR | os.O_NONBLOCK)  # as a writer too, so that it never reports its end
-    try:
+    # It is opened as a writer too, so that it never reports its end.
+    with posix.opened(path, os.O_RDWR | os.O_NONBLOCK) as descriptor:
         yield Receiver(path, descriptor, sink)
-    finally:
-        os.close(descriptor)

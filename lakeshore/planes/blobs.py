@@ -14,6 +14,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
+from lakeshore import posix
+
 FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 """The error numbers of a full disk."""
 _READ_BYTES: Final = 1024 * 1024
@@ -153,16 +155,13 @@ def sync(path: Path) -> None:
     """Flush a file, or the entries of a directory, to disk."""
     if sys.platform == "win32" and path.is_dir():  # Windows cannot open a directory
         return
-    descriptor = os.open(path, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY)
-    try:
+    with posix.opened(path, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY) as descriptor:
         if sys.platform == "darwin":  # on macOS, fsync(2) leaves data in the drive's cache
             import fcntl
 
             with contextlib.suppress(OSError):  # not every file system supports F_FULLFSYNC
                 fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
         os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 @contextlib.contextmanager

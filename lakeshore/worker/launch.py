@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from lakeshore import posix
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.kernel_queues import kernel_of
@@ -259,11 +260,6 @@ class Launch:
         )
 
 
-@contextlib.contextmanager
-def _opened(path: Path, flags: int) -> Iterator[int]:
+def _opened(path: Path, flags: int) -> contextlib.AbstractContextManager[int]:
     """Open a private file for the block, and create it if it is missing."""
-    descriptor = os.open(path, flags | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)
+    return posix.opened(path, flags | os.O_CREAT | os.O_NOFOLLOW, 0o600)

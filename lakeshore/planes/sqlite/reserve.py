@@ -84,12 +84,9 @@ class Reserve:
 
     @contextlib.contextmanager
     def _opened(self) -> Iterator[int]:
-        descriptor = os.open(self._path, _FLAGS)
-        try:
+        with posix.opened(self._path, _FLAGS) as descriptor:
             found = os.fstat(descriptor)
             # In a shared directory, another user could have linked this name to a file that holds data.
             if not (stat.S_ISREG(found.st_mode) and found.st_nlink == 1 and posix.is_mine(found)):
                 raise PermissionError("expected a regular file of this user")
             yield descriptor
-        finally:
-            os.close(descriptor)

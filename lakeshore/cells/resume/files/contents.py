@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
+from lakeshore import posix
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.commits import modified_ns
 from lakeshore.cells.resume.databases import open_databases
@@ -214,12 +215,11 @@ class FileContents(Aspect):
         new = [path for path, output in outputs.items() if output != self._synced.get(path)]
         self._synced = outputs
         for path in [path for path in new if outputs[path].size_bytes][:_MOST_SYNCED]:
-            with contextlib.suppress(OSError):  # a resuming job checks the size
-                descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
-                try:
-                    os.fsync(descriptor)
-                finally:
-                    os.close(descriptor)
+            with (
+                contextlib.suppress(OSError),  # a resuming job checks the size
+                posix.opened(path, os.O_RDONLY | os.O_NONBLOCK) as descriptor,
+            ):
+                os.fsync(descriptor)
 
     def stored(self) -> None:
         """Start a new undo log."""
