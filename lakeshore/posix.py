@@ -7,7 +7,7 @@ import os
 import stat
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Final
+from typing import IO, Any, Final
 
 from lakeshore.errors import LakeshoreError, NotSupported
 
@@ -49,6 +49,25 @@ def opened(path: str | Path, flags: int, mode: int = 0o777) -> Iterator[int]:
         yield descriptor
     finally:
         os.close(descriptor)
+
+
+def write_atomically(path: Path, data: bytes, *, suffix: str = ".new") -> None:
+    """Replace a file, so that no reader sees a part of it. It is not flushed to disk.
+
+    Parameters
+    ----------
+    suffix : str
+        That of the temporary file. Writers that may run at the same time need different ones.
+    """
+    draft = path.with_suffix(suffix)
+    draft.write_bytes(data)
+    draft.replace(path)
+
+
+def flush_to_disk(file: IO[Any]) -> None:
+    """Write the buffer of an open file, and wait until the disk has its data."""
+    file.flush()
+    os.fsync(file.fileno())
 
 
 def is_mine(status: os.stat_result) -> bool:

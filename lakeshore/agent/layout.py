@@ -78,6 +78,5 @@ def save_json(path: Path, data: object) -> None:
     draft = path.with_suffix(".new")
     with open(draft, "w", opener=open_private) as file:
         json.dump(data, file)
-        file.flush()
-        os.fsync(file.fileno())
+        posix.flush_to_disk(file)
     draft.replace(path)

@@ -25,6 +25,7 @@ from typing import Final, Literal
 
 import psutil
 
+from lakeshore import posix
 from lakeshore.agent.layout import Layout, open_private
 from lakeshore.agent.slurm.commands import own_allocation
 from lakeshore.planes.place import is_this_machine, machine_id
@@ -174,8 +175,7 @@ def acquire(layout: Layout, *, depose: int | None = None) -> Owner | None:
     try:
         with (draft / "owner.json").open("w") as file:
             json.dump(record, file)
-            file.flush()
-            os.fsync(file.fileno())
+            posix.flush_to_disk(file)
         # This fails if the directory exists. NFS may also report a failure after it has succeeded, so the
         # record decides: see BUGS in https://man7.org/linux/man-pages/man2/rename.2.html.
         with contextlib.suppress(OSError):
@@ -219,6 +219,5 @@ def _renew(path: Path) -> None:
         copy = path.with_name(f"{path.name}.copy")
         with path.open("rb") as source, open(copy, "wb", opener=open_private) as target:
             shutil.copyfileobj(source, target)
-            target.flush()
-            os.fsync(target.fileno())
+            posix.flush_to_disk(target)
         copy.replace(path)

@@ -239,9 +239,7 @@ class Copies:
                     self._neighbours.publish(self._local_uses())
 
     def _write(self, ledger: _Ledger) -> None:
-        draft = self._ledger.with_suffix(".new")
-        draft.write_text(json.dumps(ledger))
-        draft.replace(self._ledger)
+        posix.write_atomically(self._ledger, json.dumps(ledger).encode())
 
     def _others(self) -> Uses:
         """Return the directory and the paths of each running job."""

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from lakeshore import posix
 from lakeshore.file_version import FileVersion
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.manifest import content_name
@@ -77,7 +78,5 @@ class HostVersions:
     def save(self) -> None:
         """Store what was learned."""
         if self._is_edited:
-            draft = self._file.with_suffix(".new")
             existing = {path: seen for path, seen in self._seen.items() if os.path.lexists(path)}
-            draft.write_text(json.dumps(existing))
-            draft.replace(self._file)
+            posix.write_atomically(self._file, json.dumps(existing).encode())

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Set
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
+from lakeshore import posix
 from lakeshore.ids import new_id
 from lakeshore.locks import Lock
 from lakeshore.shipping.returned import state_of
@@ -67,8 +68,7 @@ class KernelCopies:
         draft = self._file.with_suffix(".new")
         with draft.open("w") as file:
             file.write(f"# {new_id()}\n{json.dumps(pairs)}\n")
-            file.flush()
-            os.fsync(file)
+            posix.flush_to_disk(file)
         draft.replace(self._file)
 
     def record(self, changes: Mapping[str, Pair | None]) -> None:
@@ -77,8 +77,7 @@ class KernelCopies:
         if changes:
             with self._file.open("ab") as file:
                 file.write(f"\n{json.dumps(changes)}\n".encode())
-                file.flush()
-                os.fsync(file)
+                posix.flush_to_disk(file)
             _apply(changes, self.pairs)
 
     def is_copy(self, path: str) -> bool:

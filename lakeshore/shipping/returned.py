@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 
-from lakeshore import settings
+from lakeshore import posix, settings
 from lakeshore.file_version import FileVersion
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.place import short_id
@@ -195,9 +195,7 @@ def _read(file: Path) -> list[tuple[str, Any]]:
 def _write(file: Path, records: Mapping[str, Any]) -> None:
     file.parent.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     file.parent.mkdir(exist_ok=True)
-    draft = file.with_suffix(f".{os.getpid()}")
-    draft.write_text(json.dumps(records))
-    draft.replace(file)
+    posix.write_atomically(file, json.dumps(records).encode(), suffix=f".{os.getpid()}")
 
 
 def names_by_reason(problems: Mapping[str, str]) -> dict[str, list[str]]:

@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from lakeshore import posix
 from lakeshore.kernel.files.records import BATCH_FILES, Chunk, size_in, time_in, version_of
 from lakeshore.planes.host_files import BATCH_BYTES
 from lakeshore.planes.place import short_id
@@ -77,8 +78,7 @@ class Drafts:
                 if chunk.start + len(chunk.data) < size_in(chunk.version):
                     return None
                 if syncs:
-                    file.flush()
-                    os.fsync(file)
+                    posix.flush_to_disk(file)
         except OSError:
             draft.unlink(missing_ok=True)
             raise

@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
+from lakeshore import posix
 from lakeshore.ids import new_id
 from lakeshore.kernel.files.channel import serve
 from lakeshore.kernel.files.chunks import Drafts, Part, read_chunk
@@ -117,9 +118,8 @@ class Depot:
         return copy is not None and copy.is_at(path)
 
     def _publish(self) -> None:
-        draft = self._index_file.with_suffix(f".{os.getpid()}")
-        draft.write_text(f"{new_id()}\n{json.dumps(self._index)}")
-        draft.replace(self._index_file)
+        text = f"{new_id()}\n{json.dumps(self._index)}"
+        posix.write_atomically(self._index_file, text.encode(), suffix=f".{os.getpid()}")
 
     def tracked(self) -> tuple[list[str], list[str]]:
         """Return the names that earlier relays have made known, and the files that they have sent."""

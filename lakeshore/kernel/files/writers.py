@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 import psutil
 
+from lakeshore import posix
 from lakeshore.kernel.files.records import time_in
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.shipping.kernel_copies import KernelCopies
@@ -41,9 +42,8 @@ def leave_mark(kernel: Path, *, is_running: bool) -> None:
         own = psutil.Process()
         # A depot on a cluster's login node cannot see these processes.
         processes = [own, *own.children(recursive=True)] if "SLURM_JOB_ID" in os.environ else []
-        draft = kernel / f"{_MARK}.new"
-        draft.write_text(json.dumps(_Mark(is_running, socket.gethostname(), _written_by(processes))))
-        draft.replace(kernel / _MARK)
+        mark = _Mark(is_running, socket.gethostname(), _written_by(processes))
+        posix.write_atomically(kernel / _MARK, json.dumps(mark).encode(), suffix=".json.new")
 
 
 def _written_by(processes: Iterable[psutil.Process]) -> list[str]:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
+from lakeshore import posix
 from lakeshore.kernel.packets import packed, unpacker
 
 _RETRY_SECONDS: Final = 5.0
@@ -37,8 +38,7 @@ def write_records(path: Path, records: Iterable[object]) -> None:
     try:
         with draft.open("wb") as file:
             file.writelines(map(_framed, records))
-            file.flush()
-            os.fsync(file)
+            posix.flush_to_disk(file)
         draft.replace(path)
     finally:
         draft.unlink(missing_ok=True)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
+from lakeshore import posix
 from lakeshore.planes.blobs import sync
 
 SUFFIX: Final = ".save"
@@ -72,8 +72,7 @@ def write_head(folder: Path, save: Save, index_name: str, suffix: str = SUFFIX) 
     draft = folder / "draft"
     with draft.open("wb") as file:
         file.write(encode([save, index_name]))
-        file.flush()
-        os.fsync(file)
+        posix.flush_to_disk(file)
     draft.replace(path)
     sync(folder)
     return path

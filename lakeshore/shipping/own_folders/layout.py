@@ -25,7 +25,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
-from lakeshore import settings
+from lakeshore import posix, settings
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.cluster_sharing import STATE
@@ -189,9 +189,7 @@ def read_data(file: Path) -> dict[str, Any]:
 def write_data(file: Path, data: dict[str, Any]) -> None:
     """Replace a file of records. It is compressed, since it may list a data set."""
     file.parent.mkdir(parents=True, exist_ok=True)
-    draft = file.with_suffix(f".{os.getpid()}")
-    draft.write_bytes(zlib.compress(json.dumps(data).encode(), level=1))
-    draft.replace(file)
+    posix.write_atomically(file, zlib.compress(json.dumps(data).encode(), level=1), suffix=f".{os.getpid()}")
 
 
 def discard(folder: Path) -> None:
