@@ -22,12 +22,12 @@ from lakeshore.cells.resident.request import is_value_name
 from lakeshore.cells.resume import inspection
 from lakeshore.cells.settings import process_settings
 from lakeshore.cells.stored import Stored, parcel_in
-from lakeshore.errors import DispatchError, PickleRefused, UnknownInvocation, UnpackError
+from lakeshore.errors import DispatchError, PickleRefused, UnpackError
 from lakeshore.functions.transport import check_runtime
 from lakeshore.install import install_command
 from lakeshore.operations.saving import may_have_snapshots
 from lakeshore.operations.stored import Ending
-from lakeshore.planes.base import capabilities
+from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.space import check_variables
 from lakeshore.states import TERMINAL, State
@@ -104,7 +104,7 @@ def is_input(record: Record) -> bool:
 
 def _read(plane: Plane, id: str, *, now: bool) -> _Source:
     """Return the final variables of a job, or else its latest snapshot. Raise if it has neither."""
-    row = _row(plane, id)
+    row = existing_row(plane, id)
     check_variables(row)
     if row["state"] in TERMINAL:
         return _read_finished(plane, row)
@@ -116,21 +116,11 @@ def _read(plane: Plane, id: str, *, now: bool) -> _Source:
     source = _read_snapshot(plane, row)
     if source is not None:
         return source
-    row = _row(plane, id)
+    row = existing_row(plane, id)
     if row["state"] in TERMINAL:  # a job deletes its snapshot when it succeeds
         return _read_finished(plane, row)
     why = inspection.why_none(plane, row, cell_of(_envelope(plane, id)))
     raise DispatchError(f"job {id} ({row['state']}) has no snapshot: {why}.")
-
-
-def _row(plane: Plane, id: str) -> JobRow:
-    row = plane.get(id)
-    if row is None:
-        raise UnknownInvocation(
-            f"job {id!r} not found. Check the id, and check that you are using the store or control plane "
-            "that the job was submitted to."
-        )
-    return row
 
 
 def _envelope(plane: Plane, id: str) -> wire.Envelope:

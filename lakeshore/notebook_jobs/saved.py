@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from lakeshore import wire
-from lakeshore.errors import LakeshoreError, NotSupported, UnknownInvocation
+from lakeshore.errors import LakeshoreError, NotSupported
 from lakeshore.install import install_command
+from lakeshore.planes.base import existing_row
 from lakeshore.planes.contract import Plane
 from lakeshore.queues.stream import decode
 from lakeshore.states import State
@@ -31,12 +32,7 @@ def read_notebook(plane: Plane, id: str) -> bytes:
         If the job has not run any cell yet, or is not a notebook job.
     """
     saved = checkpoints.read(frame for _, frame in checkpoints.stored(plane, id))
-    row = plane.get(id)  # read the checkpoint first, since a job deletes it when it succeeds
-    if row is None:
-        raise UnknownInvocation(
-            f"job {id!r} not found. Check the id, and check that you are using the store or control plane "
-            "that the job was submitted to."
-        )
+    row = existing_row(plane, id)  # read the checkpoint first, since a job deletes it when it succeeds
     data = None if saved is None else saved.value
     if row["state"] == State.SUCCEEDED:
         data = decode(plane.result(id, timeout=0), plane, id)

@@ -10,13 +10,13 @@ import sys
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable, job_not_found
+from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.ids import new_id
 from lakeshore.operations.find import rows_of
 from lakeshore.operations.senders import is_generated
 from lakeshore.operations.status import origin_of
 from lakeshore.operations.summary import name_of
-from lakeshore.planes.base import capabilities
+from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.renaming import check_new_name, is_name_tag
@@ -146,9 +146,7 @@ def rename(plane: Plane, id: str, name: str) -> None:
     UnknownInvocation
         If no job has this id.
     """
-    row = plane.get(id)
-    if row is None:
-        raise job_not_found(id, "rename")
+    row = existing_row(plane, id, "rename")
     add = []
     if name != name_of(plane, id):
         add.append(check_new_name(name))

@@ -13,14 +13,13 @@ from functools import partial
 from typing import Any, Final, Literal
 
 from lakeshore import settings
-from lakeshore.errors import job_not_found
 from lakeshore.operations.find import recent_names
 from lakeshore.operations.holders import holders
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import job_mismatch
 from lakeshore.operations.status import open_needs, origin_of, queue_limits
 from lakeshore.operations.summary import listed_envelope, run_time
-from lakeshore.planes.base import capabilities
+from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.holders import Holder, Wish
 from lakeshore.planes.hosted import host_of
@@ -137,9 +136,7 @@ def explain(plane: Plane, id: str) -> Why:
     UnknownInvocation
         If no job has this id.
     """
-    row = plane.get(id)
-    if row is None:
-        raise job_not_found(id)
+    row = existing_row(plane, id)
     return explain_row(plane, row)
 
 

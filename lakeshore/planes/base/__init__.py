@@ -8,7 +8,13 @@ from lakeshore.planes.base.journals import (
     newest_of_each,
     small_envelope,
 )
-from lakeshore.planes.base.plane import BasePlane, capabilities, inherit_public_methods, stores_content
+from lakeshore.planes.base.plane import (
+    BasePlane,
+    capabilities,
+    existing_row,
+    inherit_public_methods,
+    stores_content,
+)
 from lakeshore.planes.base.workers import end_each
 
 __all__ = [
@@ -19,6 +25,7 @@ __all__ = [
     "Newest",
     "capabilities",
     "end_each",
+    "existing_row",
     "inherit_public_methods",
     "newest_of_each",
     "small_envelope",

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
+from lakeshore.errors import job_not_found
 from lakeshore.planes.base.core import CorePlane, not_supported
 from lakeshore.planes.base.journals import JournalPlane
 from lakeshore.planes.base.rules import RulePlane
@@ -164,3 +165,11 @@ def capabilities(plane: Plane) -> BasePlane:
     return cast(
         BasePlane, plane if BasePlane in kind.__mro__ or kind is _ForeignPlane else _ForeignPlane(plane)
     )
+
+
+def existing_row(plane: Plane, id: str, action: str = "") -> JobRow:
+    """Return a job's row, or raise `UnknownInvocation` with a message that starts with `action`."""
+    row = plane.get(id)
+    if row is None:
+        raise job_not_found(id, action)
+    return row
