@@ -92,8 +92,7 @@ async def _check(call: Call) -> dict[str, Any]:
 
 
 def _findings(plane: Plane, id: str, copies: list[str]) -> Iterator[tuple[bytes, str]]:
-    stored = StoredFacts(plane, id)
-    stored.read()
+    stored = StoredFacts.of(plane, id)
     files = _FilesWithCopies(stored.folder or os.sep, copies, stored.uses)
     for path, use in stored.uses.items():
         if not path or use.kind in ("unverified", "ambiguous", "unused"):  # these need no check

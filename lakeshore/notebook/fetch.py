@@ -103,8 +103,7 @@ def load_files(plane: Plane, id: str, check_trust: Callable[[], None], *, is_wan
     row = plane.get(id)
     if row is None or row["state"] not in TERMINAL:
         return []
-    stored = Stored(plane, id)
-    stored.read(until_ending=agent_url(plane) is None)
+    stored = Stored.of(plane, id, until_ending=agent_url(plane) is None)
     if stored.area is not None:
         check_trust()
     loaded = own_files(stored, load=is_wanted)

@@ -24,7 +24,7 @@ import contextlib
 import os
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, NotRequired, Required, TypedDict
+from typing import Any, NamedTuple, NotRequired, Required, Self, TypedDict
 
 from lakeshore import wire
 from lakeshore.errors import WaitTimeout
@@ -344,6 +344,13 @@ class StoredFacts:
         if self.ending is None:
             return []
         return records_from_stored(self.ending.get("records", []))
+
+    @classmethod
+    def of(cls, plane: Plane, id: str, *, until_ending: bool = False) -> Self:
+        """Return what a job has stored so far, as `read` finds it."""
+        stored = cls(plane, id)
+        stored.read(until_ending=until_ending)
+        return stored
 
     def read(self, *, until_ending: bool = False) -> None:
         """Read the frames that are available, without waiting."""

@@ -154,8 +154,7 @@ def compare(
 
 
 def _outputs_of(earlier: Earlier) -> set[str]:
-    stored = StoredFacts(earlier.plane, earlier.row["id"])
-    stored.read(until_ending=True)
+    stored = StoredFacts.of(earlier.plane, earlier.row["id"], until_ending=True)
     return {path for path, use in stored.uses.items() if use.kind in ("output", "changing")}
 
 
@@ -191,8 +190,8 @@ def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs, role: repea
     old = earlier.cell["identity"]
     new = cell["identity"]
     found = earlier.differences
-    stored = StoredFacts(earlier.plane, earlier.row["id"])
-    stored.read(until_ending="shipment" not in old)  # a host lists the written files after the ending
+    # A host lists the written files after the ending.
+    stored = StoredFacts.of(earlier.plane, earlier.row["id"], until_ending="shipment" not in old)
     if earlier.row["state"] == State.SUCCEEDED and (stored.ending is None or stored.ending.get("is_partial")):
         found.changed.append("the job's stored data")
     if stored.ending is not None and not stored.ending.get("is_observed"):

@@ -18,8 +18,7 @@ def unused_by(plane: Plane, id: str, cell: Cell) -> set[str]:
     """Return the spare variables that a job has ended without looking up."""
     if "lookups" not in cell or not cell["lookups"]["spare"]:
         return set()
-    stored = StoredFacts(plane, id)
-    stored.read(until_ending=True)
+    stored = StoredFacts.of(plane, id, until_ending=True)
     return set() if stored.ending is None else set(stored.ending.get("unused", ()))
 
 

@@ -34,8 +34,7 @@ def changeable(code: Code, inputs: Inputs) -> set[str]:
 
 def lacked_files(plane: Plane, id: str) -> list[str]:
     """Return the files that a job has lacked on a host."""
-    facts = StoredFacts(plane, id)
-    facts.read()
+    facts = StoredFacts.of(plane, id)
     return lacked_paths(facts)
 
 

@@ -32,8 +32,7 @@ def overwritten_notes(plane: Plane, id: str) -> list[str]:
     if row is None or row["state"] != State.SUCCEEDED:  # otherwise it may have left its files unfinished
         return []
     is_hosted = agent_url(plane) is not None
-    stored = Stored(plane, id)
-    stored.read(until_ending=not is_hosted)
+    stored = Stored.of(plane, id, until_ending=not is_hosted)
     with unobserved():
         if is_hosted:
             return _on_host(row, stored)

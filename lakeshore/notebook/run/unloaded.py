@@ -78,8 +78,7 @@ class _Started:
             if row is not None and row["state"] not in TERMINAL:
                 return
             if row is not None and row["state"] != State.CANCELLED:  # nobody waits for a cancelled job
-                facts = StoredFacts(plane, row["id"])
-                facts.read(until_ending=True)
+                facts = StoredFacts.of(plane, row["id"], until_ending=True)
                 if facts.ending is not None:
                     self.changed |= changed_by(facts.ending)
             self.unread.pop()

@@ -97,8 +97,7 @@ class Reuse:
             return
         written: set[str] = set()
         for id in self._same.values():
-            stored = StoredFacts(self._plane, id)
-            stored.read(until_ending=True)
+            stored = StoredFacts.of(self._plane, id, until_ending=True)
             written.update(path for path, use in stored.uses.items() if use.kind in ("output", "changing"))
         for number, earlier in list(self._others.items()):
             found = earlier.differences
@@ -128,8 +127,7 @@ class Reuse:
 
 def _compare_own_files(earlier: Earlier) -> None:
     """Add the job's outputs that anything other than a sweep has changed to its differences."""
-    stored = StoredFacts(earlier.plane, earlier.row["id"])
-    stored.read(until_ending=True)
+    stored = StoredFacts.of(earlier.plane, earlier.row["id"], until_ending=True)
     files = own_files(stored)
     if files is not None:
         earlier.differences.changed += ["the job's files"] if files.is_gone else files.missing
