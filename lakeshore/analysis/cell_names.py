@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from lakeshore.analysis.dynamic import REACHES_NAMES, RUNS_TEXT
 from lakeshore.analysis.name_flow import free_names, required_names
 from lakeshore.analysis.parsing import WORD
-from lakeshore.analysis.scopes import bindings, loads
+from lakeshore.analysis.scopes import bindings, loads, names_in
 
 _LISTING_MAGICS: Final = frozenset({"who", "whos", "who_ls"})
 _CODE_MAGICS: Final = frozenset({"time", "timeit", "prun", "capture"})
@@ -85,7 +85,7 @@ class CellNames:
         self._add_tree(tree)
         for each in self.inner:  # nested magics extend the list while this loop runs
             self._add_tree(each)
-        self.deletes = _deleted(tree) - self._loaded
+        self.deletes = names_in([tree], ast.Del) - self._loaded
         for name in self.deletes:
             self.reads.pop(name, None)
         self.own = self._own_names(tree)
@@ -127,11 +127,6 @@ class CellNames:
         is_understood = bool(trees) and magic.name in _CODE_MAGICS
         if magic.name and not is_understood:  # any word of another magic may name a variable
             self.mentions.update(WORD.findall(f"{magic.arguments} {magic.body}"))
-
-
-def _deleted(tree: ast.Module) -> set[str]:
-    names = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
-    return {name.id for name in names if isinstance(name.ctx, ast.Del)}
 
 
 def _strings(nodes: list[ast.expr]) -> list[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
@@ -90,8 +90,13 @@ def has_star_import(tree: ast.AST) -> bool:
 
 def loads(tree: ast.AST) -> set[str]:
     """Return every name that is read inside `tree`, in any scope, even if it is a local variable."""
-    names = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
-    return {name.id for name in names if isinstance(name.ctx, ast.Load)}
+    return names_in([tree], ast.Load)
+
+
+def names_in(trees: Iterable[ast.AST], context: type[ast.expr_context]) -> set[str]:
+    """Return the variables that some code loads, stores or deletes, in any scope."""
+    names = (node for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Name))
+    return {name.id for name in names if isinstance(name.ctx, context)}
 
 
 def yields(tree: ast.AST) -> bool:

@@ -23,6 +23,7 @@ from IPython.core.error import UsageError
 
 from lakeshore.analysis.cell_names import CellNames
 from lakeshore.analysis.parsing import parse_source
+from lakeshore.analysis.scopes import names_in
 from lakeshore.analysis.set_order import Reading, Use, readings_in
 from lakeshore.analysis.terms import UNKNOWN, Term
 from lakeshore.patching import tolerating
@@ -124,7 +125,7 @@ class HashGuard:
             own = self._readings(tree)
             gets_hashes = any(each.use is Use.HASH for each in own) and self._gets_hashes(tree)
             for other in _current(others, tree) if own else ():
-                keeps_hashes = self._have_hashes(_assigned(other))
+                keeps_hashes = self._have_hashes(names_in([other], ast.Store))
                 for ours, theirs in itertools.product(own, self._readings(other)):
                     may_meet = gets_hashes or (keeps_hashes and ours.term.text == theirs.term.text)
                     conflict = _conflict(ours, theirs, may_meet=may_meet)
@@ -152,20 +153,15 @@ def _current(cells: deque[_Cell], new: ast.Module) -> list[ast.Module]:
 
     That is the case after a cell was edited, or was moved from one side to the other.
     """
-    replaced = _assigned(new)
+    replaced = names_in([new], ast.Store)
     current = []
     for cell in reversed(cells):
-        assigned = _assigned(cell.tree)
+        assigned = names_in([cell.tree], ast.Store)
         is_replaced = bool(assigned) and assigned <= replaced
         if cell.has_readings and not is_replaced:
             current.append(cell.tree)
         replaced |= assigned
     return current
-
-
-def _assigned(tree: ast.Module) -> set[str]:
-    targets = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
-    return {target.id for target in targets if isinstance(target.ctx, ast.Store)}
 
 
 def _may_differ(reading: Reading) -> bool:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from lakeshore.analysis.modules import MAIN_MODULES, is_own
 from lakeshore.analysis.parsing import parse_source
-from lakeshore.analysis.scopes import FUNCTIONS
+from lakeshore.analysis.scopes import FUNCTIONS, names_in
 
 
 class Site(NamedTuple):
@@ -62,11 +62,6 @@ def callers() -> Iterator[Caller]:
 def nodes_in(trees: Iterable[ast.AST]) -> list[ast.AST]:
     """Return the statements and expressions in some trees."""
     return [node for tree in trees for node in ast.walk(tree) if isinstance(node, (ast.stmt, ast.expr))]
-
-
-def names_in(trees: Iterable[ast.AST], context: type[ast.expr_context]) -> set[str]:
-    """Return the variables that some code loads or stores."""
-    return {each.id for each in nodes_in(trees) if isinstance(each, ast.Name) and type(each.ctx) is context}
 
 
 @functools.lru_cache(maxsize=256)

@@ -11,8 +11,9 @@ import functools
 import re
 from typing import Final, Literal
 
+from lakeshore.analysis.scopes import names_in
 from lakeshore.analysis.syntax import called_name
-from lakeshore.shipping.own_folders.callers import Site, names_in, nodes_in
+from lakeshore.shipping.own_folders.callers import Site, nodes_in
 
 _APPENDING: Final = ("a", "a+", "ab", "at")
 _REMOVING: Final = ("remove", "unlink", "rmtree")
