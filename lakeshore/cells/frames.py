@@ -7,7 +7,6 @@ array by a summary, even within another object. `lakeshore.notebook.debugging` l
 from __future__ import annotations
 
 import contextlib
-import io
 import linecache
 import math
 import os
@@ -28,6 +27,7 @@ from lakeshore.cells.descriptions import describe
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling.picklers import TooLarge
 from lakeshore.cells.settings.environment import is_private
+from lakeshore.functions.pickler import BoundedFile
 from lakeshore.integrations import registry
 from lakeshore.integrations.base import Trait
 
@@ -177,7 +177,7 @@ class _Recorder:
 
     def _pickle(self, value: object) -> Value:
         # Numbers and short strings fit even after large values have used up the space.
-        file = _LimitedFile(min(_VALUE_BYTES, max(self._room, 200)))
+        file = BoundedFile(min(_VALUE_BYTES, max(self._room, 200)), TooLarge)
         pickler = _Pickler(file, self)
         try:
             with warnings.catch_warnings(action="ignore"):
@@ -217,19 +217,8 @@ class _Recorder:
         return Summary(description=describe(value), reason=reason, facts=_facts_of(value), variable=variable)
 
 
-class _LimitedFile(io.BytesIO):
-    def __init__(self, limit: int) -> None:
-        super().__init__()
-        self._limit = limit
-
-    def write(self, data: Any) -> int:
-        if self.tell() + memoryview(data).nbytes > self._limit:
-            raise TooLarge
-        return super().write(data)
-
-
 class _Pickler(pickle.Pickler):
-    def __init__(self, file: _LimitedFile, recorder: _Recorder) -> None:
+    def __init__(self, file: BoundedFile, recorder: _Recorder) -> None:
         super().__init__(file, protocol=4)
         self.parts: list[Summary] = []
         self._recorder = recorder

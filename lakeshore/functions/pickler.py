@@ -365,6 +365,22 @@ class ByteCounter:
         self.size += memoryview(data).nbytes
 
 
+class BoundedFile(io.BytesIO):
+    """A file in memory that stops a pickler by raising `error()`, before it exceeds `limit_bytes`."""
+
+    def __init__(self, limit_bytes: int, error: Callable[[], Exception]) -> None:
+        super().__init__()
+        self._limit_bytes = limit_bytes
+        self._error = error
+
+    def write(self, data: Any) -> int:
+        """Append bytes, unless the file would become too large."""
+        view = pickle.PickleBuffer(data).raw()  # an array in Fortran order is written as it lies in memory
+        if self.tell() + view.nbytes > self._limit_bytes:
+            raise self._error()
+        return super().write(view)
+
+
 def size_of(value: object) -> int:
     """Return the pickled size of `value` in bytes, or 0 if it cannot be pickled."""
     counter = ByteCounter()

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
 from lakeshore.functions.layouts import LAYOUTS
+from lakeshore.functions.pickler import BoundedFile
 from lakeshore.wire import ResultOf
 
 Arguments = list[Any]
@@ -83,7 +84,7 @@ class _State(NamedTuple):
 
 def _state_of(items: list[Any], room: int) -> _State | None:
     """Return the state of some items, or None if they cannot be pickled into `room` bytes."""
-    file = _BoundedFile(room)
+    file = BoundedFile(room, OverflowError)
     recorder = _Recorder(file)
     try:
         recorder.dump(items)
@@ -92,22 +93,10 @@ def _state_of(items: list[Any], room: int) -> _State | None:
     return _State(file.getvalue(), recorder.kept)
 
 
-class _BoundedFile(io.BytesIO):
-    def __init__(self, room: int) -> None:
-        super().__init__()
-        self._room = room
-
-    def write(self, data: Any) -> int:
-        view = pickle.PickleBuffer(data).raw()  # an array in Fortran order is written as it lies in memory
-        if self.tell() + view.nbytes > self._room:
-            raise OverflowError
-        return super().write(view)
-
-
 class _Recorder(pickle.Pickler):
     """Pickles data for this process. Code, memory maps and references to jobs keep their identity."""
 
-    def __init__(self, file: _BoundedFile) -> None:
+    def __init__(self, file: BoundedFile) -> None:
         super().__init__(file, protocol=5)
         self.kept: list[object] = []
 

@@ -16,7 +16,7 @@ from lakeshore.cells.resume.journal.entries import MOST_RESULT_BYTES
 from lakeshore.cells.resume.journal.inputs import Input, transient_pass
 from lakeshore.cells.resume.obstacles import NotKept
 from lakeshore.cells.resume.process import omissions
-from lakeshore.functions.pickler import Unpickler
+from lakeshore.functions.pickler import BoundedFile, Unpickler
 from lakeshore.text import size
 
 
@@ -29,17 +29,9 @@ class Outcome(NamedTuple):
     was_online: bool
 
 
-class _File(io.BytesIO):
-    def write(self, data: Any, /) -> int:
-        view = data.raw() if hasattr(data, "raw") else memoryview(data)
-        if self.tell() + view.nbytes > MOST_RESULT_BYTES:
-            raise NotKept(f"a result is larger than {size(MOST_RESULT_BYTES)}")
-        return super().write(view)
-
-
 class _Pickler(VariablePickler):
     def __init__(
-        self, file: _File, table: Table, inputs: list[Input], hidden: credentials.Hidden | None
+        self, file: BoundedFile, table: Table, inputs: list[Input], hidden: credentials.Hidden | None
     ) -> None:
         super().__init__(file, table, arrays.Anchors(), lambda _: True)  # buffers stay in the pickle
         self._inputs = inputs
@@ -74,7 +66,9 @@ def _credentials(table: Table) -> credentials.Hidden | None:
 
 def pack(outcome: Outcome, table: Table, inputs: list[Input]) -> bytes:
     """Return the pickle of what a call with these inputs has produced."""
-    file = _File()
+    file = BoundedFile(
+        MOST_RESULT_BYTES, lambda: NotKept(f"a result is larger than {size(MOST_RESULT_BYTES)}")
+    )
     try:
         pickler = _Pickler(file, table, inputs, _credentials(table))
         with transient_pass():
