@@ -12,7 +12,7 @@ from typing import Final
 
 from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.inventory import current_inventory
-from lakeshore.operations.mismatch import described_workers, destination_of, is_automatic, mismatch
+from lakeshore.operations.mismatch import described_workers, destination_of, mismatch
 from lakeshore.operations.status import limits_of
 from lakeshore.operations.why import Render, Suggestion
 from lakeshore.planes.base import BasePlane, capabilities
@@ -26,7 +26,7 @@ from lakeshore.planes.requirements import Requirements, listed
 from lakeshore.planes.space import has_lost_variables
 from lakeshore.planes.sqlite.connection import check_sqlite_version
 from lakeshore.planes.store.content_health import FILE_RATE, HASH_SECONDS, REPAIR
-from lakeshore.planes.workers import PRESENT_SECONDS, DescribedWorker, is_gone
+from lakeshore.planes.workers import PRESENT_SECONDS, DescribedWorker, is_automatic, is_gone
 from lakeshore.states import State
 from lakeshore.text import duration, plural, size
 from lakeshore.version import __version__
@@ -242,7 +242,8 @@ def queue_checks(plane: Plane, queues: dict[str, dict[str, int]], render: Render
 def _unfit(plane: Plane, queue: str, waiting: int) -> Finding | None:
     """Report a queue whose workers do not fit a waiting job, or the Python version of this process."""
     workers = described_workers(plane, queue)
-    if not workers or any(map(is_automatic, workers)):  # automatic workers are started to fit their jobs
+    # Automatic workers are started to fit their jobs.
+    if not workers or any(is_automatic(worker.worker_id) for worker in workers):
         return None
     places = [destination_of(worker) for worker in workers]
     for row in plane.invocations(queue, state=State.QUEUED, limit=_COMPARED_JOBS):

@@ -13,7 +13,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import Destination, host_of
 from lakeshore.planes.requirements import Requirements, listed, worker_advice
-from lakeshore.planes.workers import DescribedWorker, share_of
+from lakeshore.planes.workers import DescribedWorker, is_automatic, share_of
 
 _ASK_SECONDS: Final = 3.0
 """How long to wait for a control plane. The comparison is optional, so an outage must not delay much."""
@@ -62,13 +62,7 @@ def destinations(plane: Plane, queue: str) -> list[Destination]:
     if not workers or any(map(is_like_this_process, workers)):
         return []
     # An automatic worker only accepts the jobs of its own environment.
-    return [destination_of(worker) for worker in workers if not is_automatic(worker)]
-
-
-def is_automatic(worker: DescribedWorker) -> bool:
-    """Return whether a worker was started for the jobs of one environment."""
-    share = share_of(worker.worker_id)
-    return share is not None and share.environment is not None
+    return [destination_of(worker) for worker in workers if not is_automatic(worker.worker_id)]
 
 
 def is_like_this_process(worker: DescribedWorker) -> bool:

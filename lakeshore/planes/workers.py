@@ -69,6 +69,12 @@ def share_of(worker_id: str) -> Share | None:
     return Share(match["environment"]) if match and match["share"] else None
 
 
+def is_automatic(worker_id: str) -> bool:
+    """Return whether a worker was started for the jobs of one environment."""
+    share = share_of(worker_id)
+    return share is not None and share.environment is not None
+
+
 def id_prefix(pid: int) -> str:
     """Return the prefix of the worker ids of a process on this machine."""
     return f"{_in_ids(socket.gethostname())}-{pid}-"

@@ -50,7 +50,7 @@ from lakeshore.planes.store.lists import ALL, ListStore
 from lakeshore.planes.store.rules import RuleStore
 from lakeshore.planes.store.sentinels import BATCHED, WAITING
 from lakeshore.planes.store.space import SpaceStore
-from lakeshore.planes.workers import DescribedWorker, share_of
+from lakeshore.planes.workers import DescribedWorker, is_automatic, share_of
 from lakeshore.states import TERMINAL, State
 from lakeshore.text import encodable
 from lakeshore.version import __version__
@@ -247,7 +247,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
 
     def _compares(self, worker_id: str) -> bool:
         """Return whether a worker leaves jobs for better workers. An automatic worker never does."""
-        return self._is_described(worker_id) and not _is_automatic(worker_id)
+        return self._is_described(worker_id) and not is_automatic(worker_id)
 
     def _is_described(self, worker_id: str) -> bool:
         return worker_id in self._described
@@ -271,9 +271,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
         def leaving_of(worker_id: str) -> Callable[[int], bool] | None:
             if worker_id == params["worker"]:
                 return self._leaving(tx, params)
-            return self._leaving(
-                tx, {**params, "worker": worker_id, "compares": not _is_automatic(worker_id)}
-            )
+            return self._leaving(tx, {**params, "worker": worker_id, "compares": not is_automatic(worker_id)})
 
         def is_outdone(worker_id: str, seq: int) -> bool:
             leaves = leaving_of(worker_id)
@@ -845,11 +843,6 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
             tx.rows("prune_topic_frames", {"jid": topic.jid})
             tx.rows("prune_topic", {"jid": topic.jid})
         return len(silent)
-
-
-def _is_automatic(worker_id: str) -> bool:
-    share = share_of(worker_id)
-    return share is not None and share.environment is not None
 
 
 def offered(tx: Transaction, statement: str, params: dict[str, Any]) -> Iterator[Row]:

@@ -322,9 +322,7 @@ class Observer:
             self.log.before_exposure(path)
 
     def _command(self, command: Any) -> None:
-        if isinstance(command, (str, bytes, os.PathLike)):
-            command = [command]
-        texts = [os.fsdecode(argument) for argument in command]
+        texts = accesses.texts_of(command)
         for word, is_appended in accesses.redirections_in(texts):
             path = paths.target_of(word)
             if not _is_followed(path) or paths.is_folder(path):

@@ -13,10 +13,11 @@ import functools
 import itertools
 import time
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
 from lakeshore.cells.resume.journal import effects
 from lakeshore.cells.resume.journal.effects import Effects, Observer
+from lakeshore.wire.codecs import LoadsAs
 
 
 class _Call(Protocol):
@@ -36,16 +37,6 @@ _TIMED_EVERY: Final = 50
 _numbers: Final = itertools.count()
 _running: Final[dict[int, _Call]] = {}
 _answers: Final[dict[int, Any]] = {}
-
-
-class _Loaded(NamedTuple):
-    """It is loaded as the result of a function, in the process of the cell."""
-
-    function: Callable[..., Any]
-    arguments: tuple[Any, ...]
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return self.function, self.arguments
 
 
 def prepared(call: _Call, function: Callable[..., Any]) -> Callable[..., Any]:
@@ -68,15 +59,15 @@ def abandon_running() -> None:
             call.abandon()
 
 
-def _skip(number: int, /, *args: Any, **kwargs: Any) -> _Loaded:
-    return _Loaded(_answer, (number,))
+def _skip(number: int, /, *args: Any, **kwargs: Any) -> LoadsAs:
+    return LoadsAs(_answer, (number,))
 
 
 def _answer(number: int) -> Any:
     return _answers.pop(number)
 
 
-def _observe(number: int, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> _Loaded:
+def _observe(number: int, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> LoadsAs:
     done = Effects()
     observer = Observer()
     observer.add(number)
@@ -89,7 +80,7 @@ def _observe(number: int, function: Callable[..., Any], /, *args: Any, **kwargs:
         effects.running.reset(token)
         observer.discard(number)
     done.output = [each for each in done.output if each[0] in ("stdout", "stderr")]  # others may not pickle
-    return _Loaded(_finish, (number, result, done, seconds))
+    return LoadsAs(_finish, (number, result, done, seconds))
 
 
 def _finish(number: int, result: Any, done: Effects, seconds: float) -> Any:
