@@ -83,7 +83,7 @@ def waits_for_all(envelope: wire.Envelope, cell: Prepared) -> bool:
     return set(cell.after) <= set(after) and set(cell.after_any) <= {*after, *after_any}
 
 
-class Submitter:
+class Submitter(contextlib.AbstractContextManager["Submitter"]):
     """Submits the jobs that are added in its ``with`` block when the block ends, or none after an error.
 
     Parameters
@@ -107,9 +107,6 @@ class Submitter:
         self._stack = contextlib.ExitStack()
         self._files: set[str] = set()
         self._skipping: Batch | None = None
-
-    def __enter__(self) -> Submitter:
-        return self
 
     def __exit__(self, kind: Any, error: BaseException | None, frames: Any) -> None:
         if error is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from typing import Final
 
 from lakeshore.text import size
@@ -16,7 +17,7 @@ _LINE_SECONDS: Final = 10.0
 _WIDTH: Final = 20
 
 
-class Bar:
+class Bar(AbstractContextManager["Bar"]):
     """A context manager that draws a progress bar on stderr once its block has run for `AFTER_SECONDS`.
 
     Parameters
@@ -44,9 +45,6 @@ class Bar:
         self._done = self._before + done
         if time.monotonic() >= self._due:
             self._draw("")
-
-    def __enter__(self) -> Bar:
-        return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:

@@ -332,7 +332,7 @@ class HttpxConnection:
         )
 
 
-class HttpxStream:
+class HttpxStream(contextlib.AbstractContextManager["HttpxStream"]):
     """A response whose body is read incrementally."""
 
     def __init__(
@@ -345,9 +345,6 @@ class HttpxStream:
         self._parts = response.iter_bytes()
         if "content-encoding" not in self.headers:  # skip httpx's slow decoding layer
             self._parts = iter(response.stream)  # type: ignore[arg-type]
-
-    def __enter__(self) -> HttpxStream:
-        return self
 
     def __exit__(self, *exc: object) -> None:
         self.close()

@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import shutil
 import time
+from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Final, Self
+from typing import Final
 
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.files import backups, paths
@@ -15,7 +16,7 @@ NOTE: Final = "what the interrupted attempt had written to"
 """The start of each note."""
 
 
-class SetAside:
+class SetAside(AbstractContextManager["SetAside"]):
     """A directory that only the user deletes. A note names it at the end of the ``with`` block.
 
     The methods raise `OSError` if the data cannot be kept. It must then stay where it is.
@@ -26,9 +27,6 @@ class SetAside:
         name = f"{time.strftime('%Y-%m-%d-%H%M%S')}-{time.time_ns() % 10**9}"
         self._folder = backups.root() / "set-aside" / name
         self._places: dict[str, Path] = {}
-
-    def __enter__(self) -> Self:
-        return self
 
     def __exit__(self, *exc_info: object) -> None:
         kept = [path for path, place in self._places.items() if paths.version_of(place) is not None]
