@@ -41,6 +41,20 @@ def after_fork(function: Callable[[], object]) -> None:
         os.register_at_fork(after_in_child=function)
 
 
+def send_signal(pid: int, number: int) -> None:
+    """Send a signal to a process, unless it has already exited."""
+    with contextlib.suppress(ProcessLookupError):
+        os.kill(pid, number)
+
+
+def try_flock(file: int | IO[Any], operation: int) -> None:
+    """Lock or unlock a file with `fcntl.flock`, or do nothing on a network file system without locks."""
+    import fcntl  # Windows lacks it
+
+    with contextlib.suppress(OSError):
+        fcntl.flock(file, operation)
+
+
 @contextlib.contextmanager
 def opened(path: str | Path, flags: int, mode: int = 0o777) -> Iterator[int]:
     """Open a file with `os.open`, and close its descriptor after the block."""

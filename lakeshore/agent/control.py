@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 from typing import Final
 
+from lakeshore import posix
 from lakeshore.agent import ownership
 from lakeshore.agent.bridge import CONNECT, Bridge, GateAddress
 from lakeshore.agent.layout import Layout
@@ -143,14 +144,12 @@ def running_workers(layout: Layout) -> dict[Path, Record]:
 def kill_workers(layout: Layout) -> None:
     """Kill all workers. The next agent runs their jobs again."""
     for found in running_workers(layout).values():
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(found.pid, signal.SIGKILL)
+        posix.send_signal(found.pid, signal.SIGKILL)
 
 
 def _end(owner: Owner, number: int) -> bool:
     """Send a signal to an agent on this machine, and return whether it exited in time."""
-    with contextlib.suppress(ProcessLookupError):
-        os.kill(owner.pid, number)
+    posix.send_signal(owner.pid, number)
     deadline = time.monotonic() + _STOP_SECONDS
     while start_mark(owner.pid) == owner.start:
         if time.monotonic() > deadline:

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 import psutil
 
-from lakeshore import settings
+from lakeshore import posix, settings
 from lakeshore.agent.control import running_workers
 from lakeshore.agent.environments import WorkerSpec
 from lakeshore.agent.layout import Layout
@@ -276,7 +276,7 @@ class Workers:
     def _retire(self, found: Record) -> None:
         if found.pid not in self._stopping:  # a second signal would interrupt a job
             self._stopping.add(found.pid)
-            _signal(found, signal.SIGTERM)
+            posix.send_signal(found.pid, signal.SIGTERM)
 
     def _problem(self, slot: _Slot) -> str | None:
         """Return why the workers of a slot keep failing to start, or None."""
@@ -357,7 +357,7 @@ class Workers:
         time_limit.write(self._home, seconds)
         for found in self.running():
             if found.current in jobs:
-                _signal(found, signal.Signals[time_limit.SIGNAL_NAME])
+                posix.send_signal(found.pid, signal.Signals[time_limit.SIGNAL_NAME])
             else:
                 _release(found)
 
@@ -375,10 +375,5 @@ class Workers:
 
 def _release(found: Record) -> None:
     """Make a worker return its job to the queue immediately, and exit."""
-    _signal(found, signal.SIGTERM)
-    _signal(found, signal.SIGINT)  # a different signal, because two SIGTERMs may be merged
-
-
-def _signal(found: Record, number: int) -> None:
-    with contextlib.suppress(ProcessLookupError):
-        os.kill(found.pid, number)
+    posix.send_signal(found.pid, signal.SIGTERM)
+    posix.send_signal(found.pid, signal.SIGINT)  # a different signal, because two SIGTERMs may be merged

@@ -5,7 +5,6 @@ This module decides when a kernel starts one, and with which environment. `lakes
 
 from __future__ import annotations
 
-import contextlib
 import os
 import shlex
 import signal
@@ -173,8 +172,7 @@ class DetachedProcess:
         """Ask the process to drain, without waiting."""
         if self.running and not self._stop_called:  # a second signal would end the job's grace period
             self._stop_called = True
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(self.pid, signal.SIGTERM)
+            posix.send_signal(self.pid, signal.SIGTERM)
 
 
 def _start(plane: Plane, wanted: Record) -> bool:

@@ -6,12 +6,12 @@ https://support.hdfgroup.org/documentation/hdf5/latest/_file_lock.html
 
 from __future__ import annotations
 
-import contextlib
 import importlib
 import io
 import weakref
 from typing import Any, NamedTuple
 
+from lakeshore import posix
 from lakeshore.cells.opened import reducers as opened
 from lakeshore.cells.opened.sources import Source, is_in_job, located, version_of
 from lakeshore.cells.pickling.reducers import Pickler
@@ -53,8 +53,7 @@ def _descriptor_of(obj: Any) -> int | None:
         import fcntl  # Windows has none, and uses another driver
 
         # The notebook has its own handle and lock. Once it closes that, it must be able to write the file.
-        with contextlib.suppress(OSError):  # the file system has no locks
-            fcntl.flock(descriptor, fcntl.LOCK_UN)
+        posix.try_flock(descriptor, fcntl.LOCK_UN)
         _kept[id(obj)] = _Kept(weakref.ref(obj), descriptor, version_of(descriptor))
     return descriptor
 

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from lakeshore import posix
 from lakeshore.errors import LakeshoreError
 from lakeshore.kernel.client.attendant import Attendant
 from lakeshore.kernel.client.front_end import Waiting
@@ -127,8 +128,7 @@ class Mirror:
     def _receiving(self) -> Iterator[None]:
         """Take turns with the other threads and relays that download to this directory."""
         with self._turn.open("ab") as file:
-            with contextlib.suppress(OSError):  # a network file system without locks
-                fcntl.flock(file, fcntl.LOCK_EX)
+            posix.try_flock(file, fcntl.LOCK_EX)
             yield
 
     def _exchange(self, *, is_busy: bool, sends: bool) -> None:

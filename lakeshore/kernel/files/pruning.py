@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from lakeshore import posix
 from lakeshore.kernel.files.records import size_in
 from lakeshore.kernel.options import KEPT_SECONDS
 from lakeshore.shipping.cluster_sharing import STATE
@@ -46,8 +47,7 @@ def sent_bytes(kernel: Path) -> int:
 def without_pruning(home: Path) -> Iterator[None]:
     """Keep other processes from running `prune_host` during the block."""
     with (home / "work" / STATE / _LOCK).open("a+b") as lock:
-        with contextlib.suppress(OSError):  # without locks, nothing is pruned
-            fcntl.flock(lock, fcntl.LOCK_SH)
+        posix.try_flock(lock, fcntl.LOCK_SH)  # without locks, nothing is pruned
         yield
 
 

@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
+from lakeshore import posix
 from lakeshore.errors import ContentError
 from lakeshore.planes.blobs import FULL, SCRATCH, FolderStore, file_bytes, free_bytes, sync
 from lakeshore.planes.content import cache
@@ -353,8 +354,7 @@ def _unlock(file: BinaryIO) -> None:
     if sys.platform != "win32":
         import fcntl
 
-        with contextlib.suppress(OSError):
-            fcntl.flock(file, fcntl.LOCK_UN)
+        posix.try_flock(file, fcntl.LOCK_UN)
 
 
 @functools.cache

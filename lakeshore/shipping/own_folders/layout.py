@@ -119,8 +119,7 @@ class Area(NamedTuple):
         import fcntl  # Windows has none
 
         with (self.path / "lock").open("w") as lock:
-            with contextlib.suppress(OSError):  # some network disks have no locks
-                fcntl.flock(lock, fcntl.LOCK_EX)
+            posix.try_flock(lock, fcntl.LOCK_EX)
             before = self.placed()
             placed = dict(before)
             try:
@@ -128,8 +127,7 @@ class Area(NamedTuple):
             finally:
                 if placed != before:
                     write_data(self.path / "placed", placed)
-                with contextlib.suppress(OSError):
-                    fcntl.flock(lock, fcntl.LOCK_UN)  # a forked process may have the descriptor too
+                posix.try_flock(lock, fcntl.LOCK_UN)  # a forked process may have the descriptor too
 
 
 def _link_into(project: Path, path: Path) -> None:
