@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from types import FunctionType, MethodDescriptorType, MethodType
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
+RunCode = Callable[..., Awaitable[Any]]
+"""The ``run_code`` method of a shell, which several patches wrap."""
 
 _MARK: Final = "_lakeshore_patch"
 _MISSING: Final = object()

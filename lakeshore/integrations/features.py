@@ -13,7 +13,7 @@ from lakeshore.patching import report_once
 
 T = TypeVar("T")
 
-_HEAP_TYPE = 1 << 9
+HEAP_TYPE = 1 << 9
 
 
 class _Entry(NamedTuple, Generic[T]):
@@ -143,7 +143,7 @@ class Feature(Generic[T]):
         for base in kind.__mro__[:-1]:
             home = registry.package_of(getattr(base, "__module__", ""))
             # An extension class that declares no module claims to be built in.
-            is_homeless = home == "builtins" and base.__flags__ & _HEAP_TYPE
+            is_homeless = home == "builtins" and base.__flags__ & HEAP_TYPE
             for package in registry.imported() if is_homeless else [home]:
                 for entry in self._entries_of(package):
                     if entry.is_for(base) and entry.is_supported():

@@ -28,6 +28,7 @@ from lakeshore.notebook_jobs.relay import Receiver, receiving
 from lakeshore.planes.place import is_this_machine
 from lakeshore.text import first_line, size
 from lakeshore.worker import display, output
+from lakeshore.worker.display import COLOUR
 from lakeshore.worker.outcome import Document, Reported, how_ended
 from lakeshore.worker.reporting import checkpoints
 
@@ -39,7 +40,6 @@ _SUCCESS: Final = ("", "0", "None", "False")
 """The values of a `SystemExit` that mean exit status 0, as strings."""
 _HOW_TO_EXIT: Final = re.compile(r"^.*UserWarning: To exit: use 'exit'.*\n(?: +warn\(.*\n)?", re.MULTILINE)
 """IPython's advice after `sys.exit`, which is for a terminal."""
-_COLOUR: Final = re.compile(r"\x1b\[[0-9;:]*m")
 _OVERWRITTEN: Final = re.compile(r"^[^\n]*\r(?=[^\n])", re.MULTILINE)  # without ^ it takes quadratic time
 
 
@@ -246,4 +246,4 @@ def _with_whole_streams(cell: Any) -> Any:
 def _traceback_of(cell: Any) -> str:
     """Return the traceback of a cell's error, or an empty string."""
     errors = (each.traceback for each in cell.outputs if each.output_type == "error")
-    return _COLOUR.sub("", "\n".join(next(errors, ())))
+    return COLOUR.sub("", "\n".join(next(errors, ())))

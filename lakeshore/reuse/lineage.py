@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from itertools import islice
 from types import CodeType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
@@ -20,7 +20,7 @@ from lakeshore.analysis.modules import names_installed_module
 from lakeshore.analysis.parsing import parse_source
 from lakeshore.cells import generators
 from lakeshore.cells.own_modules import module_origins
-from lakeshore.patching import Patches
+from lakeshore.patching import Patches, RunCode
 from lakeshore.reuse.derivations import Derivations, Entry, Trace, may_share
 from lakeshore.reuse.history.observation import Observation
 from lakeshore.reuse.history.recorder import (
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from lakeshore.cells.request import Cell
 
 _MOST_REPLACED: Final = 10_000
-_RunCode = Callable[..., Awaitable[Any]]
 
 
 class _Running(NamedTuple):
@@ -156,7 +155,7 @@ class Lineage:
             with self._never_failing():
                 self._record_job(self._job, Statement.of(compile("", "<button>", "exec")), has_drawn=False)
 
-    def _recorded(self, run_code: _RunCode) -> _RunCode:
+    def _recorded(self, run_code: RunCode) -> RunCode:
         @functools.wraps(run_code)
         async def recorded(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
             module_origins.record_new()

@@ -23,9 +23,8 @@ from lakeshore.shipping.hidden import is_hidden
 from lakeshore.shipping.returned import Origin, Returned
 from lakeshore.shipping.shipment import SentFiles
 from lakeshore.tracking import stamps
-from lakeshore.tracking.stamps import FileUse
+from lakeshore.tracking.stamps import ABSENCES, FileUse
 
-_ABSENCES: Final = (FileUse("read"), FileUse("maybe"))
 _COPIED_TIME_NS: Final = 10**9
 """How far the time of a copy may be from its original's. Some file systems store only whole seconds."""
 
@@ -84,7 +83,7 @@ class HostFiles(Files):
         elif name in self._changed_by_job and not self._was_only_read(name, use):
             if not self._is_output_intact(name):
                 return "differs"
-        elif use in _ABSENCES and self._has_appeared(name):
+        elif use in ABSENCES and self._has_appeared(name):
             return "differs"
         elif name in self._folders:
             if finding == MISSING and use.kind == "exists":

@@ -85,7 +85,7 @@ _IMPORTERS: Final = ("importlib", "_frozen_importlib", "pkgutil", "pkg_resources
 """Modules that list the directories of `sys.path` to find packages. These reads are not data inputs."""
 _IMPORTLIB: Final = vars(sys.modules["_frozen_importlib"])
 _LOADERS: Final = vars(sys.modules["_frozen_importlib_external"])
-_WRITING: Final = os.O_WRONLY | os.O_RDWR
+WRITING: Final = os.O_WRONLY | os.O_RDWR
 _WITHOUT_OLD_CONTENT: Final = os.O_WRONLY | os.O_TRUNC | os.O_EXCL
 _OF_FOLDER: Final = getattr(os, "O_DIRECTORY", 0)
 
@@ -213,7 +213,7 @@ def audit(event: str, arguments: tuple[Any, ...], events: frozenset[str] = _ALL_
             shortcuts.clear()
             return
         caller = sys._getframe(1)
-        if event == "open" and not (_wanting_reads or arguments[2] & _WRITING):
+        if event == "open" and not (_wanting_reads or arguments[2] & WRITING):
             # An ``import`` holds a lock, which is much faster to rule out than its frames.
             may_import = _IMPORTLIB.get("_module_locks", True) or caller.f_globals is _LOADERS
             if not (may_import and is_importing()):
@@ -324,7 +324,7 @@ def _report_file(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> 
     path = _absolute(target)
     if is_import:
         # An import depends only on the module's source, whether it reads that or the cached bytecode.
-        if event != "open" or flags & _WRITING:
+        if event != "open" or flags & WRITING:
             return
         if path.endswith(".pyc"):
             path = importlib.util.source_from_cache(path)
@@ -352,7 +352,7 @@ def accesses_of(flags: int) -> list[Access]:
         return found
     if not flags & _WITHOUT_OLD_CONTENT:
         found.append("read")
-    if flags & _WRITING:
+    if flags & WRITING:
         found.append("append" if flags & os.O_APPEND else "write")
     return found
 

@@ -226,3 +226,7 @@ class FileUse(NamedTuple):
             return cls(kind)
         size, modified, digest = fields
         return cls(kind, Stamp(int(size), int(modified) if modified else None, bytes.fromhex(digest) or None))
+
+
+ABSENCES: Final = (FileUse("read"), FileUse("maybe"))
+"""The uses of a file that was looked for and did not exist."""

@@ -38,7 +38,7 @@ _FRAME_BYTES: Final = 128 * 1024
 _ITEM_BYTES: Final = 8 * 1024
 """A packed container is cut between its items if they have at least this average size."""
 _SAMPLE_BYTES: Final = 256
-_EXT32: Final = 0xC9
+EXT32: Final = 0xC9
 _EXT32_HEADER_BYTES: Final = 6
 
 
@@ -84,7 +84,7 @@ def item_offsets(container: Any, packed: bytes) -> list[int]:
     if type(container) not in (list, tuple, dict) or len(container) * _ITEM_BYTES > len(packed):
         return []
     reader = msgpack.Unpacker(io.BytesIO(packed), max_buffer_size=len(packed))
-    if packed[0] == _EXT32:  # a tuple
+    if packed[0] == EXT32:  # a tuple
         reader.read_bytes(_EXT32_HEADER_BYTES)
     count = 2 * reader.read_map_header() if type(container) is dict else reader.read_array_header()
     offsets = []

@@ -31,7 +31,7 @@ from lakeshore.wire.codecs import (
     plain_packb,
 )
 from lakeshore.wire.content import Linked, Opener, Split
-from lakeshore.wire.pieces import Assembled, Recipe
+from lakeshore.wire.pieces import EXT32, Assembled, Recipe
 
 MAX_DEPTH = 512
 _FAST_EXTS = 4  # the nesting depth of ExtTypes at which Python takes over, as each level uses C stack
@@ -43,7 +43,6 @@ _MOST_SPLIT = 1000
 """A list or dict with up to this many items is stored item by item, so that values can share items."""
 _MOST_SEARCHED = 20_000
 """The limit for those items over all levels of a value."""
-_EXT32 = 0xC9
 _NESTING: dict[type, int] = {tuple: _TUPLE, set: _SET, frozenset: _FROZENSET, slice: _SLICE}
 _CONTAINERS = frozenset({list, dict, *_NESTING})
 _SCALARS = frozenset({type(None), bool, float, bytes})
@@ -690,7 +689,7 @@ def load_items(data: bytes, most: int) -> Any:
     ValueError
         If the value is neither a dict nor a `Pickled`.
     """
-    if data[0] == _EXT32 and data[5] == _PICKLED:
+    if data[0] == EXT32 and data[5] == _PICKLED:
         return load_small(data)
     reader = msgpack.Unpacker(max_buffer_size=len(data))
     reader.feed(data)

@@ -32,7 +32,7 @@ _REPRS: Final = (
 _SOURCES: Final = ("text/markdown", "text/latex")
 """The MIME types that serve as plain text for an object with the default `repr`."""
 _DEFAULT_REPR: Final = re.compile(r"<[\w.]+ object(?: at 0x[0-9a-fA-F]+)?>")
-_COLOUR: Final = re.compile(r"\x1b\[[0-9;:]*m")
+COLOUR: Final = re.compile(r"\x1b\[[0-9;:]*m")
 _WIDGET: Final = "application/vnd.jupyter.widget-view+json"
 _PLAIN: Final = (str, bytes, bytearray, list, tuple, dict, set, frozenset)
 
@@ -70,7 +70,7 @@ def bounded(data: dict[str, Any]) -> dict[str, Any]:
     if source is not None and _DEFAULT_REPR.fullmatch(str(data.get("text/plain", ""))):
         data = {**data, "text/plain": source}
     if "text/html" in data and "\x1b" in str(data.get("text/plain")):  # strip the colour codes of rich
-        data = {**data, "text/plain": _COLOUR.sub("", str(data["text/plain"]))}
+        data = {**data, "text/plain": COLOUR.sub("", str(data["text/plain"]))}
     kept: dict[str, Any] = {}
     room = DISPLAY_LIMIT
     for mime, value in sorted(data.items(), key=lambda item: item[0] != "text/plain"):

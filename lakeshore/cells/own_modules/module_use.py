@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Iterator
 from types import ModuleType
 from typing import Any, Final
 
@@ -21,7 +21,7 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.remembered_reads import RememberedReads
 from lakeshore.cells.request import Cell
 from lakeshore.operations.stored import modules_frames
-from lakeshore.patching import Patches
+from lakeshore.patching import Patches, RunCode
 from lakeshore.text import some
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
@@ -29,7 +29,6 @@ from lakeshore.worker.output import Sink
 
 _UNCHANGED_BYTES: Final = 32 * 1024 * 1024
 """The size limit for returning an unchanged module, whose globals the cell's variables may refer to."""
-_RunCode = Callable[..., Awaitable[Any]]
 
 
 class ModuleUse:
@@ -142,7 +141,7 @@ class ModuleUse:
         return {place for name in names for place in left_behind(name, can_send)}
 
 
-def _recording(run_code: _RunCode) -> _RunCode:
+def _recording(run_code: RunCode) -> RunCode:
     """Wrap a shell's method so that a module is recorded before the statement after its import."""
 
     def recorded(*args: Any, **kwargs: Any) -> Awaitable[Any]:

@@ -49,6 +49,7 @@ from lakeshore.functions.reference import is_installed_global, reference_of
 from lakeshore.functions.source import annotations_of
 from lakeshore.functions.uses import module_of
 from lakeshore.integrations import libraries
+from lakeshore.integrations.features import HEAP_TYPE
 from lakeshore.wire.large import LARGE
 
 CLASS_CACHES: Final = frozenset({"__slotnames__", "__firstlineno__", "__annotations_cache__"})
@@ -57,7 +58,6 @@ _LOCKS: Final = (_thread.LockType, _thread.RLock)
 _DISPLAYS: Final = ("IPython.core.display", "IPython.lib.display", "IPython.utils.")
 """IPython modules whose objects are plain values rather than parts of a kernel."""
 _VIEWS: Final[tuple[type, ...]] = (type({}.keys()), type({}.values()), type({}.items()))
-_HEAP_TYPE: Final = 1 << 9
 _STATE_HOOKS: Final = frozenset(
     {"__reduce__", "__reduce_ex__", "__getstate__", "__setstate__", "__slots__", "__new__"}
 )
@@ -418,7 +418,7 @@ def _is_renamed(cls: type) -> bool:
 
 def _module_that_exports(cls: type) -> str | None:
     """Find an extension class that declares no module, like `safetensors.safe_open`."""
-    if cls.__module__ != "builtins" or not cls.__flags__ & _HEAP_TYPE or hasattr(builtins, cls.__name__):
+    if cls.__module__ != "builtins" or not cls.__flags__ & HEAP_TYPE or hasattr(builtins, cls.__name__):
         return None
     homes = [name for name in list(sys.modules) if loaded_class(name, cls.__name__) is cls]
     return min(filter(names_installed_module, homes), key=len, default=None)
@@ -427,7 +427,7 @@ def _module_that_exports(cls: type) -> str | None:
 def _has_plain_state(kind: type) -> bool:
     """Return whether the ``__dict__`` is all the state of an instance, and all that its pickle contains."""
     own = {name for owner in kind.__mro__[:-1] for name in vars(owner)}
-    is_python = all(owner.__flags__ & _HEAP_TYPE for owner in kind.__mro__[:-1])
+    is_python = all(owner.__flags__ & HEAP_TYPE for owner in kind.__mro__[:-1])
     return is_python and "__dict__" in own and own.isdisjoint(_STATE_HOOKS)
 
 

@@ -9,7 +9,7 @@ import math
 import os
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from types import CodeType
 from typing import Any, Final
 
@@ -29,11 +29,9 @@ from lakeshore.cells.set_up.statements import Arguments, Part
 from lakeshore.cells.settings.base import RECORDERS, loaded_functions, used_names
 from lakeshore.integrations.imports import patched
 from lakeshore.integrations.registry import package_of
-from lakeshore.patching import Patches, tolerating
+from lakeshore.patching import Patches, RunCode, tolerating
 from lakeshore.text import some
 from lakeshore.tracking import accesses
-
-_RunCode = Callable[..., Awaitable[Any]]
 
 _ACTION: Final = "record the set-up of libraries"
 _LONGEST_SECONDS: Final = 10.0
@@ -63,7 +61,7 @@ def recording(shell: Any, *, is_kernel: bool) -> Iterator[None]:
     _recorded.add(id(shell))
     is_on = True
 
-    def replace(run_code: _RunCode) -> _RunCode:
+    def replace(run_code: RunCode) -> RunCode:
         @functools.wraps(run_code)
         async def recorded(code: CodeType, *args: Any, **kwargs: Any) -> Any:
             with tolerating("open a database again that a job has changed"):

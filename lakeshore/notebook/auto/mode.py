@@ -14,7 +14,6 @@ import shlex
 import signal
 import sys
 import traceback
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from types import CodeType
 from typing import TYPE_CHECKING, Any
@@ -27,14 +26,12 @@ from lakeshore.notebook.auto.requests import Requests
 from lakeshore.notebook.interrupts import handling_interrupts
 from lakeshore.notebook.origin import recorded
 from lakeshore.notebook.planes import plane_of
-from lakeshore.patching import Patches
+from lakeshore.patching import Patches, RunCode
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
 
 if TYPE_CHECKING:
     from lakeshore.notebook.auto.parts import CellParts, Part
-
-_RunCode = Callable[..., Awaitable[Any]]
 
 
 @dataclass(slots=True)
@@ -140,7 +137,7 @@ class Auto:
     def _wrap(self) -> None:
         self._patches.add(lambda: self._shell, "run_code", self._redirecting, on_top=True)
 
-    def _redirecting(self, run_code: _RunCode) -> _RunCode:
+    def _redirecting(self, run_code: RunCode) -> RunCode:
         @functools.wraps(run_code)
         async def redirecting(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
             if self._is_in_statement:  # a magic or a call of `run_cell` runs further statements
@@ -154,7 +151,7 @@ class Auto:
         return redirecting
 
     async def _run_statement(
-        self, run_code: _RunCode, code: CodeType, result: Any, kwargs: dict[str, Any]
+        self, run_code: RunCode, code: CodeType, result: Any, kwargs: dict[str, Any]
     ) -> Any:
         """Run, redirect or skip a statement. Like `run_code`, return whether an error ends the cell."""
         options = self.options
@@ -204,7 +201,7 @@ class Auto:
             self._running = _Running(result, parts)
         return self._running
 
-    async def _run_job(self, run_code: _RunCode, part: Part, redirect: Redirect, result: Any) -> Any:
+    async def _run_job(self, run_code: RunCode, part: Part, redirect: Redirect, result: Any) -> Any:
         call = f"get_ipython().run_cell_magic('lakeshore', {_line(redirect.options)!r}, {part.body!r})"
         self.redirect = redirect
         try:

@@ -5,22 +5,19 @@ from __future__ import annotations
 import contextlib
 import functools
 import sys
-from collections.abc import Awaitable, Callable
 from types import CodeType
 from typing import TYPE_CHECKING, Any
 
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.auto.requests import Requests
 from lakeshore.notebook.last_job import LastJob
-from lakeshore.patching import Patches, tolerating
+from lakeshore.patching import Patches, RunCode, tolerating
 from lakeshore.shipping.returned import has_pending
 
 if TYPE_CHECKING:
     from lakeshore.notebook.held.ledger import Ledger
     from lakeshore.notebook.returned.needs import Needs
     from lakeshore.notebook.run.unloaded import Unloaded
-
-_RunCode = Callable[..., Awaitable[Any]]
 
 
 class StatementHook:
@@ -75,10 +72,10 @@ class StatementHook:
     def _is_users_cell(self, result: Any) -> bool:
         return result is not None and self._requests is not None and self._requests.is_users_cell(result.info)
 
-    def _wrapped(self, run_code: _RunCode) -> _RunCode:
+    def _wrapped(self, run_code: RunCode) -> RunCode:
         return self._with_last_job(self._with_notes(self._prepared(self._with_files(run_code))))
 
-    def _with_last_job(self, run_code: _RunCode) -> _RunCode:
+    def _with_last_job(self, run_code: RunCode) -> RunCode:
         @functools.wraps(run_code)
         async def with_last_job(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
             if self._requests is not None:
@@ -92,7 +89,7 @@ class StatementHook:
 
         return with_last_job
 
-    def _with_notes(self, run_code: _RunCode) -> _RunCode:
+    def _with_notes(self, run_code: RunCode) -> RunCode:
         @functools.wraps(run_code)
         async def with_notes(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
             if not self._unloaded or not self._is_users_cell(result):
@@ -112,7 +109,7 @@ class StatementHook:
 
         return with_notes
 
-    def _with_files(self, run_code: _RunCode) -> _RunCode:
+    def _with_files(self, run_code: RunCode) -> RunCode:
         @functools.wraps(run_code)
         async def with_files(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
             if self._requests is None or not has_pending():
@@ -133,7 +130,7 @@ class StatementHook:
 
         return with_files
 
-    def _prepared(self, run_code: _RunCode) -> _RunCode:
+    def _prepared(self, run_code: RunCode) -> RunCode:
         @functools.wraps(run_code)
         async def prepared(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
             ledger = self.ledger

@@ -29,9 +29,8 @@ from lakeshore.shipping.returned import names_by_reason, state_of
 from lakeshore.text import some
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
-from lakeshore.tracking.stamps import FileUse, stamp_of
+from lakeshore.tracking.stamps import ABSENCES, FileUse, stamp_of
 
-_ABSENCES: Final = (FileUse("read"), FileUse("maybe"))
 _LIVE_SECONDS: Final = 1.0
 _LIVE_SHARE: Final = 0.02
 """The part of a job's time that may go into showing its files while it runs."""
@@ -149,7 +148,7 @@ class OwnFolder:
                 return FileUse("unused")
             if own != path:  # a tracker writes to the project directly
                 return FileUse("unused") if is_new and reads.is_output(path, use) else use
-            if use in _ABSENCES and name not in self.tree.entries and is_of_another_job(name):
+            if use in ABSENCES and name not in self.tree.entries and is_of_another_job(name):
                 return FileUse("unused")
             return self._input(path, reads) if reads.is_output(path, use) and self._is_own(name) else use
 

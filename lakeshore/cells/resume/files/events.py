@@ -9,7 +9,7 @@ import os
 import stat
 import threading
 from collections.abc import Callable, Iterator
-from typing import Any, Final
+from typing import Any
 
 from lakeshore.cells.resume.files import paths, undo_log
 from lakeshore.cells.resume.files.remains import Remains
@@ -17,10 +17,8 @@ from lakeshore.cells.resume.files.undo_log import LoggedFile, UndoLog
 from lakeshore.cells.resume.files.writers import Writers, descriptor_of
 from lakeshore.locks import RLock
 from lakeshore.tracking import accesses
-from lakeshore.tracking.accesses import Access
+from lakeshore.tracking.accesses import WRITING, Access
 from lakeshore.tracking.reads import MOST_FILES
-
-_WRITING: Final = os.O_WRONLY | os.O_RDWR
 
 
 class Observer:
@@ -98,7 +96,7 @@ class Observer:
         if is_further and len(self._unexamined) < MOST_FILES:
             self._unexamined.add((os.getcwd(), given))  # noqa: PTH109 - faster
             return
-        if not flags & (_WRITING | os.O_CREAT) or accesses.is_in_background():
+        if not flags & (WRITING | os.O_CREAT) or accesses.is_in_background():
             return
         log = self.log
         self.writers.counted.pop(given, None)
