@@ -5,16 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from lakeshore.metrics.forms import CHECKED_COUNTS, Forms, alternates
+from lakeshore.metrics.layout import Pair
 from lakeshore.metrics.numbers import EXACT_POINTS, MAX_KEYS, MAX_POINTS, Metric, as_float, is_number
 from lakeshore.metrics.pieces import Piece, piece
 from lakeshore.metrics.reports import OUTLINE_POINTS
 from lakeshore.metrics.thinning import Group, Points, thinned
-
-if TYPE_CHECKING:
-    from lakeshore.metrics.layout import Pair
 
 KEPT_POINTS: Final = 3 * EXACT_POINTS
 """The room for the written points of a curve. They are all kept, because a curve may be written again."""

@@ -9,11 +9,10 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
 from importlib import resources
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias
 
 from lakeshore.errors import PlaneUnavailable, store_closed
 
-T = TypeVar("T")
 RESERVED = "\x01lakeshore"
 """The namespace of lakeshore's own data in a store: tokens, notes and files."""
 Row: TypeAlias = Any

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cache, cached_property, partial
 from itertools import groupby, islice
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, Self, TypeVar
+from typing import Any, Final, NamedTuple, Self
 
 from lakeshore.errors import (
     ClaimLost,
@@ -80,7 +80,6 @@ class Vanished(DispatchError):
     """A concurrent transaction has changed the rows that this one relied on. The PostgreSQL plane retries."""
 
 
-T = TypeVar("T")
 _NEWEST_FIRST: Final = {"fifo": False, "priority": False, "filo": True}
 """The orders that `Transaction.claim_ready` supports, with their `newest`. `_next_row` supports all."""
 _HEADS: Final = {"fifo": ("heads_fifo", -1), "priority": ("heads_fifo", -1), "filo": ("heads_filo", 1)}

@@ -57,12 +57,13 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from lakeshore import posix, settings, wire
 from lakeshore.errors import ClaimLost, DispatchError
 from lakeshore.locks import Lock
 from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.wire import Envelope
 from lakeshore.worker.children import crashes, pipe
 from lakeshore.worker.children.child_process import ChildProcess
 from lakeshore.worker.children.keeper import Holdings, Keeper
@@ -86,9 +87,6 @@ from lakeshore.worker.outcome import (
 from lakeshore.worker.reporting.journals import Flusher, Journals
 from lakeshore.worker.sigterm_effects import DRAIN_WAIT, wait_for
 from lakeshore.worker.time_limit import Saves
-
-if TYPE_CHECKING:
-    from lakeshore.wire import Envelope
 
 IDLE_SECONDS: Final = 60.0
 """Seconds of idleness after which a child that has run jobs is replaced."""
