@@ -65,12 +65,18 @@ class _Mark(NamedTuple):
     original: Any
 
 
-class Patches:
-    """A set of replaced attributes of other libraries' modules and objects, which can all be restored."""
+class Patches(contextlib.AbstractContextManager["Patches"]):
+    """A set of replaced attributes of other libraries' modules and objects, which can all be restored.
+
+    As a context manager, it restores them after the block.
+    """
 
     def __init__(self) -> None:
         self._sites: list[_Site] = []
         self._replaced: dict[tuple[int, str], Any] = {}  # the owners, by their id and the attribute's name
+
+    def __exit__(self, *error: object) -> None:
+        self.restore()
 
     def add(
         self,

@@ -34,13 +34,10 @@ def sharing_globals() -> Iterator[None]:
             slots["__globals__"] = {}
         return make, (code, names, *arguments), (attributes, slots), *rest
 
-    patches = Patches()
-    patches.add(
-        lambda: cloudpickle.Pickler,
-        "_dynamic_function_reduce",
-        lambda original: lambda pickler, function: reduce(pickler, original, function),
-    )
-    try:
+    with Patches() as patches:
+        patches.add(
+            lambda: cloudpickle.Pickler,
+            "_dynamic_function_reduce",
+            lambda original: lambda pickler, function: reduce(pickler, original, function),
+        )
         yield
-    finally:
-        patches.restore()

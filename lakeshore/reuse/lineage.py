@@ -134,8 +134,7 @@ class Lineage:
     def start(self) -> None:
         """Record each statement that the shell runs from now on."""
         self._is_on = True
-        patches = Patches()
-        self._restore.callback(patches.restore)
+        patches = self._restore.enter_context(Patches())
         patches.add(lambda: self._shell, "run_code", self._recorded)
         self._restore.enter_context(reporting_entropy())
 

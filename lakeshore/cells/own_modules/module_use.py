@@ -55,12 +55,9 @@ class ModuleUse:
             module.__class__ = self._watched_class
         for name in self._known:
             self._remembered.recall(name)
-        patches = Patches()
-        patches.add(lambda: shell, "run_code", _recording)
-        try:
+        with Patches() as patches:
+            patches.add(lambda: shell, "run_code", _recording)
             yield
-        finally:
-            patches.restore()
             for module in watched:
                 if type(module) is self._watched_class:
                     module.__class__ = ModuleType

@@ -62,15 +62,12 @@ class Commits:
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
         """Follow the user's connections. A commit that bypasses these methods counts as somebody else's."""
-        patches = Patches()
-        for name in _EXECUTING:
-            patches.add(lambda: cursors.Cursor, name, self._following)
-        for name in _EXECUTING + _ENDING:
-            patches.add(lambda: sqlite.Connection, name, self._following)
-        try:
+        with Patches() as patches:
+            for name in _EXECUTING:
+                patches.add(lambda: cursors.Cursor, name, self._following)
+            for name in _EXECUTING + _ENDING:
+                patches.add(lambda: sqlite.Connection, name, self._following)
             yield
-        finally:
-            patches.restore()
 
     def _following(self, method: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(method)

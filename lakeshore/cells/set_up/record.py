@@ -223,13 +223,12 @@ class Record:
 
     def _run(self, call: Call) -> None:
         names = {name: address.follow() for name, address in call.libraries.items()}
-        patches = Patches()
-        # The notebook already has the displays of the call, such as the scripts of a plotting library.
-        patches.add(lambda: self.shell.display_pub, "publish", lambda _: lambda *_, **__: None, on_top=True)
-        try:
+        with Patches() as patches:
+            # The notebook already has the displays of the call, such as the scripts of a plotting library.
+            patches.add(
+                lambda: self.shell.display_pub, "publish", lambda _: lambda *_, **__: None, on_top=True
+            )
             exec(call.source, names | call.values)  # noqa: S102 - the user's own statement
-        finally:
-            patches.restore()
 
     def _assign(self, assignment: Assignment) -> None:
         address = assignment.address

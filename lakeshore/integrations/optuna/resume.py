@@ -89,13 +89,10 @@ def _asking_in_turn(study: Any) -> Iterator[None]:
         with lock:
             return original(*args, **kwargs)
 
-    patches = Patches()
-    if not databases.is_in_memory(study):
-        intercept(patches, type(study), "ask", ask)
-    try:
+    with Patches() as patches:
+        if not databases.is_in_memory(study):
+            intercept(patches, type(study), "ask", ask)
         yield
-    finally:
-        patches.restore()
 
 
 @contextlib.contextmanager
@@ -107,8 +104,7 @@ def _journaled(study: Any, objective: Any) -> Iterator[None]:
     )
     with contextlib.ExitStack() as stack:
         if series is not None:
-            patches = Patches()
-            stack.callback(patches.restore)
+            patches = stack.enter_context(Patches())
             intercept(
                 patches, sys.modules[_OPTIMIZE], "_run_trial", functools.partial(_run_trial, series, study)
             )

@@ -58,14 +58,11 @@ class Needs:
         with tolerating("look for the files that a statement needs"), accesses.unobserved():
             self._refresh()
             self._serve_mentions(mentions.texts_of(code, namespace))
-        patches = Patches()
-        try:
+        with Patches() as patches:
             for name in ("stat", "lstat"):  # `exists`, `isfile` and `getsize` call these, without an event
                 patches.add(lambda: os, name, self._fetching_first, on_top=True)
             with accesses.watching_events(self._on_event):
                 yield
-        finally:
-            patches.restore()
 
     def explain(self, error: BaseException | None) -> None:
         """Say how to get the pending files that an error names. C code may have computed their paths."""

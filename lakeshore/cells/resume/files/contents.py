@@ -290,8 +290,7 @@ class FileContents(Aspect):
 
     def _allow_leftovers(self) -> None:
         if self._remains.leftovers:
-            patches = Patches()
-            self._exits.callback(patches.restore)
+            patches = self._exits.enter_context(Patches())
             patches.add(lambda: os, "mkdir", functools.partial(_MakeFolder, self._observer))
 
 

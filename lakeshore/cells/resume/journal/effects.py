@@ -119,8 +119,7 @@ class Observer:
     def add(self, series: object) -> None:
         """Observe the calls of a series."""
         if not self.busy:
-            patches = Patches()
-            self._exits.callback(patches.restore)
+            patches = self._exits.enter_context(Patches())
             for name, channel in _CHANNELS.items():
                 patches.add(channel.owner, channel.method, functools.partial(_recording, name))
             self._exits.enter_context(accesses.watching(self._on_access, needs_repeats=True))

@@ -51,14 +51,11 @@ class Activity(Aspect):
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
         """Record the threads and processes that the user's code creates."""
-        patches = Patches()
-        patches.add(lambda: threading.Thread, "__init__", self._recording)
-        patches.add(lambda: multiprocessing.process.BaseProcess, "__init__", self._recording)
-        patches.add(lambda: subprocess.Popen, "_execute_child", self._recording)
-        try:
+        with Patches() as patches:
+            patches.add(lambda: threading.Thread, "__init__", self._recording)
+            patches.add(lambda: multiprocessing.process.BaseProcess, "__init__", self._recording)
+            patches.add(lambda: subprocess.Popen, "_execute_child", self._recording)
             yield
-        finally:
-            patches.restore()
 
     def _recording(self, method: Callable[..., None]) -> Callable[..., None]:
         @functools.wraps(method)
