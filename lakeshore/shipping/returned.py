@@ -13,7 +13,7 @@ import json
 import os
 import stat
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 
@@ -204,6 +204,15 @@ def names_by_reason(problems: Mapping[str, str]) -> dict[str, list[str]]:
     for name, why in problems.items():
         names[why].append(name)
     return names
+
+
+@contextlib.contextmanager
+def noting_problem(problems: dict[str, str], name: str) -> Iterator[None]:
+    """Record an `OSError` in the block as the problem of a file, and continue after the block."""
+    try:
+        yield
+    except OSError as error:
+        problems[name] = error.strerror or str(error)
 
 
 def free_name(path: Path) -> Path:

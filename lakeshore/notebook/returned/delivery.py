@@ -27,6 +27,7 @@ from lakeshore.shipping.returned import (
     Returned,
     free_name,
     names_by_reason,
+    noting_problem,
     state_of,
     update_pending,
 )
@@ -138,14 +139,14 @@ class Delivery:
         try:
             # In this order, files come before their folder.
             for name in sorted(filter(is_returnable, self._job.removed), reverse=True):
-                with self._handling(name):
+                with noting_problem(self._problems, name):
                     self._remove(name)
             for name in filter(is_returnable, stored.created):
-                with self._handling(name):
+                with noting_problem(self._problems, name):
                     self._create(name)
             # All outdated files are gone before the first transfer, which may fail or be interrupted.
             for file in self._job.written:
-                with self._handling(file.name):
+                with noting_problem(self._problems, file.name):
                     if self._make_room(file):
                         wanted.append(self._job.host_file(file))
                         self._link(wanted[-1])
@@ -154,13 +155,6 @@ class Delivery:
             update_pending(wanted)
         self._download_small(wanted)
         return list(self._notes())
-
-    @contextlib.contextmanager
-    def _handling(self, name: str) -> Iterator[None]:
-        try:
-            yield
-        except OSError as error:
-            self._problems[name] = error.strerror or str(error)
 
     def _is_within_reach(self, name: str) -> bool:
         """Return whether a path is in the project, or is one beyond it that the user has sent or fetched."""

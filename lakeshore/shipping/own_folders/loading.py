@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import filecmp
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from pathlib import Path
 
 from lakeshore.file_version import FileVersion
@@ -17,7 +17,7 @@ from lakeshore.shipping.own_folders.baseline import Baseline
 from lakeshore.shipping.own_folders.layout import KEPT_DAYS, Area, Change, JobFolder, Placed, discard
 from lakeshore.shipping.own_folders.publishing import is_vacant, publish
 from lakeshore.shipping.own_folders.tree import Tree, conflict_note
-from lakeshore.shipping.returned import ABSENT, state_of
+from lakeshore.shipping.returned import ABSENT, noting_problem, state_of
 from lakeshore.states import TERMINAL
 from lakeshore.text import some
 from lakeshore.tracking.stamps import identity_of, open_files
@@ -71,7 +71,7 @@ class _Files:
         changes = self._job.record.changes
         removed = [name for name, change in changes.items() if change.kind == "removed"]
         for name in dict.fromkeys([*reversed(removed), *changes]):  # files are removed before their directory
-            with self._handling(name):
+            with noting_problem(self._found.problems, name):
                 self._apply(name, changes[name])
         self._undo_others(read)
         self._note_foreign()
@@ -81,13 +81,6 @@ class _Files:
                 f"the notebook has {some(self._open)} open, and may see the former content until you open "
                 "it again"
             )
-
-    @contextlib.contextmanager
-    def _handling(self, name: str) -> Iterator[None]:
-        try:
-            yield
-        except OSError as error:
-            self._found.problems[name] = error.strerror or str(error)
 
     def _put(self, source: Path, name: str) -> None:
         shared = self._job.project / name
@@ -165,7 +158,7 @@ class _Files:
                 ways = ("loaded", "replaced") if shared in read else ("loaded",)
                 is_undone = is_others and self._placed[name].way in ways
                 if is_undone and before and state_of(other.originals / name) == before:
-                    with self._handling(name):
+                    with noting_problem(self._found.problems, name):
                         self._put(other.originals / name, name)
                         self._placed[name] = Placed(job.id, state_of(shared), "restored")
                         self._found.loaded.append(name)

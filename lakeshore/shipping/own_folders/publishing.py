@@ -11,7 +11,7 @@ from typing import Final
 from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.own_folders.layout import Change, JobFolder, Placed, discard
 from lakeshore.shipping.own_folders.tree import Tree
-from lakeshore.shipping.returned import ABSENT, LINK_PREFIX, state_of
+from lakeshore.shipping.returned import ABSENT, LINK_PREFIX, noting_problem, state_of
 
 LIVE_BYTES: Final = 64 * 1024 * 1024
 """A larger file only appears when its job ends, and as a hard link."""
@@ -35,14 +35,12 @@ def publish_live(tree: Tree, names: Iterable[str]) -> None:
 def publish(tree: Tree) -> dict[str, str]:
     """Update all paths of a job that has ended. Return the reason for each name that failed."""
     job = tree.job
-    problems = {}
+    problems: dict[str, str] = {}
     with job.area.placing() as placed:
         shown = (name for name, each in placed.items() if each.job == job.id)
         for name in [*sorted(set(shown) - job.record.changes.keys(), reverse=True), *job.record.changes]:
-            try:
+            with noting_problem(problems, name):
                 _publish(tree, name, job.record.changes.get(name), placed)
-            except OSError as error:
-                problems[name] = error.strerror or str(error)
         succeeded = [each for each in (job, *job.others()) if each.record.state == "succeeded"]
         if len(succeeded) >= min(2, len(job.record.members)):
             _replace_distinct(succeeded, job.record.sweep, placed)
