@@ -110,3 +110,12 @@ def _pause_after(error: E, backoff: Backoff, on_error: Callable[[E], float | Non
     if pause > backoff.seconds_left:
         raise error
     return pause
+
+
+def poll_until(condition: Callable[[], bool], deadline: float, pause: float) -> bool:
+    """Test a condition every `pause` seconds until a `time.monotonic` time, and return whether it holds."""
+    while not condition():
+        if time.monotonic() >= deadline:
+            return False
+        time.sleep(pause)
+    return True

@@ -25,6 +25,7 @@ from typing import Final
 from lakeshore.gpus import with_assignment
 from lakeshore.locks import Lock
 from lakeshore.planes import workers
+from lakeshore.retry import poll_until
 from lakeshore.worker.launch import Daemon, is_stoppable
 from lakeshore.worker.options import DRAIN, DRAIN_AT_ONCE
 
@@ -89,11 +90,7 @@ class Process:
             poll.register(self._fd, select.POLLIN)
             return bool(poll.poll(max(0, int(timeout * 1000))))
         end = time.monotonic() + timeout
-        while workers.exists(self.pid):
-            if time.monotonic() >= end:
-                return False
-            time.sleep(_POLL_SECONDS)
-        return True
+        return poll_until(lambda: not workers.exists(self.pid), end, _POLL_SECONDS)
 
 
 # Supervision: a crashed daemon is restarted after a delay. If one keeps crashing, all daemons are stopped.

@@ -21,6 +21,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from lakeshore.retry import poll_until
+
 if sys.platform != "win32":
     import resource
 
@@ -192,11 +194,7 @@ watch: Final = Watch()
 
 def wait_for(condition: Callable[[], bool], until: float) -> bool:
     """Wait until a condition holds or a `time.monotonic` time has come, and return whether it holds."""
-    while not condition():
-        if time.monotonic() >= until:
-            return False
-        time.sleep(_STEP)
-    return True
+    return poll_until(condition, until, _STEP)
 
 
 def _has_subprocesses() -> bool:
