@@ -12,13 +12,7 @@ from typing import Any
 import cloudpickle
 
 from lakeshore.patching import Patches
-
-
-class _Notebook:
-    """Loads as the globals of the notebook."""
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return vars, (sys.modules["__main__"],)
+from lakeshore.wire.codecs import LoadsAs
 
 
 @contextlib.contextmanager
@@ -30,7 +24,7 @@ def sharing_globals() -> Iterator[None]:
         make, (code, names, *arguments), (attributes, slots), *rest = original(pickler, function)
         is_nested = type(pickler) is cloudpickle.Pickler and threading.get_ident() == thread
         if is_nested and function.__globals__ is vars(sys.modules["__main__"]):
-            names = _Notebook()
+            names = LoadsAs(vars, (sys.modules["__main__"],))
             slots["__globals__"] = {}
         return make, (code, names, *arguments), (attributes, slots), *rest
 

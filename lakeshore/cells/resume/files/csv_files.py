@@ -43,15 +43,12 @@ def _writer(write: Any, options: dict[str, Any]) -> Any:
     return csv.writer(SimpleNamespace(write=write), **options)  # it keeps only this method of a file
 
 
-class _Lines:
+class _Lines(Iterator[str]):
     """Empty lines followed by the real ones, since the ``line_num`` of a reader cannot be set."""
 
     def __init__(self, lines: Iterator[str], n_empty: int) -> None:
         self.lines = lines
         self._n_empty = n_empty
-
-    def __iter__(self) -> _Lines:
-        return self
 
     def __next__(self) -> str:
         if self._n_empty:
