@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from pathlib import Path
 from typing import Final, NamedTuple, Self
 
 _SECOND_NS: Final = 10**9
@@ -55,3 +56,11 @@ class FileVersion(NamedTuple):
     def is_settled(self) -> bool:
         """Return whether the version is so old that another edit could not leave its times unchanged."""
         return time.time_ns() - max(self.portable.modified_ns, self.changed_ns) >= _SETTLED_NS
+
+
+def modified_at(path: Path, default: float) -> float:
+    """Return when a file was last written, or `default` if that cannot be found out."""
+    try:
+        return path.stat().st_mtime
+    except OSError:
+        return default

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple, Protocol
 import msgpack
 
 from lakeshore.errors import DispatchError
+from lakeshore.file_version import modified_at
 from lakeshore.wire.large import LARGE, Source
 
 _LEAST_BYTES: Final = LARGE // 4
@@ -119,10 +120,7 @@ class Earlier:
 
 @functools.lru_cache(maxsize=16 * _MOST_CANDIDATES)
 def _written_at(folder: Path, name: str) -> float:
-    try:
-        return (folder / name).stat().st_mtime
-    except OSError:  # it is about to be stored
-        return float("inf")
+    return modified_at(folder / name, default=float("inf"))  # a missing one is about to be stored
 
 
 def _sample_offsets(size: int) -> range:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from lakeshore import settings
+from lakeshore.file_version import modified_at
 from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.host.record_file import read_records, write_records
 from lakeshore.locks import Lock
@@ -74,17 +75,12 @@ class KernelRecord:
     @property
     def seen_at(self) -> float:
         """When a relay last had the kernel."""
-        try:
-            return self._path.stat().st_mtime
-        except OSError:
-            return time.time()
+        return modified_at(self._path, default=time.time())
 
     @property
     def ran_at(self) -> float:
         """When it last got a cell. Earlier releases would fail to read a record with a field for this."""
-        with contextlib.suppress(OSError):
-            return self._path.with_suffix(".lock").stat().st_mtime
-        return 0.0
+        return modified_at(self._path.with_suffix(".lock"), default=0.0)
 
     def note_run(self) -> None:
         """Set `ran_at` to now."""
