@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any
 
 from lakeshore.kernel.files.records import READY
@@ -15,10 +15,14 @@ from lakeshore.planes.ssh.command import Session
 
 
 class Channel:
-    """Calls the methods of that process from any thread. After a failure, the next call starts another."""
+    """Calls the methods of that process from any thread. After a failure, the next call starts another.
 
-    def __init__(self, start: Callable[[], Session]) -> None:
+    The `one_way` methods get no reply, so their calls take no round trip. A later call raises their failure.
+    """
+
+    def __init__(self, start: Callable[[], Session], one_way: Container[str] = ()) -> None:
         self._start = start
+        self._one_way = one_way
         self._lock = Lock()
         self._session: Session | None = None
         self.n_failures = 0
@@ -31,6 +35,9 @@ class Channel:
             with contextlib.suppress(ConnectionError):
                 session.input.write(packed([verb, *arguments]))
                 session.input.flush()
+                if verb in self._one_way:
+                    on_failure.pop_all()
+                    return None
             for reply in unpacker(session.output):
                 on_failure.pop_all()
                 return reply
@@ -51,11 +58,13 @@ class Channel:
             session.close()
 
 
-def serve(answer: Callable[..., Any]) -> None:
+def serve(answer: Callable[..., Any], one_way: Container[str] = ()) -> None:
     """Be the other end of a `Channel`, on the standard input and output. `answer` gets each call."""
     output = sys.stdout.buffer
     output.write(f"{READY}\n".encode())
     output.flush()
     for verb, *arguments in unpacker(os.fdopen(0, "rb", buffering=0)):
-        output.write(packed(answer(verb, *arguments)))
-        output.flush()
+        reply = answer(verb, *arguments)
+        if verb not in one_way:
+            output.write(packed(reply))
+            output.flush()

@@ -7,7 +7,7 @@ import sys
 import sysconfig
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from lakeshore.kernel.files.channel import serve
 from lakeshore.kernel.host import saves_link
@@ -19,6 +19,9 @@ from lakeshore.kernel.saving.index import Damaged, content_of, index_of, read_pi
 from lakeshore.planes.blobs import free_bytes
 from lakeshore.text import size
 from lakeshore.wire.content import check_name, size_of
+
+ONE_WAY: Final = ("write",)
+"""The link would be idle during the round trips of these calls."""
 
 
 class Offer(NamedTuple):
@@ -104,6 +107,6 @@ def main(folder: str, directory: str) -> None:
     """Serve a relay on the standard input and output, which ssh carries."""
     try:
         endpoint = Endpoint(KernelFolder(Path(folder)), directory)
-        serve(lambda verb, *arguments: getattr(endpoint, verb)(*arguments))
+        serve(lambda verb, *arguments: getattr(endpoint, verb)(*arguments), ONE_WAY)
     except OSError as error:
         sys.exit(f"the variables cannot be copied: {error}")

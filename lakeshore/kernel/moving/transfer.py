@@ -14,7 +14,7 @@ from lakeshore.errors import DispatchError
 from lakeshore.kernel.client.records import KernelRecord, kernels_folder
 from lakeshore.kernel.client.sites import Host, Site
 from lakeshore.kernel.files.channel import Channel
-from lakeshore.kernel.moving.endpoint import Endpoint, Offer
+from lakeshore.kernel.moving.endpoint import ONE_WAY, Endpoint, Offer
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.saving.head import Save
 from lakeshore.planes.ssh.command import SshFailed
@@ -32,7 +32,7 @@ def endpoint_of(site: Site, record: KernelRecord) -> Iterator[Call]:
     """Yield a function that calls a method of a kernel's `Endpoint` by its name."""
     if isinstance(site, Host):
         arguments = f'saves "$home"/kernels/{shlex.join([record.id, site.spec.saves or ""])}'
-        with contextlib.closing(Channel(lambda: site.start(arguments))) as channel:
+        with contextlib.closing(Channel(lambda: site.start(arguments), ONE_WAY)) as channel:
             yield channel.call
     else:
         endpoint = Endpoint(KernelFolder(kernels_folder() / record.id), site.spec.saves)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from lakeshore.kernel.saving.head import Head, decode
 from lakeshore.planes.content.folder import ContentFolder
@@ -72,10 +72,10 @@ def content_of(saves: Path) -> ContentFolder:
     return ContentFolder(saves / "content")
 
 
-def read_piece(content: ContentFolder, name: str) -> bytes:
-    """Return verified bytes, or raise `Damaged`."""
-    with contextlib.suppress(FileNotFoundError):
-        data = (content.path / name).read_bytes()
+def read_piece(content: ContentFolder, name: str, into: memoryview | None = None) -> Any:
+    """Return verified bytes, or raise `Damaged`. They may be read `into` memory of their size."""
+    with contextlib.suppress(FileNotFoundError), (content.path / name).open("rb") as file:
+        data = file.read() if into is None else into[: file.readinto(into)]
         if name_of(Source.of(data)) == name:
             return data
     content.is_sound(name)  # it marks the file, so that the next save replaces it

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import ctypes
 import functools
 import sysconfig
 import zlib
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from itertools import accumulate, chain, groupby
 from typing import Any, Final
 
@@ -17,6 +19,7 @@ from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.deferred import Deferred, chunks_of, size_of_part, token_of
 from lakeshore.kernel.saving.index import Index, read_piece
 from lakeshore.planes.content.folder import ContentFolder
+from lakeshore.tracking import accesses
 from lakeshore.wire.content import size_of
 from lakeshore.wire.large import Source
 from lakeshore.wire.pieces import joined, source_of
@@ -26,6 +29,10 @@ _RUN_BYTES: Final = 1 << 20
 """The average size of a piece that consists of small parts."""
 _SMALL_BYTES: Final = 32 << 10
 """Smaller values share pieces of about this size. Any other value has its own."""
+_new_bytearray: Final = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)(
+    ("PyByteArray_FromStringAndSize", ctypes.pythonapi)
+)
+"""`bytearray` without filling the memory with zeros, which would double the time to load a save."""
 
 
 def index_for(parcel: Parcel, put: Callable[[Source | Deferred], str]) -> Index:
@@ -99,19 +106,26 @@ class Reader:
     """Reads consecutive pieces as if they were one file."""
 
     def __init__(self, content: ContentFolder, names: list[str]) -> None:
+        self._content = content
         self._names = names
         self._starts = list(accumulate(map(size_of, names), initial=0))
         self._read_piece = functools.lru_cache(1)(functools.partial(read_piece, content))
 
     def read(self, start: int, size: int) -> bytearray:
         """Return a range of bytes, or raise `Damaged`."""
-        data = bytearray(size)
-        empty = memoryview(data)
-        while empty:
-            place = bisect_right(self._starts, start) - 1
-            piece = memoryview(self._read_piece(self._names[place]))
-            wanted = piece[start - self._starts[place] :][: len(empty)]
-            empty[: len(wanted)] = wanted
-            empty = empty[len(wanted) :]
-            start += len(wanted)
+        data: bytearray = _new_bytearray(None, size)
+        copy = functools.partial(self._copy, memoryview(data), start)
+        places = range(bisect_right(self._starts, start) - 1, bisect_left(self._starts, start + size))
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(copy, places) if size > _PIECE_BYTES else map(copy, places))
         return data
+
+    @accesses.unobserved()
+    def _copy(self, target: memoryview, start: int, place: int) -> None:
+        """Fill the part of a range that one piece has."""
+        offset = self._starts[place] - start
+        part = target[max(0, offset) : self._starts[place + 1] - start]
+        if len(part) == size_of(self._names[place]):
+            read_piece(self._content, self._names[place], into=part)
+        else:
+            part[:] = memoryview(self._read_piece(self._names[place]))[max(0, -offset) :][: len(part)]
