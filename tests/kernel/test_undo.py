@@ -122,6 +122,7 @@ def test_unsaved_state_outside_the_variables_is_named(nb):
     assert re.search(r"(?i)Not undone, because.*duckdb", nb.run(UNDO).text)
     nb.ok("duckdb.sql('create table trips as from range(5)');")
     assert "`stops`" in refusal(nb, UNDO)
+    assert "Restored: the database of `duckdb.sql`." in nb.run(f"{UNDO} --force").text
 
 
 def test_a_training_step_on_a_device_is_undone(nb):

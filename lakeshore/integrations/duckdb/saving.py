@@ -15,7 +15,9 @@ class DuckDBConnection(Aspect):
     def objects(self) -> Any:
         """Return the connection, or None if DuckDB has not been imported."""
         duckdb = libraries.loaded("duckdb")
-        return duckdb and duckdb.default_connection()
+        # Without a reference, each call returns a new Python object, whose database would be copied again.
+        self._connection = duckdb and duckdb.default_connection()
+        return self._connection
 
     def restore(self, objects: Any) -> None:
         """Replace the connection. An undo may return to a moment before the import."""

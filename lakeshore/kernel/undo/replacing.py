@@ -19,6 +19,7 @@ from lakeshore.cells.resume.session import described
 from lakeshore.cells.resume.variables import name_of
 from lakeshore.cells.shell import apply_settings
 from lakeshore.kernel.saving.attempt import Interrupts, keeping_random_states, silenced, transient_pass
+from lakeshore.kernel.saving.features import DEFAULT_DATABASES
 from lakeshore.kernel.saving.head import Head
 from lakeshore.kernel.saving.image import FACTS, GRAPH, PART, Facts, Image, Losses, facts_of, subject_of
 from lakeshore.kernel.saving.index import index_of
@@ -36,7 +37,8 @@ class Replacement:
     Attributes
     ----------
     restored, removed : list of str
-        The variables that get their earlier values, and those that did not exist then.
+        The variables that get their earlier values, and those that did not exist then. After `load`,
+        the former include the default databases of libraries.
     """
 
     def __init__(self, image: Image, shell: Any, wanted: Head, present: Head | None) -> None:
@@ -115,6 +117,11 @@ class Replacement:
             self._image.note(f"{subject} could not be restored: {why}.")
         self.restored = [name for name in self.restored if name in values]
         self._image.assignments.restore(self._facts.assignments, self.restored)
+        self.restored += [
+            str(kind.SUBJECT)
+            for kind in DEFAULT_DATABASES.declared()
+            if Kind.CELL.name_for(kind.__name__) in values
+        ]
         return {}
 
     @functools.cached_property

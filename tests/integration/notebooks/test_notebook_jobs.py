@@ -282,8 +282,10 @@ def test_files_beside_it_travel_to_other_machines(open_plane, make, tmp_path, ho
 
 SLOW = (
     "import os, time\nprint('kernel', os.getpid())",
-    "try:\n    os.mkdir(f'sleeping-{os.getpid()}')\n    time.sleep(1000)\n"
-    "except KeyboardInterrupt:\n    open('stopped', 'w').close()\n    raise",
+    (
+        "try:\n    os.mkdir(f'sleeping-{os.getpid()}')\n    time.sleep(1000)\n"
+        "except KeyboardInterrupt:\n    open('stopped', 'w').close()\n    raise"
+    ),
 )
 
 
