@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import socket
 import threading
-from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Any, Final
 
@@ -15,6 +14,7 @@ from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused, remember
 from lakeshore.cells.pickling.reducers import REDUCERS
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, Call
 from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.patching import Assigned
 
 PATCHES: Final = {"sqlite3": sqlite.patch, "ssl": tls.patch}
 """They record the calls that create their resources."""
@@ -22,14 +22,9 @@ PATCHES: Final = {"sqlite3": sqlite.patch, "ssl": tls.patch}
 _is_in_module: Final = ContextVar("lakeshore_clients_of_module", default=False)
 
 
-@contextlib.contextmanager
-def leaving_clients() -> Iterator[None]:
+def leaving_clients() -> contextlib.AbstractContextManager[None]:
     """Refuse the clients of one of the user's modules, which creates them with each machine's own keys."""
-    token = _is_in_module.set(True)
-    try:
-        yield
-    finally:
-        _is_in_module.reset(token)
+    return Assigned(_is_in_module, True)
 
 
 def reduce_client(obj: object, pickler: Any) -> Any:

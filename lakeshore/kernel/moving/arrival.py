@@ -12,6 +12,7 @@ from typing import Any
 
 from lakeshore.kernel.options import ORIGIN
 from lakeshore.kernel.saving.process_state import ProcessFacts
+from lakeshore.patching import Assigned
 from lakeshore.shipping.moved_paths import Move, moved
 from lakeshore.shipping.moved_values import MovedValues
 
@@ -32,9 +33,6 @@ def with_own_paths(saves: Path, facts: ProcessFacts, namespace: dict[str, Any]) 
         package = name.partition(".")[0]
         if not os.path.lexists(file) and (package in sys.modules or find_spec(package)):
             del facts["sources"][name]  # this machine has the package in another place
-    token = moved.set(move)
-    try:
+    with Assigned(moved, move):
         yield
-    finally:
-        moved.reset(token)
     values.to_host(namespace)

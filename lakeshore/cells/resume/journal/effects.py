@@ -24,7 +24,7 @@ from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.obstacles import NotKept
 from lakeshore.context import current
 from lakeshore.integrations import libraries
-from lakeshore.patching import Patches
+from lakeshore.patching import Assigned, Patches
 from lakeshore.tracking import accesses
 
 
@@ -147,11 +147,8 @@ def _recording(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
         effects = running.get()
         if effects is None:
             return method(*args, **kwargs)
-        token = running.set(None)  # a log record, for example, is also written to a stream
-        try:
+        with Assigned(running, None):  # a log record, for example, is also written to a stream
             result = method(*args, **kwargs)
-        finally:
-            running.reset(token)
         try:
             effects.output.append((name, _lasting(name, args), kwargs))
         except Exception:  # noqa: BLE001 - the arguments of a log record may not fit its message

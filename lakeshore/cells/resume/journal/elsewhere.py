@@ -17,6 +17,7 @@ from typing import Any, Final, Protocol
 
 from lakeshore.cells.resume.journal import effects
 from lakeshore.cells.resume.journal.effects import Effects, Observer
+from lakeshore.patching import Assigned
 from lakeshore.wire.codecs import LoadsAs
 
 
@@ -71,13 +72,12 @@ def _observe(number: int, function: Callable[..., Any], /, *args: Any, **kwargs:
     done = Effects()
     observer = Observer()
     observer.add(number)
-    token = effects.running.set(done)
     began = time.monotonic()
     try:
-        result = function(*args, **kwargs)
+        with Assigned(effects.running, done):
+            result = function(*args, **kwargs)
         seconds = time.monotonic() - began
     finally:
-        effects.running.reset(token)
         observer.discard(number)
     done.output = [each for each in done.output if each[0] in ("stdout", "stderr")]  # others may not pickle
     return LoadsAs(_finish, (number, result, done, seconds))

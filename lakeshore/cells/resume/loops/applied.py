@@ -15,6 +15,7 @@ from typing import Any, Final
 from lakeshore.cells.resume.loops.base import Loop, Pulse, retarget
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.user_code import UserCode
+from lakeshore.patching import Assigned
 
 _starting: Final[ContextVar[Applied | None]] = ContextVar("lakeshore_applied", default=None)
 
@@ -39,11 +40,10 @@ class Applied(Loop):
         """Call the method."""
         __tracebackhide__ = True
         self._pulse = Pulse(lambda: bool(offer()))
-        token = _starting.set(self)
         try:
-            return getattr(self.owner, self._name)(*self._args, **self._kwargs)
+            with Assigned(_starting, self):
+                return getattr(self.owner, self._name)(*self._args, **self._kwargs)
         finally:
-            _starting.reset(token)
             self._results = []
 
     def wrap(self, function: Callable[..., Any], detach: Callable[[Any], Any]) -> Callable[..., Any]:
