@@ -1,6 +1,7 @@
 """Databases in memory are saved by their content, and a lost variable is named with its statement."""
 
 import pickle
+import re
 import tempfile
 
 import pytest
@@ -21,6 +22,9 @@ db.executescript('''
 db.create_function('shout', 1, lambda text: text.upper())
 db.row_factory = sqlite3.Row
 cursor, store, empty = db.cursor(), {'db': db}, sqlite3.connect('')
+file, backup = sqlite3.connect('file.db'), sqlite3.connect(':memory:')
+file.executescript('pragma journal_mode = wal; create table t (x)')
+file.backup(backup)
 """
 DUCKDB = """
 import duckdb
@@ -74,10 +78,11 @@ def test_sqlite_keeps_its_rows_and_its_set_up(notebook):
     assert "Restored" not in undone(nb, "n = len(db.execute('select * from city').fetchall())")
 
     nb.ok(
-        """db.execute("insert into city values (2, 'Bern')");""", "empty.execute('create temp table s (x)');"
+        """db.execute("attach ':memory:' as more").execute("insert into city values (2, 'Bern')");""",
+        "empty.execute('create temp table s (x)');",
     )
     text = recovered(nb)
-    assert "a part of db: its uncommitted changes are saved" in text
+    assert re.search("a part of db: .*attached database `more`.*open transaction", text)
     assert "a part of empty: its connection has the temporary table `s`" in text
     assert nb.ok("db.execute('commit')\ndb.execute('select count(*) from city').fetchone()[0]") == "2"
 
@@ -113,13 +118,13 @@ def test_duckdb_keeps_its_data_and_its_set_up(notebook):
         assert nb.ok(look) == before
 
     nb.ok(
-        "db.execute('create temp table draft as select 1')",
+        "db.execute('create temp table draft as select 1; create temp view sketch as from draft')",
         "other.execute('create table t as select 1; from t')",
         "named = duckdb.connect(':memory:named')\nnamed.execute('create table t as select 2')",
         "duckdb.sql(\"attach 'file.duckdb'; use file\")",
     )
     text = recovered(nb)
-    for loss in ("`draft`", "other: it has rows", ":memory:named", "`duckdb.sql`: its connection has `file`"):
+    for loss in ("`draft`", "`sketch`", "other: it may have rows", ":memory:named", "attached file `file`"):
         assert loss in text
     tables = "[each.sql('from t').fetchall() for each in (other, named)], duckdb.sql('from trips.stop').shape"
     assert nb.ok(tables) == "([[(1,)], [(2,)]], (5, 1))"
@@ -182,14 +187,16 @@ def test_a_lost_variable_is_named_with_the_statement_that_made_it(notebook, fold
         "late = [1]",
     )
     undone(nb, "late = [2]")
-    nb.ok("late.append(socket.socket())")
+    nb.ok("late = [*late, 3]", "late.append(socket.socket())")
+    nb.ok("import functools\n@functools.cache\ndef load(): return []\nload().append(1)")
     assert nb.run("if n == 0: first = None\n1 / 0\nfirst = socket.socket(socket.AF_UNIX)").error
     text = recovered(nb)
-    lines = {line.split(":")[0].strip(): line for line in text.splitlines()}
-    assert lines["first"].endswith("Cell [2] made it with `first = socket.socket()`")
-    assert lines["inner"].endswith("`connect()`")
-    assert lines["broken"].endswith("`broken = Unloadable()`")
-    assert lines["late"].endswith("Cell [3] made it with `late = [1]`")
+    made = dict(re.findall(r"(?m)^  (\w+): .*\n    (Cell .*)", text))
+    assert made["first"] == "Cell [2] made it with `first = socket.socket()`"
+    assert made["inner"].endswith("`connect()`")
+    assert made["broken"].endswith("`broken = Unloadable()`")
+    assert "Cell [3] made it with `late = [1]`\n    Cell [6] made it with `late = [*late, 3]`" in text
+    assert "a part of load: the results that `lru_cache` keeps" in text
     assert "long = [\n          socket.socket(),\n      ]" in text
     assert (folder / "ran").read_text() == "x"
     assert "`broken = Unloadable()`" in recovered(nb)

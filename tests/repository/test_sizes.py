@@ -13,12 +13,12 @@ import pytest
 
 PACKAGE = Path(__file__).parents[2] / "lakeshore"
 CAPS = {
-    "kernel": 8_659,
+    "kernel": 8_662,
     "integrations": 5_538,
     "queue": 44_337,
     "cells": 12_551,
-    "hosts": 6_899,
-    "state": 16_558,
+    "hosts": 6_898,
+    "state": 16_556,
 }
 PATTERNS = {  # the first match counts, and everything else is the queue with its front ends
     "kernel": "kernel/* shipping/kernel_* cli/kernel.py operations/kernel_help.py",

@@ -162,16 +162,22 @@ def set_pragmas(db: sqlite3.Connection, pragmas: Pairs) -> None:
             _rows(db, f"pragma {name} = {value}")
 
 
-def _check_data(db: sqlite3.Connection) -> None:
-    """Raise `Obstacle` if a connection has data that is not in its file."""
-    if db.in_transaction:
-        raise Obstacle("its connection has an open transaction. Call `commit()` after each change")
+def _gaps(db: sqlite3.Connection, of_transaction: str) -> Iterator[tuple[str, str]]:
+    """Yield what a connection has outside of its main database, each with the way to avoid it."""
     for _, name, _ in _rows(db, "pragma database_list"):
         if name == "temp":
             for (table,) in _rows(db, "select name from sqlite_temp_master"):
-                raise Obstacle(f"its connection has the temporary table `{table}`. Use an ordinary table")
+                yield f"the temporary table `{table}`", "Use an ordinary table"
         elif name != "main":
-            raise Obstacle(f"its connection has the attached database `{name}`. Detach it after each use")
+            yield f"the attached database `{name}`", "Detach it after each use"
+    if db.in_transaction:
+        yield f"an open transaction{of_transaction}", "Call `commit()` after each change"
+
+
+def _check_data(db: sqlite3.Connection, of_transaction: str = "") -> None:
+    """Raise `Obstacle` for data outside of the main database. `of_transaction` says what becomes of one."""
+    if gaps := dict(_gaps(db, of_transaction)):
+        raise Obstacle(f"its connection has {' and '.join(gaps)}. {next(iter(gaps.values()))}")
 
 
 def check(db: sqlite3.Connection, pickler: Any) -> None:
@@ -233,6 +239,7 @@ def fill(db: Connection, saved: tuple[Any, _Opening, _State, bool]) -> None:
     data, opening, state, is_in_transaction = saved
     _open(db, None, opening)
     if len(data):
+        data[18:20] = b"\1\1"  # a backup of a file may say WAL: https://www.sqlite.org/c3ref/deserialize.html
         # A deserialized database could not grow beyond 1 GiB.
         with contextlib.closing(sqlite3.Connection(":memory:")) as source:
             source.deserialize(data)
@@ -244,10 +251,8 @@ def fill(db: Connection, saved: tuple[Any, _Opening, _State, bool]) -> None:
 
 def _check_whole(db: Any) -> None:
     if type(db) is Connection and _is_open(db) and db._place is None:
-        if db.in_transaction:
-            raise Obstacle("its uncommitted changes are saved, but cannot be rolled back. Call `commit()`")
         with _unobserved(db):
-            _check_data(db)
+            _check_data(db, ", whose changes a recovery keeps but cannot roll back")
 
 
 def blank() -> Connection:

@@ -25,14 +25,17 @@ from lakeshore.integrations.duckdb import memory
 _NEEDS: Final = Needs("open a connection again", since="2.0")
 """In earlier versions, our queries would discard the rows that the user has not fetched yet."""
 _OF_CONNECTION: Final = """
-    select table_name from duckdb_tables() where temporary
-    union all select view_name from duckdb_views() where temporary and not internal
-    union all select sequence_name from duckdb_sequences() where temporary
-    union all select function_name from duckdb_functions() where database_name = 'temp'
-    union all select name from duckdb_variables() where not $has_set_up
-    union all select name from duckdb_prepared_statements()
-    union all select name from duckdb_secrets() where $has_set_up and not persistent
-    union all select database_name from duckdb_databases() where $has_set_up and path is not null
+    select format('the {} `{}`', kind, name) from (
+        select 'temporary table' as kind, table_name as name from duckdb_tables() where temporary
+        union all select 'temporary view', view_name from duckdb_views() where temporary and not internal
+        union all select 'temporary sequence', sequence_name from duckdb_sequences() where temporary
+        union all select 'temporary macro', function_name from duckdb_functions() where database_name = 'temp'
+        union all select 'variable', name from duckdb_variables() where not $has_set_up
+        union all select 'prepared statement', name from duckdb_prepared_statements()
+        union all select 'secret', name from duckdb_secrets() where $has_set_up and not persistent
+        union all select 'attached file', database_name from duckdb_databases()
+        where $has_set_up and path is not null
+    )
 """
 _SET_UP: Final = """
     select format('load "{}"', extension_name) from duckdb_extensions()
@@ -42,7 +45,10 @@ _SET_UP: Final = """
         coalesce(chr(39) || replace(value, chr(39), repeat(chr(39), 2)) || chr(39), 'null'), type
     ) from duckdb_variables() order by 1
 """
-_UNREAD: Final = "it has rows that were not read yet. Read them first, as with `fetchall()`"
+_UNREAD: Final = (
+    "it may have rows that were not read yet, and another connection would lack these, its settings and any "
+    "temporary tables. Use `fetchall()` instead of `fetchone()`"
+)
 _SETTINGS: Final = """
     select name, value from duckdb_settings()
     where name not in ('access_mode', 'temp_directory') and not (
@@ -113,12 +119,14 @@ def _check_whole(db: Any) -> None:
 
 def _check(db: Any, *, has_set_up: bool = False) -> None:
     first, second = (db.sql("select txid_current()").fetchall() for _ in range(2))
-    if first == second:
-        raise Obstacle("its connection has an open transaction. Call `commit()` after each change")
-    for (name,) in db.sql(_OF_CONNECTION, params={"has_set_up": has_set_up}).fetchall():
-        raise Obstacle(f"its connection has `{name}`, which is not in its database. Drop it after each use")
-    for call in calls.calls_of(db):
-        raise Obstacle(f"another connection would lack the effect of `{call.name}`")
+    gaps = ["an open transaction"] if first == second else []
+    gaps += [each for (each,) in db.sql(_OF_CONNECTION, params={"has_set_up": has_set_up}).fetchall()]
+    gaps += [f"the effect of `{call.name}`" for call in calls.calls_of(db)]
+    if gaps:
+        raise Obstacle(
+            f"its connection has {' and '.join(gaps)}, which another connection would lack. Commit each "
+            "change, and drop temporary objects after each use"
+        )
 
 
 @functools.cache

@@ -34,6 +34,7 @@ def _reduce_table(obj: Any, table: Table, copies: dict[Any, Any]) -> Any:
     if id(obj) not in copies:
         twin = obj.copy(deep=False)
         twin._mgr.blocks = tuple(map(_view_of, twin._mgr.blocks))
+        twin._mgr.axes = list(obj._mgr.axes)  # tables share these objects, and with them their names
         copies[id(obj)] = obj, twin
     _, twin = copies[id(obj)]
     reduced = twin.__reduce_ex__(pickle.HIGHEST_PROTOCOL)

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Iterable, Mapping
 from types import CodeType
 from typing import Any, Final
 
-from lakeshore.analysis import syntax
+from lakeshore.analysis import bytecode, syntax
 from lakeshore.cells.request import CellSource
 from lakeshore.kernel.saving.head import MADE_WITH
 from lakeshore.patching import tolerating
@@ -21,7 +21,7 @@ class Assignments:
     Attributes
     ----------
     sentences : dict
-        For the name of each variable, a sentence that quotes its statement.
+        For the name of each variable, the lines that quote its statements.
     """
 
     def __init__(self, namespace: dict[str, Any], cells: Mapping[str, CellSource]) -> None:
@@ -42,7 +42,13 @@ class Assignments:
         finally:
             with tolerating("record the assignments of a statement"):
                 assigned = dict(self._ids().items() - self._before.items())
-                self.sentences |= dict.fromkeys(assigned, self._sentence_for(code) if assigned else "")
+                sentence = self._sentence_for(code) if assigned else ""
+                self.sentences |= {name: self._needed_by(code, name) + sentence for name in assigned}
+
+    def _needed_by(self, code: CodeType, name: str) -> str:
+        """Return the earlier sentences for a statement such as ``x = x.filter(...)``, up to a limit."""
+        earlier = self.sentences.get(name, "")
+        return earlier if name in bytecode.global_uses(code).now and len(earlier) < _MOST_CHARACTERS else ""
 
     def _sentence_for(self, code: CodeType) -> str:
         cell = self._cells.get(code.co_filename)
@@ -51,9 +57,9 @@ class Assignments:
             return ""
         text = syntax.source_of(trees[-1], cell.text.splitlines(keepends=True))
         if len(text) > _MOST_CHARACTERS:
-            return f". Cell [{cell.number}] {MADE_WITH} its statement at line {trees[-1].lineno}"
+            return f"\n    Cell [{cell.number}] {MADE_WITH} its statement at line {trees[-1].lineno}"
         quoted = ":\n" + textwrap.indent(text, 6 * " ") if "\n" in text else f" `{text}`"
-        return f". Cell [{cell.number}] {MADE_WITH}{quoted}"
+        return f"\n    Cell [{cell.number}] {MADE_WITH}{quoted}"
 
     def restore(self, saved: Mapping[str, str], names: Iterable[str]) -> None:
         """Take the sentences of loaded variables from their save, instead of from the running statement."""

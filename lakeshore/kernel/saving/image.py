@@ -31,7 +31,7 @@ from lakeshore.cells.resume.files.memory_maps import MemoryMaps
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process.activity import Activity
 from lakeshore.cells.resume.process.attributes import Attributes
-from lakeshore.cells.resume.process.omissions import check_pickles, has_graph
+from lakeshore.cells.resume.process.omissions import check_caches, check_pickles, has_graph
 from lakeshore.cells.resume.session import described, lasting_aspects
 from lakeshore.cells.resume.variables import name_of
 from lakeshore.cells.set_up.record import current as set_up
@@ -224,6 +224,7 @@ class Image:
                 losses.parts[name] = f"{min(probe.left_behind)} cannot be pickled"
             try:
                 check_pickles(packer.objects_of(name) if Kind.VARIABLE.includes(name) else ())
+                check_caches(packer.objects_of(name) if Kind.VARIABLE.includes(name) else ())
                 for client, kind in kinds.with_kinds(packer.clients_in(name)):
                     kind.check_whole(client)
             except Obstacle as obstacle:
@@ -285,7 +286,7 @@ class Image:
         """Return `Save.missing`, with the statements of variables. An object's error may quote a secret."""
         missing = losses.missing()
         for name in missing.keys() & self.assignments.sentences.keys():
-            missing[name] = missing[name].removesuffix(".") + self.assignments.sentences[name]
+            missing[name] += self.assignments.sentences[name]
         return {name: self.secrets.redacted(why) for name, why in missing.items()}
 
     def load(self, parcel: Parcel, aspects: Sequence[Aspect]) -> tuple[dict[str, Any], Losses]:

@@ -211,6 +211,16 @@ def test_a_save_does_not_keep_the_strings_of_a_deleted_table(saves):
     assert sys.getrefcount(word) == before
 
 
+@pytest.mark.parametrize("index", [None, ["x", "y"], pd.date_range("2020", periods=2)])
+def test_an_index_stays_shared(saves, index):
+    table = pd.DataFrame({"a": [1, 2]}, index)
+    saves.save(table=table, columns=table.columns, other=pd.DataFrame({"b": [3, 4]}, table.index))
+    loaded = saves.load()
+    loaded["table"].index.name = table.index.name = "id"
+    assert loaded["other"].index.name == "id"
+    assert loaded["columns"] is loaded["table"].columns
+
+
 def test_mutable_items_stay_shared(saves):
     tags = []
     saves.save(tags=tags, column=pd.Series(["a"] * 5000 + [tags]))

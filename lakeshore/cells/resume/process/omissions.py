@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from lakeshore.analysis import bytecode
+from lakeshore.analysis.parts import CACHED_FUNCTION
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.cells import arrays
 from lakeshore.cells.ending import variables_in
@@ -133,6 +134,12 @@ def _omitted(obj: Any, attributes: dict[str, Any]) -> list[str]:
 def _has(state: dict[str, Any], name: str) -> bool:
     value = state.get(name)
     return bool(value) if type(value) in PLAIN_TYPES else True
+
+
+def check_caches(objects: Iterable[Any]) -> None:
+    """Apply `check_cache` to the user's cached functions among some objects."""
+    for cached in (each for each in objects if type(each) is CACHED_FUNCTION and is_users(each)):
+        check_cache(cached)
 
 
 def check_cache(cached: Any) -> None:
