@@ -159,20 +159,21 @@ def test_a_resumed_cell_inserts_each_row_once(notebook, every):
         "db = sqlite3.connect(':memory:', isolation_level=None)\n"
         "for each in (duckdb, db): each.execute('create table t (n int)')\n"
         "def add(n):\n"
-        "    duckdb.sql(f'from range({n}, {n + 1})').insert_into('t')\n"
-        "    time.sleep(0.3)\n"
+        "    duckdb.cursor().sql(f'from range({n}, {n + 1})').insert_into('t')\n"
+        "    time.sleep(1.5 if n < 5 else 0.5)\n"
         "    if n == 5 and not os.path.exists('crashed'):\n"
         "        os.mkdir('crashed')\n"
         "        os.kill(os.getpid(), 9)\n"
         "    return n",
     )
     nb.wait_until_saved()
-    cell = "added = list(map(add, range(7)))"
+    # The journal would skip the finished calls of a pool, although their rows are gone.
+    cell = "from concurrent.futures import ThreadPoolExecutor\nlist(ThreadPoolExecutor(2).map(add, range(7)))"
     if every == "0":
         cell = "for n in range(7):\n    db.execute('insert into t values (?)', [n])\n    add(n)"
     nb.ok(cell)
     rows = str([(n,) for n in range(7)])
-    assert nb.ok("duckdb.sql('from t').fetchall()") == rows
+    assert nb.ok("duckdb.sql('from t order by n').fetchall()") == rows
     assert every != "0" or nb.ok("db.execute('select * from t').fetchall()") == rows
 
 
