@@ -192,11 +192,11 @@ def test_a_lost_variable_is_named_with_the_statement_that_made_it(notebook, fold
     nb.ok("import functools\n@functools.cache\ndef load(): return []\nload().append(1)")
     assert nb.run("if n == 0: first = None\n1 / 0\nfirst = socket.socket(socket.AF_UNIX)").error
     text = recovered(nb)
-    made = dict(re.findall(r"(?m)^  (\w+): .*\n    (Cell .*)", text))
+    made = dict(re.findall(r"(?m)^  (\w+): .*?\. (Cell .*)", text))
     assert made["first"] == "Cell [2] made it with `first = socket.socket()`"
     assert made["inner"].endswith("`connect()`")
     assert made["broken"].endswith("`broken = Unloadable()`")
-    assert "Cell [3] made it with `late = [1]`\n    Cell [6] made it with `late = [*late, 3]`" in text
+    assert "Cell [3] made it with `late = [1]`. Cell [6] made it with `late = [*late, 3]`" in text
     assert "a part of load: the results that `lru_cache` keeps" in text
     assert "long = [\n          socket.socket(),\n      ]" in text
     assert (folder / "ran").read_text() == "x"

@@ -21,7 +21,7 @@ class Assignments:
     Attributes
     ----------
     sentences : dict
-        For the name of each variable, the lines that quote its statements.
+        For the name of each variable, the sentences that quote its statements.
     """
 
     def __init__(self, namespace: dict[str, Any], cells: Mapping[str, CellSource]) -> None:
@@ -48,7 +48,8 @@ class Assignments:
     def _needed_by(self, code: CodeType, name: str) -> str:
         """Return the earlier sentences for a statement such as ``x = x.filter(...)``, up to a limit."""
         earlier = self.sentences.get(name, "")
-        return earlier if name in bytecode.global_uses(code).now and len(earlier) < _MOST_CHARACTERS else ""
+        is_needed = name in bytecode.global_uses(code).now and 0 < len(earlier) < _MOST_CHARACTERS
+        return earlier + ("\n    " if "\n" in earlier else ". ") if is_needed else ""
 
     def _sentence_for(self, code: CodeType) -> str:
         cell = self._cells.get(code.co_filename)
@@ -57,9 +58,9 @@ class Assignments:
             return ""
         text = syntax.source_of(trees[-1], cell.text.splitlines(keepends=True))
         if len(text) > _MOST_CHARACTERS:
-            return f"\n    Cell [{cell.number}] {MADE_WITH} its statement at line {trees[-1].lineno}"
+            return f"Cell [{cell.number}] {MADE_WITH} its statement at line {trees[-1].lineno}"
         quoted = ":\n" + textwrap.indent(text, 6 * " ") if "\n" in text else f" `{text}`"
-        return f"\n    Cell [{cell.number}] {MADE_WITH}{quoted}"
+        return f"Cell [{cell.number}] {MADE_WITH}{quoted}"
 
     def restore(self, saved: Mapping[str, str], names: Iterable[str]) -> None:
         """Take the sentences of loaded variables from their save, instead of from the running statement."""

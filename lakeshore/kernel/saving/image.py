@@ -284,10 +284,11 @@ class Image:
 
     def missing(self, losses: Losses) -> dict[str, str]:
         """Return `Save.missing`, with the statements of variables. An object's error may quote a secret."""
-        missing = losses.missing()
-        for name in missing.keys() & self.assignments.sentences.keys():
-            missing[name] += self.assignments.sentences[name]
-        return {name: self.secrets.redacted(why) for name, why in missing.items()}
+        made = self.assignments.sentences
+        texts = {
+            name: f"{why}. {made[name]}" if made.get(name) else why for name, why in losses.missing().items()
+        }
+        return {name: self.secrets.redacted(text) for name, text in texts.items()}
 
     def load(self, parcel: Parcel, aspects: Sequence[Aspect]) -> tuple[dict[str, Any], Losses]:
         """Restore the state in a parcel as far as possible. Return its values, and what has failed."""
