@@ -20,8 +20,8 @@ from typing import Any, NamedTuple
 
 from kernel import SYSTEM_PYTHON, Figures, LabMachine, project, seconds
 
+from lakeshore.base.text import parse_size
 from lakeshore.kernel.client.specs import Spec
-from lakeshore.text import parse_size
 
 KISHU = """import os, pathlib
 os.environ['ENV_KISHU_TEST_MODE'] = '1'  # it does not wait for a front end to save the notebook

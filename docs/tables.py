@@ -17,7 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from lakeshore import Dispatch, daemon, settings
 from lakeshore.cli.app import app
 from lakeshore.keys import _NAME_BYTES
-from lakeshore.notebook import commands
+from lakeshore.magics import commands
 from lakeshore.planes.contract import LONGEST_ID, LONGEST_NAME, LONGEST_SPAN
 from lakeshore.planes.health import MEANINGS
 from lakeshore.planes.protocol import LONGEST, MOST_VALUES, OBJECT_BYTES, SMALL_LIMIT

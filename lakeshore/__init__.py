@@ -10,7 +10,8 @@ import sys
 from importlib import import_module
 from typing import Any
 
-from lakeshore import errors, hooks
+from lakeshore import errors
+from lakeshore.base import hooks
 from lakeshore.errors import *  # noqa: F403 - every error is public here, too
 from lakeshore.version import __version__
 
@@ -69,9 +70,9 @@ if "joblib" in sys.modules:
 
 def load_ipython_extension(ipython: Any) -> None:
     """Register ``%%lakeshore`` and ``%lakeshore``. IPython calls this for ``%load_ext lakeshore``."""
-    import_module("lakeshore.notebook.magics").load(ipython)
+    import_module("lakeshore.magics.extension").load(ipython)
 
 
 def unload_ipython_extension(ipython: Any) -> None:
     """Stop worker threads and panels and remove the magics."""
-    import_module("lakeshore.notebook.magics").unload(ipython)
+    import_module("lakeshore.magics.extension").unload(ipython)

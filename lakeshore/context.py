@@ -21,9 +21,10 @@ from contextvars import ContextVar, Token
 from pathlib import Path, PurePath
 from typing import Any, NamedTuple, cast
 
-from lakeshore import hooks, settings
+from lakeshore import settings
+from lakeshore.base import hooks
+from lakeshore.base.file_version import FileVersion
 from lakeshore.errors import ClaimLost, KeyContractError
-from lakeshore.file_version import FileVersion
 from lakeshore.keys import KeyNotFound, absolute, check_prefix, inside, join, mirror, normal, strings
 
 __all__ = ["RunContext", "current", "job_context", "run", "scope"]

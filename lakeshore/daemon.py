@@ -21,13 +21,14 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
-from lakeshore import posix, settings
+from lakeshore import settings
+from lakeshore.base import posix
+from lakeshore.base.gpus import with_assignment
+from lakeshore.base.text import nearest, parse_duration
 from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
-from lakeshore.gpus import with_assignment
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.default import open_plane, require_own_workers
 from lakeshore.planes.workers import Share
-from lakeshore.text import nearest, parse_duration
 from lakeshore.worker import os_process, time_limit
 from lakeshore.worker.options import DRAIN, DRAIN_AT_ONCE, THREAD_INSTEAD, Event, WorkerOptions
 from lakeshore.worker.sigterm_effects import watch

@@ -1,9 +1,13 @@
-"""Lets mypy check `lakeshore.hooks` against the real functions. Nothing imports this module."""
+"""Lets mypy check `lakeshore.base.hooks` against the real functions. Nothing imports this module."""
 
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from lakeshore import hooks
+    from lakeshore.base import hooks
+    from lakeshore.cell_jobs.fetch import bring_back_all
+    from lakeshore.cell_jobs.ipython_cell import submit_cell
+    from lakeshore.cell_jobs.reuse.call_identity import identify
+    from lakeshore.cell_jobs.variables import load_on_click
     from lakeshore.cells.ending import keeping
     from lakeshore.cells.load import variables
     from lakeshore.functions.pickler import loads
@@ -14,16 +18,17 @@ if TYPE_CHECKING:
     from lakeshore.notebook_jobs.saved import save_notebook
     from lakeshore.planes.base import inherit_public_methods
     from lakeshore.planes.default import fetch_key
-    from lakeshore.reuse.call_identity import identify
     from lakeshore.shipping.own_folders.layout import pruning
     from lakeshore.worker.thread import start_worker
 
+    hooks.bring_back_files = bring_back_all
     hooks.fetch_key = fetch_key
     hooks.identify_call = identify
     hooks.inherit_public_methods = inherit_public_methods
     hooks.joblib_backend = Backend
     hooks.keep_variables = keeping
     hooks.kernel_command = run_in_shell
+    hooks.load_on_click = load_on_click
     hooks.load_pickled = loads
     hooks.load_variables = variables
     hooks.pruning_files = pruning
@@ -32,3 +37,4 @@ if TYPE_CHECKING:
     hooks.show_stream = show_stream
     hooks.show_worker = show_worker
     hooks.start_worker = start_worker
+    hooks.submit_ipython_cell = submit_cell

@@ -11,7 +11,7 @@ import sys
 import time
 from typing import Final
 
-from lakeshore.locks import Lock
+from lakeshore.base.locks import Lock
 
 NEW_ID_EVENT: Final = "lakeshore.new_id"
 """The audit event that shows that the running code submits a job."""

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore.text import plural
+from lakeshore.base.text import plural
 
 _METADATA: Final = re.compile(r"([^-]+)(?:-([^-]+).*)?\.(?:dist|egg)-info")
 _LONGEST: Final = 4096
@@ -92,7 +92,7 @@ class Inventory:
 
     def with_gpus(self) -> Inventory:
         """Return a copy with the GPUs of this process. Asking the driver can take seconds."""
-        from lakeshore.gpus import visible_gpus  # a submit does not need it
+        from lakeshore.base.gpus import visible_gpus  # a submit does not need it
 
         return replace(self, gpus=tuple(visible_gpus()))
 

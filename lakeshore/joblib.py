@@ -25,6 +25,9 @@ from joblib.parallel import (  # type: ignore[import-untyped]
 )
 
 from lakeshore import wire
+from lakeshore.base.text import nearest
+from lakeshore.cell_jobs.reuse.studies import Instructions, StudyCall, function_of
+from lakeshore.cell_jobs.reuse.study_identity import Unidentified
 from lakeshore.context import current
 from lakeshore.functions.pickler import dumps, loads
 from lakeshore.functions.source import label_of
@@ -38,10 +41,7 @@ from lakeshore.pools.calls import PooledCall
 from lakeshore.pools.futures import Watcher
 from lakeshore.pools.threads import limited
 from lakeshore.queues.sync import SyncQueue
-from lakeshore.reuse.studies import Instructions, StudyCall, function_of
-from lakeshore.reuse.study_identity import Unidentified
 from lakeshore.states import State
-from lakeshore.text import nearest
 from lakeshore.tracking.patches import reporting_looks
 
 AHEAD = 16

@@ -11,7 +11,7 @@ from functools import cache
 from pathlib import Path, PurePath
 from typing import Final, TypeVar
 
-from lakeshore.text import parse_duration, parse_size, parse_switch, unquote
+from lakeshore.base.text import parse_duration, parse_size, parse_switch, unquote
 
 T = TypeVar("T")
 

@@ -13,17 +13,17 @@ import time
 from pathlib import Path
 from typing import Final
 
-from lakeshore import posix
 from lakeshore.agent import ownership
 from lakeshore.agent.bridge import CONNECT, Bridge, GateAddress
 from lakeshore.agent.layout import Layout
 from lakeshore.agent.ownership import Owner
 from lakeshore.agent.slurm.commands import confirms_end
+from lakeshore.base import posix
+from lakeshore.base.retry import poll_until
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.ssh.multiplex import Multiplexer
 from lakeshore.planes.ssh.protocol import READY
 from lakeshore.planes.workers import start_mark
-from lakeshore.retry import poll_until
 from lakeshore.worker.record import Record, last_output, read_at
 
 LOST_RACE: Final = 4

@@ -14,10 +14,10 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore import gpus
 from lakeshore.agent.layout import Layout, save_json
+from lakeshore.base import gpus
+from lakeshore.base.locks import Lock
 from lakeshore.errors import DispatchError
-from lakeshore.locks import Lock
 from lakeshore.planes.place import short_id
 from lakeshore.planes.ssh.protocol import Choices, Registration
 

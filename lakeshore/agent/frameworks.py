@@ -8,10 +8,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from lakeshore.gpus.devices import nvidia_smi
+from lakeshore.base.gpus.devices import nvidia_smi
+from lakeshore.base.text import duration, one_line
 from lakeshore.planes.ssh.protocol import CHECK_SECONDS
 from lakeshore.planes.ssh.variants import FRAMEWORKS, Framework
-from lakeshore.text import duration, one_line
 
 _MARK: Final = "lakeshore: "
 _PROGRAM: Final = """\

@@ -17,12 +17,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore.file_version import FileVersion
+from lakeshore.base.file_version import FileVersion
+from lakeshore.cell_jobs.reuse.stale_files import LocalFiles
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes import host_files
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.host_files import BATCH_BYTES, MISSING, Piece, Range
-from lakeshore.reuse.stale_files import LocalFiles
 from lakeshore.server.context import PRODUCERS, Call, ServerContext
 from lakeshore.server.fields import Fields, data, flag, invocation_id, nested, number, several, text, whole
 from lakeshore.server.openapi import ApiRoute

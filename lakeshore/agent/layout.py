@@ -7,7 +7,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.planes.place import machine_id, short_id
 
 

@@ -16,12 +16,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from lakeshore.base.text import duration, one_line
 from lakeshore.cells.settings.environment import slow_digest
 from lakeshore.errors import DispatchError
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.ssh.login import PRINT_VARIABLES, KernelVariables, Login, undo_launcher
 from lakeshore.planes.ssh.protocol import SETUP_SECONDS
-from lakeshore.text import duration, one_line
 
 _RETRY_SECONDS: Final = 60.0
 _SHOWN_LINES: Final = 3

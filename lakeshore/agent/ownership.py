@@ -25,13 +25,13 @@ from typing import Final, Literal
 
 import psutil
 
-from lakeshore import posix
 from lakeshore.agent.layout import Layout, open_private
 from lakeshore.agent.slurm.commands import own_allocation
+from lakeshore.base import posix
+from lakeshore.base.text import timestamp
 from lakeshore.planes.place import is_this_machine, machine_id
 from lakeshore.planes.ssh.protocol import SHARED_HOME, known_fields
 from lakeshore.planes.workers import boot_id, pid_namespace, start_mark
-from lakeshore.text import timestamp
 
 DATABASE: Final = "dispatch.sqlite"
 _RELEASED: Final = "released"

@@ -7,8 +7,8 @@ import time
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
-from lakeshore.gpus import Assignment
-from lakeshore.gpus.load import Load, Loads
+from lakeshore.base.gpus import Assignment
+from lakeshore.base.gpus.load import Load, Loads
 
 _FULL_MEMORY: Final = 0.9
 _USED_MEMORY: Final = 0.1

@@ -29,8 +29,8 @@ from lakeshore.agent.slurm import commands
 from lakeshore.agent.slurm.allocations import Allocations
 from lakeshore.agent.slurm.messages import REPORT, Report
 from lakeshore.agent.workers import Demand, Workers
+from lakeshore.base.locks import Lock
 from lakeshore.errors import LakeshoreError
-from lakeshore.locks import Lock
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.sqlite import Dispatch
 from lakeshore.planes.ssh import protocol

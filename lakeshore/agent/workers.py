@@ -21,15 +21,16 @@ from typing import Final, NamedTuple
 
 import psutil
 
-from lakeshore import posix, settings
+from lakeshore import settings
 from lakeshore.agent.control import running_workers
 from lakeshore.agent.environments import WorkerSpec
 from lakeshore.agent.layout import Layout
 from lakeshore.agent.logins import SetupFailed
 from lakeshore.agent.placement import Crowding, Meter, Occupant
-from lakeshore.gpus import Assignment, with_assignment
-from lakeshore.gpus.load import Load
-from lakeshore.locks import Lock
+from lakeshore.base import posix
+from lakeshore.base.gpus import Assignment, with_assignment
+from lakeshore.base.gpus.load import Load
+from lakeshore.base.locks import Lock
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.place import share_machine_id, short_id
 from lakeshore.worker import launch, record, time_limit

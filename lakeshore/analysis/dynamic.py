@@ -16,8 +16,8 @@ from lakeshore.analysis.bytecode import (
     only_indexes_result,
     operands_after,
 )
-from lakeshore.integrations import registry
-from lakeshore.integrations.registry import facts_of
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.registry import facts_of
 
 RUNS_TEXT: Final = frozenset({"eval", "exec"})
 """Builtins that run a string as code."""

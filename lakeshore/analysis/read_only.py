@@ -8,9 +8,9 @@ from collections.abc import Container, Sequence
 from typing import Final
 
 from lakeshore.analysis.syntax import called_name
-from lakeshore.integrations import registry
-from lakeshore.integrations.base import OF_PYTHON
-from lakeshore.integrations.registry import facts_of
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import OF_PYTHON
+from lakeshore.base.integrations.registry import facts_of
 
 _IN_PLACE: Final = ("inplace", "out", "copy", "overwrite_input", None)
 """The keywords with which a read-only function may change an argument. None stands for ``**options``."""

@@ -8,8 +8,8 @@ import inspect
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.integrations.base import Role, Trait
-from lakeshore.integrations.registry import facts_of, has_role, has_trait, package_of
+from lakeshore.base.integrations.facts import Role, Trait
+from lakeshore.base.integrations.registry import facts_of, has_role, has_trait, package_of
 
 UNKNOWN: Final = object()
 _SET_OPERATORS: Final = (ast.BitOr, ast.BitAnd, ast.BitXor, ast.Sub)

@@ -10,7 +10,7 @@ from pathlib import Path
 from lakeshore.analysis.modules import find_source
 from lakeshore.analysis.parsing import parse_source
 from lakeshore.analysis.scopes import FUNCTIONS, own_nodes
-from lakeshore.file_version import FileVersion
+from lakeshore.base.file_version import FileVersion
 
 
 def udf_names(module: str) -> frozenset[str]:

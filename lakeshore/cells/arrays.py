@@ -19,11 +19,11 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple, Protocol
 
 from lakeshore.analysis.modules import loaded_class
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.deferred import Deferred
-from lakeshore.integrations import libraries
-from lakeshore.integrations.features import Feature
-from lakeshore.integrations.stored_names import aliases
 from lakeshore.shipping.own_folders.paths import own_path, shared_path
 
 __getattr__ = aliases(__name__)

@@ -12,11 +12,11 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.search import Search
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Trait
+from lakeshore.base.text import one_line, plural
 from lakeshore.cells import arrays
-from lakeshore.integrations import registry
-from lakeshore.integrations.base import Trait
 from lakeshore.metrics.numbers import is_number
-from lakeshore.text import one_line, plural
 
 _CODE: Final = {ModuleType: "module", FunctionType: "function", type: "class"}
 _UNITS: Final = {str: "character", bytes: "byte"} | dict.fromkeys((list, tuple, dict, set), "item")

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.text import first_line, size
 from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.descriptions import descriptions
@@ -23,7 +24,6 @@ from lakeshore.cells.stored import write_ending
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.cells.updates import Update, in_columns, target_of
 from lakeshore.operations.stored import Ending
-from lakeshore.text import first_line, size
 from lakeshore.wire.parcel_records import UPDATES, Kind
 from lakeshore.worker.os_process import process_token
 from lakeshore.worker.output import Sink

@@ -1,7 +1,7 @@
 """Record the frames of a cell's error in its job, so that ``%debug`` can show them in the notebook.
 
 The cost is bounded, whatever the frames hold. A variable of the notebook is recorded by name, and a large
-array by a summary, even within another object. `lakeshore.notebook.debugging` loads the records.
+array by a summary, even within another object. `lakeshore.cell_jobs.debugging` loads the records.
 """
 
 from __future__ import annotations
@@ -21,6 +21,8 @@ from typing import Any, Final, TypedDict
 from lakeshore.analysis.bytecode import named_parameters
 from lakeshore.analysis.modules import is_users_definition, is_users_module
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Trait
 from lakeshore.cells import arrays
 from lakeshore.cells.clients import credentials, kinds, search
 from lakeshore.cells.descriptions import describe
@@ -28,8 +30,6 @@ from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling.picklers import TooLarge
 from lakeshore.cells.settings.environment import is_private
 from lakeshore.functions.pickler import BoundedFile
-from lakeshore.integrations import registry
-from lakeshore.integrations.base import Trait
 
 _MOST_FRAMES: Final = 100
 _VALUE_BYTES: Final = 2**20

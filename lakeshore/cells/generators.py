@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.integrations import libraries, registry
-from lakeshore.integrations.features import Feature
-from lakeshore.patching import tolerating
+from lakeshore.base.integrations import libraries, registry
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.patching import tolerating
 
 _FIRST_WORD: Final = 0x80000000
 """The first word of the Mersenne Twister between `random.seed` and the first draw (``init_by_array``)."""

@@ -6,9 +6,9 @@ import functools
 import os
 import socket
 
-from lakeshore.gpus import gpu_names
+from lakeshore.base.gpus import gpu_names
+from lakeshore.base.patching import tolerating
 from lakeshore.operations.stored import Hardware
-from lakeshore.patching import tolerating
 from lakeshore.planes.place import machine_id
 from lakeshore.worker.children.gpu_use import GPU_LIBRARIES
 

@@ -17,6 +17,9 @@ from pathlib import Path
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.base.install import install_command
+from lakeshore.base.patching import tolerating
+from lakeshore.base.text import encodable
 from lakeshore.cells.clients import lending
 from lakeshore.cells.frames import frames_of
 from lakeshore.cells.hardware import hardware
@@ -46,15 +49,12 @@ from lakeshore.cells.shell import JobShell, apply_settings, job_shell, read_sett
 from lakeshore.cells.stored import write_ending
 from lakeshore.context import run
 from lakeshore.errors import JobCancelled, LakeshoreError, NotImportable, TransportError
-from lakeshore.install import install_command
 from lakeshore.operations.stored import Ending, files_frames, hardware_frames
-from lakeshore.patching import tolerating
 from lakeshore.planes.place import is_this_machine, machine_id
 from lakeshore.shipping.job_imports import importing
 from lakeshore.shipping.moved_values import with_paths_of_host
 from lakeshore.shipping.own_folders import running
 from lakeshore.shipping.own_folders.paths import shared_path
-from lakeshore.text import encodable
 from lakeshore.tracking import accesses, network
 from lakeshore.tracking.observer import observing
 from lakeshore.tracking.patches import reporting_entropy, reporting_looks

@@ -9,6 +9,9 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from lakeshore import wire
+from lakeshore.base.install import install_command
+from lakeshore.base.text import nearest
+from lakeshore.base.warning import warn_user
 from lakeshore.cells import rebuild
 from lakeshore.cells.consent import has_consent
 from lakeshore.cells.ending import Applied, apply, variables_in
@@ -24,15 +27,12 @@ from lakeshore.cells.settings import process_settings
 from lakeshore.cells.stored import Stored, parcel_in
 from lakeshore.errors import DispatchError, PickleRefused, UnpackError
 from lakeshore.functions.transport import check_runtime
-from lakeshore.install import install_command
 from lakeshore.operations.saving import may_have_snapshots
 from lakeshore.operations.stored import Ending
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.space import check_variables
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import nearest
-from lakeshore.warning import warn_user
 from lakeshore.wire.held_records import HeldGroup
 from lakeshore.wire.parcel_records import Kind, Record, records_from_stored
 

@@ -19,14 +19,14 @@ from typing import Any, Final
 
 from lakeshore.analysis.modules import is_own, location_of, names_installed_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Role
 from lakeshore.cells import rebuild
 from lakeshore.cells.clients.standard import leaving_clients
 from lakeshore.cells.own_modules.module_origins import Origin, Place, is_same, origin_of
 from lakeshore.cells.own_modules.module_places import ABSENT, is_data, put, survives_copying
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.settings import environment
-from lakeshore.integrations import registry
-from lakeshore.integrations.base import Role
 from lakeshore.shipping.moved_paths import moved
 
 CanSend = Callable[[object], bool]

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
+from lakeshore.base.text import size
 from lakeshore.cells.parcel import Parcel
 from lakeshore.operations.stored import Ending
-from lakeshore.text import size
 from lakeshore.wire.held_records import HeldGroup
 from lakeshore.wire.parcel_records import UPDATES, Kind, Record, label_of
 

@@ -21,12 +21,12 @@ from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import parse_cell
 from lakeshore.analysis.scopes import bindings
 from lakeshore.analysis.top_values import Path, constant_of, name_of, path_of, starts_with, top_values
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Role
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.patching import tolerating
 from lakeshore.cells.request import Cell
 from lakeshore.cells.settings.environment import is_private
-from lakeshore.integrations import registry
-from lakeshore.integrations.base import Role
-from lakeshore.integrations.features import Feature
-from lakeshore.patching import tolerating
 
 MOST_PARAMETERS: Final = 200
 _MOST_ENTRIES: Final = 64

@@ -23,6 +23,9 @@ from blake3 import blake3
 
 from lakeshore import wire
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import libraries, registry
+from lakeshore.base.integrations.facts import Role
+from lakeshore.base.text import first_line, size
 from lakeshore.cells import arrays
 from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.bulks.reading import Bulk, Slice
@@ -39,11 +42,8 @@ from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.errors import DispatchError
 from lakeshore.functions import capture, columns
 from lakeshore.functions.pickler import Culprit, Unpickler
-from lakeshore.integrations import libraries, registry
-from lakeshore.integrations.base import Role
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
-from lakeshore.text import first_line, size
 from lakeshore.wire.codecs import Buffer
 from lakeshore.wire.parcel_records import Kind, Record, StoredRecords, label_of, records_from_stored
 from lakeshore.wire.pieces import Segmented

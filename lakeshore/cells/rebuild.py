@@ -15,8 +15,8 @@ from contextvars import ContextVar
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
+from lakeshore.base.patching import Assigned
 from lakeshore.cells.settings.base import loaded_functions
-from lakeshore.patching import Assigned
 from lakeshore.shipping.moved_paths import moved
 
 FUNCTION_ATTRIBUTES = ("__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")

@@ -44,9 +44,9 @@ class VariableIdentity(TypedDict):
     Attributes
     ----------
     origin, history : bytes
-        Those of its `lakeshore.reuse.derivations.Entry` and `Trace`.
+        Those of its `cell_jobs.reuse.derivations.Entry` and `Trace`.
     files : dict
-        The files that it may have been computed from; see `lakeshore.reuse.read_files`. Old kernels omit it.
+        The files that it may have been computed from; see `cell_jobs.reuse.read_files`. Old kernels omit it.
     shapes : bytes
         A digest of `Trace.shapes`. Old kernels omit it too.
     drawn : bool
@@ -65,7 +65,7 @@ class VariableIdentity(TypedDict):
 
 
 class CellIdentity(TypedDict):
-    """The inputs of a cell as `lakeshore.reuse` compares them. The worker only reads the modules' names.
+    """The inputs of a cell as `cell_jobs.reuse` compares them. The worker only reads the modules' names.
 
     Attributes
     ----------

@@ -22,12 +22,12 @@ from IPython.core.interactiveshell import InteractiveShell
 from traitlets.config import Config
 
 from lakeshore.analysis.bytecode import globals_read
+from lakeshore.base.patching import tolerating
 from lakeshore.cells.ending import generated_in, variables_in
 from lakeshore.cells.request import Cell, CellSource, sources_of
 from lakeshore.cells.resume.tracebacks import without_wrappers
 from lakeshore.cells.settings import process_settings
 from lakeshore.cells.settings.shown_warnings import ShownWarnings
-from lakeshore.patching import tolerating
 from lakeshore.wire.parcel_records import SHELL, Kind, label_of
 from lakeshore.worker import display, output, patches
 

@@ -13,13 +13,13 @@ from types import MemberDescriptorType
 from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.reducers import MODELS
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import Table
 from lakeshore.functions import registries
-from lakeshore.integrations.stored_names import aliases
 
 __getattr__ = aliases(__name__)
 

@@ -7,8 +7,8 @@ import re
 from numbers import Integral
 from typing import Any, Final
 
+from lakeshore.base.text import one_line
 from lakeshore.metrics.numbers import as_float, is_number
-from lakeshore.text import one_line
 from lakeshore.wire.envelope import short_text
 
 CELL_TEXT: Final = 40

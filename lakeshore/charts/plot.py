@@ -12,6 +12,7 @@ from html import escape
 from itertools import pairwise
 from typing import Final
 
+from lakeshore.base.text import one_line
 from lakeshore.charts.axes import x_axis, y_axis
 from lakeshore.charts.controls import controls_html
 from lakeshore.charts.hover import strips_html
@@ -20,7 +21,6 @@ from lakeshore.charts.numbers import number
 from lakeshore.charts.picture import Plot, key_html, plot_image
 from lakeshore.metrics.names import Goal, goal, quantity, ranked, split_of
 from lakeshore.metrics.numbers import Metric, is_number
-from lakeshore.text import one_line
 
 PLOTS_SHOWN: Final = 4
 POINTS: Final = 600

@@ -11,6 +11,7 @@ import typer
 from typer import Option
 from typer.core import TyperGroup
 
+from lakeshore.base.text import nearest_command, visible
 from lakeshore.cli import connect, jobs, notebook, queues, space, store, submit
 from lakeshore.cli.demo import demo
 from lakeshore.cli.kernel import kernel_app
@@ -29,7 +30,6 @@ from lakeshore.errors import (
     WireError,
 )
 from lakeshore.operations.usage import extra_argument, missing_arguments
-from lakeshore.text import nearest_command, visible
 from lakeshore.version import __version__
 
 _SECTIONS: Final[dict[str, dict[str, Callable[..., object]]]] = {

@@ -7,10 +7,10 @@ from typing import Annotated
 
 from typer import Argument, Option
 
+from lakeshore.base.text import parse_duration
 from lakeshore.cli import output
 from lakeshore.cli.options import Json, read_value
 from lakeshore.operations.connect import HELP, close_connection, open_connection
-from lakeshore.text import parse_duration
 
 _HELP = {name: f"{text[0].upper()}{text[1:]}." for name, text in HELP.items()}
 

@@ -13,6 +13,12 @@ from typing import Annotated, Any, Concatenate, cast
 import typer
 from typer import Argument, Option
 
+from lakeshore.base.text import (
+    parse_argument,
+    parse_duration,
+    parse_moment,
+    visible,
+)
 from lakeshore.cli import options, output
 from lakeshore.cli.options import (
     Id,
@@ -46,12 +52,6 @@ from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.workers import is_gone, none_for
 from lakeshore.queues.stream import Stream, decode
 from lakeshore.states import TERMINAL, State, parse_states
-from lakeshore.text import (
-    parse_argument,
-    parse_duration,
-    parse_moment,
-    visible,
-)
 
 Since = Annotated[int, Option(help="Skip all entries up to and including this sequence number.")]
 _REFRESH_SECONDS = 0.5

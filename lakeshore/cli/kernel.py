@@ -13,11 +13,11 @@ import typer
 from typer import Argument, Option
 from typer.core import TyperGroup
 
-from lakeshore import posix
+from lakeshore.base import posix
+from lakeshore.base.text import parse_duration
 from lakeshore.cli import connect, output
 from lakeshore.cli.options import Json, read_value
 from lakeshore.operations.kernel_help import ACTIONS, OPTIONS
-from lakeshore.text import parse_duration
 
 _HELP = {name: f"{text[0].upper()}{text[1:]}." for name, text in (OPTIONS | ACTIONS).items()}
 Kernel = Annotated[str, Argument(metavar="KERNEL", help=_HELP["kernel"])]

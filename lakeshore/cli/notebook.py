@@ -15,6 +15,8 @@ import typer
 from typer import Argument, Option
 
 from lakeshore import settings
+from lakeshore.base.retry import Backoff
+from lakeshore.base.text import visible
 from lakeshore.cli import output
 from lakeshore.cli.jobs import find_id, patient, print_entry, progress_of
 from lakeshore.cli.options import (
@@ -35,9 +37,7 @@ from lakeshore.planes.contract import Plane
 from lakeshore.planes.workers import inspect, is_gone
 from lakeshore.queues.stream import Stream
 from lakeshore.queues.sync import SyncQueue
-from lakeshore.retry import Backoff
 from lakeshore.states import State
-from lakeshore.text import visible
 from lakeshore.worker import launch
 
 QUEUE: Final = "notebooks"

@@ -9,10 +9,10 @@ from typing import Final
 
 import typer
 
+from lakeshore.base.install import install_command
 from lakeshore.cli import output
 from lakeshore.cli.options import Json, with_plane
 from lakeshore.errors import NotSupported
-from lakeshore.install import install_command
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 

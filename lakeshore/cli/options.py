@@ -18,6 +18,7 @@ import typer
 from typer import Argument, Option
 
 from lakeshore import settings
+from lakeshore.base.text import exact_duration
 from lakeshore.errors import LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.operations.why import Render, Suggestion, Why, command_for
 from lakeshore.planes.base import capabilities
@@ -28,7 +29,6 @@ from lakeshore.planes.sqlite.files import make_home
 from lakeshore.planes.store.jobs import Store
 from lakeshore.settings import Settings, read_secret
 from lakeshore.states import State
-from lakeshore.text import exact_duration
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import typer
 
+from lakeshore.base.text import age, one_line, plural, timestamp, visible
 from lakeshore.errors import LakeshoreError
 from lakeshore.inventory import Inventory
 from lakeshore.operations.mismatch import inventory_cells
@@ -33,7 +34,6 @@ from lakeshore.operations.summary import (
     job_table,
     queue_table,
 )
-from lakeshore.text import age, one_line, plural, timestamp, visible
 
 if TYPE_CHECKING:
     from rich.text import Text

@@ -22,10 +22,10 @@ from subprocess import PIPE
 from types import FrameType
 from typing import Final
 
-from lakeshore.gpus import with_assignment
-from lakeshore.locks import Lock
+from lakeshore.base.gpus import with_assignment
+from lakeshore.base.locks import Lock
+from lakeshore.base.retry import poll_until
 from lakeshore.planes import workers
-from lakeshore.retry import poll_until
 from lakeshore.worker.launch import Daemon, is_stoppable
 from lakeshore.worker.options import DRAIN, DRAIN_AT_ONCE
 

@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 from typer import Argument, Option
 
+from lakeshore.base.text import visible
 from lakeshore.cli import output
 from lakeshore.cli.options import (
     Json,
@@ -26,7 +27,6 @@ from lakeshore.operations.summary import schedule_cells, schedule_row, summarize
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.queues.sync import SyncQueue
-from lakeshore.text import visible
 
 
 @with_any_plane

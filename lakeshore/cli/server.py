@@ -11,6 +11,8 @@ import typer
 from typer import Argument, Option
 
 from lakeshore import settings
+from lakeshore.base.install import install_command
+from lakeshore.base.text import parse_age, parse_duration, parse_size, timestamp
 from lakeshore.cli import output
 from lakeshore.cli.options import (
     Json,
@@ -22,9 +24,7 @@ from lakeshore.cli.options import (
     read_value,
 )
 from lakeshore.errors import NotSupported, PlaneUnavailable
-from lakeshore.install import install_command
 from lakeshore.settings import read_secret
-from lakeshore.text import parse_age, parse_duration, parse_size, timestamp
 
 if TYPE_CHECKING:
     from lakeshore.server.tokens import Tokens

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import typer
 from typer import Argument, Option
 
+from lakeshore.base.text import parse_age, plural, size, visible
 from lakeshore.cli import output
 from lakeshore.cli.jobs import Yes, confirm, find_all, read_states
 from lakeshore.cli.options import Ids, Json, States, read_value, with_any_plane, with_plane
@@ -20,7 +21,6 @@ from lakeshore.planes.contract import Plane
 from lakeshore.planes.space import Removal
 from lakeshore.planes.store.content_health import DELETE_UNKNOWN, describe_unknown
 from lakeshore.states import TERMINAL
-from lakeshore.text import parse_age, plural, size, visible
 
 DryRun = Annotated[
     bool, Option("--dry-run", help="Report the jobs and the bytes, without deleting anything.")

@@ -19,6 +19,8 @@ import typer
 from typer import Argument, Option
 
 from lakeshore import conformance, settings
+from lakeshore.base.install import install_command
+from lakeshore.base.text import one_line, parse_duration
 from lakeshore.cli import output
 from lakeshore.cli.options import (
     Json,
@@ -34,7 +36,6 @@ from lakeshore.cli.options import (
 from lakeshore.cli.output import FAILED, answer, progress_bar
 from lakeshore.cli.processes import handling_signals
 from lakeshore.errors import LakeshoreError, NotSupported, PlaneUnavailable
-from lakeshore.install import install_command
 from lakeshore.planes.contract import Plane, check_name
 from lakeshore.planes.default import is_postgres
 from lakeshore.planes.sqlite import Dispatch
@@ -45,7 +46,6 @@ from lakeshore.planes.sqlite.transfer import SqliteEndpoint
 from lakeshore.planes.store import transfer
 from lakeshore.planes.store.engine import MADE, RESERVED
 from lakeshore.planes.workers import is_gone
-from lakeshore.text import one_line, parse_duration
 
 AllowMissing = Annotated[
     bool,

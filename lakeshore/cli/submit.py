@@ -17,6 +17,7 @@ import typer
 from typer import Argument, Option
 
 from lakeshore import settings
+from lakeshore.base.text import nearest, parse_assignment, parse_duration
 from lakeshore.cli import output
 from lakeshore.cli.jobs import find_id, wait_for, warnings_as_messages
 from lakeshore.cli.options import (
@@ -40,7 +41,6 @@ from lakeshore.planes.contract import Plane
 from lakeshore.planes.schedules import MISSED
 from lakeshore.queues.stream import decode
 from lakeshore.queues.sync import SyncQueue
-from lakeshore.text import nearest, parse_assignment, parse_duration
 
 if TYPE_CHECKING:
     from lakeshore.functions.thunk import Thunk

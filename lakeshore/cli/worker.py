@@ -16,17 +16,18 @@ from typing import Annotated, Any
 import typer
 from typer import Option
 
-from lakeshore import posix, settings
+from lakeshore import settings
+from lakeshore.base import posix
+from lakeshore.base.gpus import gpu_environments, visible_gpus, with_assignment
+from lakeshore.base.text import nearest, parse_duration, plural
 from lakeshore.cli import output
 from lakeshore.cli.jobs import list_workers
 from lakeshore.cli.options import Json, PlaneOptions, Queue, default_file, read_value, with_any_plane
 from lakeshore.cli.output import FAILED
 from lakeshore.cli.processes import Process, Supervisor, run_once
-from lakeshore.gpus import gpu_environments, visible_gpus, with_assignment
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import is_postgres
 from lakeshore.planes.workers import is_gone, none_for
-from lakeshore.text import nearest, parse_duration, plural
 from lakeshore.worker import record
 from lakeshore.worker.cores import thread_limits
 

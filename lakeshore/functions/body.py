@@ -14,12 +14,12 @@ from contextvars import Context, copy_context
 from types import coroutine
 from typing import Any, NoReturn
 
-from lakeshore import posix
 from lakeshore.analysis.primitives import PLAIN_TYPES
+from lakeshore.base import posix
+from lakeshore.base.locks import Lock
 from lakeshore.context import BodyContext, RunContext, active_context, child, current
 from lakeshore.functions.yields import Yields
 from lakeshore.keys import strings
-from lakeshore.locks import Lock
 
 
 class BodyWrapper:

@@ -16,8 +16,8 @@ from cloudpickle import cloudpickle as engine
 
 from lakeshore.analysis.bytecode import globals_captured
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.locks import Lock
 from lakeshore.functions.source import extra_globals
-from lakeshore.locks import Lock
 
 MOST: Final = 64
 """The maximum number of cached functions."""

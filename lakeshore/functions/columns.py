@@ -13,10 +13,10 @@ import pickle
 from itertools import compress, count, repeat
 from typing import Any, Final
 
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Role
+from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.functions.layouts import LAYOUTS
-from lakeshore.integrations import registry
-from lakeshore.integrations.base import Role
-from lakeshore.integrations.stored_names import aliases
 from lakeshore.wire.large import LARGE
 
 _LEAST_OBJECTS: Final = 256

@@ -6,7 +6,7 @@ import copy
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from lakeshore.integrations.features import Feature
+from lakeshore.base.integrations.features import Feature
 
 
 class Layout:

@@ -11,7 +11,7 @@ from typing import Any
 
 import cloudpickle
 
-from lakeshore.patching import Patches
+from lakeshore.base.patching import Patches
 from lakeshore.wire.codecs import LoadsAs
 
 

@@ -18,6 +18,8 @@ from cloudpickle import cloudpickle as engine
 
 from lakeshore.analysis.code_objects import constructor_arguments
 from lakeshore.analysis.modules import is_installed
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Trait
 from lakeshore.errors import TransportError
 from lakeshore.functions import bundles, capture, outlines, reducers, registries
 from lakeshore.functions.body import BodyWrapper
@@ -28,8 +30,6 @@ from lakeshore.functions.reference import by_reference
 from lakeshore.functions.separate import Entangled, SeparatingPickler
 from lakeshore.functions.source import Block, annotations_of, block_of, extra_globals, traveling_file
 from lakeshore.functions.uses import module_of
-from lakeshore.integrations import registry
-from lakeshore.integrations.base import Trait
 from lakeshore.wire.large import LARGE
 from lakeshore.wire.memo import Memo
 

@@ -14,8 +14,8 @@ from typing import Any
 from cloudpickle import cloudpickle as engine
 
 from lakeshore.analysis.modules import names_installed_module
+from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.functions.reference import by_reference
-from lakeshore.integrations.stored_names import aliases
 
 __getattr__ = aliases(__name__)
 

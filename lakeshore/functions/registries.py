@@ -11,10 +11,10 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.integrations.base import Needs
-from lakeshore.integrations.features import Feature
-from lakeshore.integrations.registry import package_of
-from lakeshore.patching import tolerating
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.integrations.registry import package_of
+from lakeshore.base.patching import tolerating
 
 Entry = dict[str, Any]
 """The keyword arguments with which a library registers a class."""

@@ -15,11 +15,11 @@ from itertools import islice
 from types import FunctionType
 from typing import Any, Final
 
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Role
 from lakeshore.errors import PackError
 from lakeshore.functions.capture import path_to
 from lakeshore.functions.pickler import PROTOCOL, Pickler, SmallFile, dumps, loads
-from lakeshore.integrations import registry
-from lakeshore.integrations.base import Role
 from lakeshore.metrics.numbers import numbers_in
 from lakeshore.wire import Pickled, pack_apart
 

@@ -21,8 +21,8 @@ from weakref import WeakKeyDictionary
 from lakeshore.analysis.bytecode import globals_of_class_bodies, nested_codes
 from lakeshore.analysis.code_objects import is_same_code
 from lakeshore.analysis.parsing import WORD
+from lakeshore.base.locks import Lock
 from lakeshore.functions.body import BodyWrapper
-from lakeshore.locks import Lock
 
 if sys.version_info >= (3, 14):
     import annotationlib

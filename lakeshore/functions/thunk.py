@@ -14,6 +14,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from weakref import WeakKeyDictionary
 
+from lakeshore.base.warning import warn_user
 from lakeshore.context import active_context
 from lakeshore.errors import PackError
 from lakeshore.functions import uses
@@ -27,7 +28,6 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, check_id, check_name, check_number, check_tags
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
-from lakeshore.warning import warn_user
 from lakeshore.wire import Envelope, ResultOf, pack, pack_apart
 from lakeshore.wire.content import Split
 from lakeshore.wire.readers import ACCEPTS

@@ -19,6 +19,9 @@ from typing import TYPE_CHECKING, Any
 import cloudpickle
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.text import nearest
+from lakeshore.base.text import size as shown_size
+from lakeshore.base.warning import warn_user
 from lakeshore.errors import (
     CaptureError,
     CaptureTooLarge,
@@ -45,9 +48,6 @@ from lakeshore.functions.reference import by_reference, from_registry, resolve_m
 from lakeshore.functions.source import Block, label_of, qualname_of, register_lines, source_text, where
 from lakeshore.inventory import current_inventory
 from lakeshore.planes.requirements import Requirements, listed, worker_advice
-from lakeshore.text import nearest
-from lakeshore.text import size as shown_size
-from lakeshore.warning import warn_user
 from lakeshore.wire.codecs import marks_in
 from lakeshore.wire.content import Split
 from lakeshore.wire.large import LARGE, Source

@@ -14,8 +14,8 @@ from pathlib import Path
 from types import NoneType
 from typing import Any, Final
 
+from lakeshore.base.text import parse_duration, parse_literal, parse_switch
 from lakeshore.functions.parameter_types import Expected
-from lakeshore.text import parse_duration, parse_literal, parse_switch
 
 _NO_VALUE: Final[Any] = object()
 _SEQUENCES: Final = (list, tuple, set, frozenset)

@@ -21,7 +21,7 @@ from lakeshore.analysis.modules import (
 )
 from lakeshore.analysis.parsing import compile_source
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.file_version import FileVersion
+from lakeshore.base.file_version import FileVersion
 from lakeshore.inventory import Inventory, canonical, current_inventory, distributions_in
 from lakeshore.planes.requirements import Package
 from lakeshore.wire.registry import CODECS

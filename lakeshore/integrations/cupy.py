@@ -1,5 +1,5 @@
 """The integration of CuPy."""
 
-from lakeshore.integrations.base import Integration, Trait
+from lakeshore.base.integrations.facts import Integration, Trait
 
 INTEGRATION = Integration(traits={Trait.USES_GPUS})

@@ -1,6 +1,6 @@
 """The integration of OpenCV."""
 
-from lakeshore.integrations.base import Integration
+from lakeshore.base.integrations.facts import Integration
 
 INTEGRATION = Integration(
     resumable_calls=r"cv2\.imwrite",

@@ -1,5 +1,5 @@
 """The integration of Plotly."""
 
-from lakeshore.integrations.base import EVERYWHERE, OF_PLOTS, Integration
+from lakeshore.base.integrations.facts import EVERYWHERE, OF_PLOTS, Integration
 
 INTEGRATION = Integration(read_only={EVERYWHERE: OF_PLOTS | {"size"}})

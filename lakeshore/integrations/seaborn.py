@@ -1,6 +1,6 @@
 """The integration of seaborn."""
 
-from lakeshore.integrations.base import EVERYWHERE, FUNCTIONS, OF_PLOTS, Integration
+from lakeshore.base.integrations.facts import EVERYWHERE, FUNCTIONS, OF_PLOTS, Integration
 
 INTEGRATION = Integration(
     carried_calls=r".*set_(style|palette|context)",

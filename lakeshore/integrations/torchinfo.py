@@ -1,5 +1,5 @@
 """The integration of torchinfo."""
 
-from lakeshore.integrations.base import FUNCTIONS, Integration
+from lakeshore.base.integrations.facts import FUNCTIONS, Integration
 
 INTEGRATION = Integration(read_only={FUNCTIONS: {"summary"}})

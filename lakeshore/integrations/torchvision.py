@@ -1,5 +1,5 @@
 """The integration of torchvision."""
 
-from lakeshore.integrations.base import Integration
+from lakeshore.base.integrations.facts import Integration
 
 INTEGRATION = Integration(resumable_calls=r".*")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 
-from lakeshore import posix
+from lakeshore.base import posix
 
 _ROLES = {
     "relay": "client.main",

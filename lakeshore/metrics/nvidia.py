@@ -8,7 +8,7 @@ from collections.abc import Collection
 from functools import cache
 from typing import Any, NamedTuple
 
-from lakeshore.gpus import has_opened_gpu
+from lakeshore.base.gpus import has_opened_gpu
 
 
 class GpuUse(NamedTuple):

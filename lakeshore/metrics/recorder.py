@@ -12,7 +12,7 @@ from itertools import groupby, repeat, starmap
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypedDict
 
-from lakeshore.locks import Lock
+from lakeshore.base.locks import Lock
 from lakeshore.metrics.curves import KEPT_POINTS, Curves
 from lakeshore.metrics.logged import GOALS
 from lakeshore.metrics.names import key_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final, NamedTuple
 
-from lakeshore.text import size
+from lakeshore.base.text import size
 
 _NEAR: Final = 0.8
 

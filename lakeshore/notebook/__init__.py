@@ -1,1 +1,4 @@
-"""Notebook support: the `magics`, the live `panels`, and the workers that a kernel starts."""
+"""The queue in a notebook: `submit`, the live `panels`, and the workers that a kernel starts.
+
+Nothing here imports `lakeshore.cell_jobs` or `lakeshore.kernel`.
+"""

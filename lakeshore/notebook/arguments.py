@@ -12,8 +12,8 @@ from typing import Any, NoReturn
 
 from IPython.core.error import UsageError
 
+from lakeshore.base.text import parse_duration, parse_size
 from lakeshore.operations.usage import missing_arguments
-from lakeshore.text import parse_duration, parse_size
 
 _RESERVED = re.compile(r"__\w+__|get_ipython|In|Out|exit|quit|_+|_i+|_[iod]h|_i?\d+")
 KEEP_HELP = (
@@ -160,4 +160,21 @@ def add_ref(p: Parser) -> None:
         "ref",
         metavar="REF",
         help="job id, its start or end, idempotency key, or variable that holds a job id",
+    )
+
+
+def add_waiting(p: Parser) -> None:
+    """Add the options that make a job wait for others, and that report its end."""
+    add = p.add_argument
+    for flag, condition in (
+        ("--after", " has succeeded"),
+        ("--after-any", " has finished, even if JOB failed"),
+    ):
+        what = f"start the new job after JOB{condition}. This option can be repeated."
+        add(flag, metavar="JOB", action="append", default=[], help=what)
+    add(
+        "--notify",
+        action="store_true",
+        help="show a browser notification when all jobs have finished. If the worker's LAKESHORE_NOTIFY "
+        "environment variable specifies a webhook or command, the notification is also sent there.",
     )

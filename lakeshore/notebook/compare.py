@@ -7,6 +7,7 @@ from typing import Any
 
 from IPython.core.error import UsageError
 
+from lakeshore.base.text import plural
 from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.panels.live_panel import show_jobs
 from lakeshore.notebook.planes import impatient
@@ -16,7 +17,6 @@ from lakeshore.operations.runs import ONLY_RUN, Runs, latest_runs, runs_of_cell
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import default_plane
 from lakeshore.planes.place import working_folder
-from lakeshore.text import plural
 
 
 class ComparedIds(list[str]):

@@ -14,7 +14,8 @@ from typing import Final
 
 import psutil
 
-from lakeshore import posix, settings
+from lakeshore import settings
+from lakeshore.base import posix
 from lakeshore.errors import DispatchError
 from lakeshore.notebook.planes import flag
 from lakeshore.operations.status import is_present

@@ -16,6 +16,8 @@ from IPython.core.error import UsageError
 from IPython.core.getipython import get_ipython
 
 from lakeshore import wire
+from lakeshore.base import hooks
+from lakeshore.base.text import duration, first_line
 from lakeshore.errors import (
     Detached,
     InvocationCancelled,
@@ -33,7 +35,6 @@ from lakeshore.planes.contract import JobRow, Plane, check_id
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.place import working_folder
 from lakeshore.queues.stream import Stream, decode
-from lakeshore.text import duration, first_line
 
 if TYPE_CHECKING:
     from lakeshore.operations.why import Suggestion, Why
@@ -128,9 +129,7 @@ def chosen(
 def bring_back_files(plane: Plane, ids: list[str]) -> None:
     """Update the local files that finished jobs have written on a connected host, and print the notes."""
     if agent_url(plane) is not None:
-        from lakeshore.notebook.fetch import bring_back_all  # only a host needs it
-
-        say(bring_back_all(plane, ids))
+        say(hooks.bring_back_files(plane, ids))
 
 
 def ids_in(value: object) -> Iterator[str]:

@@ -22,9 +22,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from lakeshore import posix, settings
+from lakeshore import settings
+from lakeshore.base import posix
+from lakeshore.base.locks import Lock
+from lakeshore.base.text import age, duration, timestamp
 from lakeshore.errors import DispatchError
-from lakeshore.locks import Lock
 from lakeshore.notebook import detached_workers
 from lakeshore.notebook.detached_workers import DetachedProcess
 from lakeshore.notebook.panels.surface import UI_THREAD, Display, surface
@@ -39,7 +41,6 @@ from lakeshore.planes.contract import Plane, WorkerRow
 from lakeshore.planes.default import agent_url, default_plane, require_own_workers
 from lakeshore.planes.workers import PRESENT_SECONDS, is_gone, none_for
 from lakeshore.queues.sync import SyncQueue
-from lakeshore.text import age, duration, timestamp
 from lakeshore.version import __version__
 from lakeshore.worker import launch
 from lakeshore.worker.options import THREAD_INSTEAD

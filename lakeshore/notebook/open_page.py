@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 import ipywidgets
 from IPython.core.getipython import get_ipython
 
+from lakeshore.base.install import install_command
 from lakeshore.errors import NotSupported
-from lakeshore.install import install_command
 from lakeshore.notebook.panels.surface import Display, is_colab, widget_bundle
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from IPython.core.error import UsageError
 
+from lakeshore.base.text import exact_duration, plural, size
 from lakeshore.errors import DispatchError
 from lakeshore.notebook import job_refs, sweep_refs
 from lakeshore.notebook.panels.surface import can_ask
@@ -21,7 +22,6 @@ from lakeshore.operations import space
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.space import Space
-from lakeshore.text import exact_duration, plural, size
 
 DEFAULT_AGE: Final = 30 * 86400.0
 CHECK_SECONDS: Final = 60.0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from lakeshore.base.text import age, one_line
 from lakeshore.errors import UnknownInvocation
 from lakeshore.notebook import job_refs
 from lakeshore.notebook.tables import say
@@ -15,7 +16,6 @@ from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import working_folder
 from lakeshore.planes.renaming import given_name
-from lakeshore.text import age, one_line
 from lakeshore.wire.origin import Origin
 
 

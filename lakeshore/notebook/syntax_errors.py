@@ -7,7 +7,7 @@ import traceback
 from collections.abc import Callable
 from typing import Any
 
-from lakeshore.patching import Patches, tolerating
+from lakeshore.base.patching import Patches, tolerating
 
 _patches = Patches()
 

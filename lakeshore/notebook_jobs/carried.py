@@ -10,12 +10,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from lakeshore.base.text import some
+from lakeshore.base.warning import warn_user
 from lakeshore.functions.capture import LargeCaptureWarning
 from lakeshore.shipping.hidden import not_sent
 from lakeshore.shipping.manifest import HIDDEN, JOB_BYTES
 from lakeshore.shipping.shipment import ABSOLUTE, Shipment
-from lakeshore.text import some
-from lakeshore.warning import warn_user
 
 IN_ENVELOPE_BYTES: Final = 10 * 1024 * 1024
 """The limit for the files on a plane that cannot store content, where a job must fit into one request."""

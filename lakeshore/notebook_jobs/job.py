@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from lakeshore import settings
+from lakeshore.base.install import install_command
 from lakeshore.functions.thunk import Options, Thunk, thunk
-from lakeshore.install import install_command
 from lakeshore.notebook_jobs import parameters
 from lakeshore.notebook_jobs.carried import MACHINE_KEY, carried_files
 from lakeshore.notebook_jobs.effect import check_effect

@@ -14,8 +14,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore import context, posix
-from lakeshore.locks import RLock
+from lakeshore import context
+from lakeshore.base import posix
+from lakeshore.base.locks import RLock
 from lakeshore.metrics.logged import Logger
 from lakeshore.worker import output, patches
 

@@ -18,6 +18,7 @@ from nbclient import NotebookClient
 from nbclient.exceptions import CellExecutionError, DeadKernelError
 
 from lakeshore import settings, wire
+from lakeshore.base.text import first_line, size
 from lakeshore.metrics.memory import MemoryKills
 from lakeshore.metrics.meter import Meter
 from lakeshore.notebook_jobs.carried import MACHINE_KEY
@@ -26,7 +27,6 @@ from lakeshore.notebook_jobs.inject import inject
 from lakeshore.notebook_jobs.kernel import Kernel, find_kernel
 from lakeshore.notebook_jobs.relay import Receiver, receiving
 from lakeshore.planes.place import is_this_machine
-from lakeshore.text import first_line, size
 from lakeshore.worker import display, output
 from lakeshore.worker.display import COLOUR
 from lakeshore.worker.outcome import Document, Reported, how_ended

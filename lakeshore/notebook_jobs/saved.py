@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.base.install import install_command
 from lakeshore.errors import LakeshoreError, NotSupported
-from lakeshore.install import install_command
 from lakeshore.planes.base import existing_row
 from lakeshore.planes.contract import Plane
 from lakeshore.queues.stream import decode

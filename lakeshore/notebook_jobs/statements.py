@@ -14,7 +14,7 @@ from lakeshore.analysis.dynamic import REACHES_NAMES
 from lakeshore.analysis.name_flow import NameFlow
 from lakeshore.analysis.parsing import WORD, parse_cell
 from lakeshore.analysis.scopes import FUNCTIONS, as_module, bindings, has_star_import, leaves_unbound
-from lakeshore.text import parse_literal
+from lakeshore.base.text import parse_literal
 
 ANY_NAME: Final = "*"
 """A wildcard for all names, used if the code does not show which names it reads or binds."""

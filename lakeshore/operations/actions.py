@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.text import nearest
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.ids import new_id
 from lakeshore.operations.find import rows_of
@@ -22,7 +23,6 @@ from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.renaming import check_new_name, is_name_tag
 from lakeshore.planes.schedules import submissions_for
 from lakeshore.states import TRANSITIONS, State
-from lakeshore.text import nearest
 
 SCHEDULE_ACTIONS: Final = ("run", "pause", "resume", "remove")
 _REQUEUEABLE: Final = (State.FAILED, State.CANCELLED)

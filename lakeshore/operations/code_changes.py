@@ -8,8 +8,8 @@ from functools import lru_cache
 from itertools import pairwise
 from typing import Final, Literal, NamedTuple
 
+from lakeshore.base.text import visible
 from lakeshore.operations.sweep import SweepJob
-from lakeshore.text import visible
 from lakeshore.wire.origin import Origin
 
 _MOST_LINES: Final = 40

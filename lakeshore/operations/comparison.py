@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.text import one_line
 from lakeshore.charts.lines import STYLES, Curve
 from lakeshore.charts.numbers import cell_text, column_texts
 from lakeshore.metrics.names import Goal
@@ -18,7 +19,6 @@ from lakeshore.operations.effects import effect_curves, numeric_arguments, setti
 from lakeshore.operations.ranking import Column, Ranking, sorted_rows
 from lakeshore.operations.sweep import SweepJob
 from lakeshore.states import State
-from lakeshore.text import one_line
 
 ROWS: Final = 200
 """The maximum number of jobs that are listed."""

@@ -8,11 +8,12 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from lakeshore import posix, settings
+from lakeshore import settings
+from lakeshore.base import posix
+from lakeshore.base.text import duration, plural
 from lakeshore.errors import DispatchError
 from lakeshore.planes import default
 from lakeshore.planes.contract import check_name, check_number, check_whole
-from lakeshore.text import duration, plural
 
 if TYPE_CHECKING:
     from lakeshore.planes.ssh.plane import SshDispatch

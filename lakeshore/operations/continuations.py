@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from lakeshore.base.text import one_line, some
 from lakeshore.operations.sweep import SweepJob
-from lakeshore.text import one_line, some
 
 _MOST_NOTES: Final = 3
 

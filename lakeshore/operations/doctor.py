@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from lakeshore.base.text import duration, plural, size
 from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.inventory import current_inventory
 from lakeshore.operations.mismatch import described_workers, destination_of, mismatch
@@ -28,7 +29,6 @@ from lakeshore.planes.sqlite.connection import check_sqlite_version
 from lakeshore.planes.store.content_health import FILE_RATE, HASH_SECONDS, REPAIR
 from lakeshore.planes.workers import PRESENT_SECONDS, DescribedWorker, is_automatic, is_gone
 from lakeshore.states import State
-from lakeshore.text import duration, plural, size
 from lakeshore.version import __version__
 from lakeshore.wire.content import size_of
 from lakeshore.wire.envelope import content_in

@@ -11,6 +11,7 @@ from itertools import islice
 from typing import Any, Final
 
 from lakeshore import wire
+from lakeshore.base.text import nearest
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
 from lakeshore.operations.members import Members
 from lakeshore.operations.senders import is_generated
@@ -20,7 +21,6 @@ from lakeshore.planes.base import BasePlane, capabilities
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.limits import name_in
 from lakeshore.planes.renaming import given_name
-from lakeshore.text import nearest
 
 MAX_ROWS: Final = 10_000
 """Number of recent jobs that are searched for an id prefix or a key."""

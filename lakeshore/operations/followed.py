@@ -10,8 +10,8 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple, TypeVar
 
 from lakeshore import wire
+from lakeshore.base.locks import Lock
 from lakeshore.errors import UnknownInvocation
-from lakeshore.locks import Lock
 from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.metrics.usage import Usage

@@ -8,11 +8,11 @@ from functools import cache
 from itertools import islice
 from typing import Final, NamedTuple
 
+from lakeshore.base.text import one_line
 from lakeshore.operations.find import rows_of
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.senders import Sender, own_among, senders_of
 from lakeshore.planes.contract import Plane
-from lakeshore.text import one_line
 
 RUNS: Final = 10
 """The default number of runs that are compared."""

@@ -9,12 +9,12 @@ import time
 from collections.abc import Mapping
 from typing import Any, Final
 
+from lakeshore.base.text import duration, timestamp
 from lakeshore.errors import WireError
 from lakeshore.operations.stored import SavingReport, StoredFacts
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.workers import absence
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import duration, timestamp
 
 CELL_TAG: Final = "cell:[0-9a-f]{20}"
 """The pattern of the tag that ``%%lakeshore run`` gives its jobs."""

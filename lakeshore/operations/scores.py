@@ -6,10 +6,10 @@ import math
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.text import one_line, precise_duration
 from lakeshore.charts.numbers import cell_text, number
 from lakeshore.metrics.names import Goal, goal, key_among, ranked
 from lakeshore.metrics.numbers import EPOCHS, Metric, Progress
-from lakeshore.text import one_line, precise_duration
 
 _LEADING: Final = 3
 

@@ -7,13 +7,13 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from lakeshore.base.text import one_line
 from lakeshore.errors import UnknownInvocation
 from lakeshore.operations.members import Members
 from lakeshore.operations.status import changed_rows
 from lakeshore.operations.summary import outlined
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.workers import has_died, is_traceable, local_pid
-from lakeshore.text import one_line
 from lakeshore.wire.origin import Origin
 
 _GENERATED: Final = re.compile(r"cell-\d+(\.\d+)?")

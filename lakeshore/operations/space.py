@@ -7,16 +7,16 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, NamedTuple
 
-from lakeshore import hooks
+from lakeshore.base import hooks
+from lakeshore.base.install import install_command
+from lakeshore.base.text import one_line, plural, size
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
-from lakeshore.install import install_command
 from lakeshore.operations.find import rows_of
 from lakeshore.operations.summary import call_of, listed_envelope
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, ids_of
 from lakeshore.planes.space import KEEP_TAG, Removal, Space
 from lakeshore.states import TERMINAL
-from lakeshore.text import one_line, plural, size
 
 N_LARGEST: Final = 5
 LARGEST_COLUMNS: Final = ("id", "job", "size", "not shared")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+from lakeshore.base.text import plural
 from lakeshore.errors import NotSupported
 from lakeshore.operations.frames import newest_of
 from lakeshore.planes.base import capabilities
@@ -12,7 +13,6 @@ from lakeshore.planes.contract import JobRow, Need, Plane
 from lakeshore.planes.limits import Limits, NameLimits
 from lakeshore.planes.workers import PRESENT_SECONDS, is_gone
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import plural
 
 _ROWS_AT_ONCE: Final = 400
 

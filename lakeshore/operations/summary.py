@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore import wire
+from lakeshore.base.text import age, first_line, one_line, precise_duration, timestamp, visible
 from lakeshore.errors import NotSupported, UnpackError
 from lakeshore.metrics.reports import Reported
 from lakeshore.operations.members import Members
@@ -26,7 +27,6 @@ from lakeshore.planes.limits import Limits
 from lakeshore.planes.renaming import given_name, is_name_tag
 from lakeshore.planes.workers import absence, problem_of
 from lakeshore.states import State
-from lakeshore.text import age, first_line, one_line, precise_duration, timestamp, visible
 from lakeshore.wire.content import shown_size
 from lakeshore.wire.large import take_args
 from lakeshore.wire.origin import Origin

@@ -8,6 +8,8 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from lakeshore.base.text import nearest, some
+from lakeshore.base.warning import warn_user
 from lakeshore.charts.columns import differing
 from lakeshore.errors import NotSupported, job_not_found
 from lakeshore.metrics.numbers import EXACT_POINTS, Metric
@@ -16,8 +18,6 @@ from lakeshore.operations.metrics import JobMetrics
 from lakeshore.operations.ranking import RANKS, Ranking
 from lakeshore.operations.sweep import Sweep, SweepJob, metric_keys
 from lakeshore.planes.contract import Plane
-from lakeshore.text import nearest, some
-from lakeshore.warning import warn_user
 
 if TYPE_CHECKING:
     import pandas

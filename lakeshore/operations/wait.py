@@ -14,10 +14,10 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore import settings
+from lakeshore.base.warning import warn_user
 from lakeshore.errors import DispatchError, WaitTimeout
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
-from lakeshore.warning import warn_user
 
 if TYPE_CHECKING:
     from lakeshore.operations.why import Why

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final, Literal
 
 from lakeshore import settings
+from lakeshore.base.text import duration, first_line, one_line, plural
 from lakeshore.operations.find import recent_names
 from lakeshore.operations.holders import holders
 from lakeshore.operations.metrics import status_of
@@ -27,7 +28,6 @@ from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.limits import Limits, name_in
 from lakeshore.planes.workers import PRESENT_SECONDS, absence, has_died, is_gone
 from lakeshore.states import State
-from lakeshore.text import duration, first_line, one_line, plural
 from lakeshore.wire.origin import Origin
 
 _MOST_NAMED: Final = 3

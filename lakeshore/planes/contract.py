@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal, NamedTuple, NotRequired, Protocol, TypedDict, cast, runtime_checkable
 
-from lakeshore import hooks
+from lakeshore.base import hooks
 from lakeshore.errors import DispatchError
 from lakeshore.settings import MAX_BYTES
 from lakeshore.states import TERMINAL, State

@@ -8,7 +8,7 @@ import zoneinfo
 from functools import cache
 from typing import Final, NamedTuple
 
-from lakeshore.text import one_line
+from lakeshore.base.text import one_line
 
 MOST_CHARACTERS: Final = 1000
 """The maximum length of an expression. Listing every value of every field takes less than half of it."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from lakeshore import settings
+from lakeshore.base.install import install_command
+from lakeshore.base.locks import Lock
 from lakeshore.errors import NotSupported, PlaneUnavailable
-from lakeshore.install import install_command
-from lakeshore.locks import Lock
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.store.jobs import Store

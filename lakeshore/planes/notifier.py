@@ -21,8 +21,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TypeVar
 
+from lakeshore.base.locks import Lock
 from lakeshore.errors import WaitTimeout
-from lakeshore.locks import Lock
 
 _RACY_NS = 40_000_000
 """Within this many nanoseconds, a directory may get another file without getting a new timestamp."""

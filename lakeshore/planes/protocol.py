@@ -18,6 +18,7 @@ from urllib.parse import quote
 import msgpack
 
 from lakeshore import wire
+from lakeshore.base.text import encodable
 from lakeshore.errors import (
     ClaimLost,
     ContentError,
@@ -31,7 +32,6 @@ from lakeshore.errors import (
 )
 from lakeshore.planes.contract import Claimed, ClaimSpec, Ending, Submission, check_id
 from lakeshore.states import State
-from lakeshore.text import encodable
 
 HEADER: Final = "Lakeshore-Protocol"
 VERSION: Final = "1"

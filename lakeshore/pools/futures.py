@@ -12,7 +12,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from lakeshore import posix
+from lakeshore.base import posix
+from lakeshore.base.locks import RLock
 from lakeshore.errors import (
     Detached,
     InvocationCancelled,
@@ -21,7 +22,6 @@ from lakeshore.errors import (
     UnknownInvocation,
     WaitTimeout,
 )
-from lakeshore.locks import RLock
 from lakeshore.operations.wait import Watch, warn
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.store.changes import ChangeStore

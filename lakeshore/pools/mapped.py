@@ -9,12 +9,12 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Role
 from lakeshore.cells import arrays
 from lakeshore.errors import TransportError
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Pickler, SmallFile
-from lakeshore.integrations import registry
-from lakeshore.integrations.base import Role
 from lakeshore.planes.place import is_this_machine, machine_id
 from lakeshore.wire import Pickled
 

@@ -9,12 +9,12 @@ from types import FunctionType
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.base.patching import Assigned
 from lakeshore.errors import InvocationFailed, LakeshoreError, PickleRefused
 from lakeshore.functions import capture, exceptions
 from lakeshore.functions.pooled import EXCEPTION, PICKLED_EXCEPTION
 from lakeshore.functions.results import own_names
 from lakeshore.functions.source import inner_function
-from lakeshore.patching import Assigned
 from lakeshore.queues.sync import SyncQueue
 
 

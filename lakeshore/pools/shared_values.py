@@ -6,10 +6,10 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
 
+from lakeshore.base.locks import Lock
+from lakeshore.base.patching import Assigned
 from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.functions.pickler import loads
-from lakeshore.locks import Lock
-from lakeshore.patching import Assigned
 
 SEARCHES: Final = 4
 """The number of searches for which a worker caches the shared values."""

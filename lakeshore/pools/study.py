@@ -1,4 +1,4 @@
-"""Runs a task of a study on the worker, and records what `lakeshore.reuse.studies` checks later."""
+"""Runs a task of a study on the worker, and records what `lakeshore.cell_jobs.reuse.studies` checks later."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import contextlib
 import os
 from collections.abc import Iterator
 
+from lakeshore.cell_jobs.reuse.studies import Instructions, TaskRecord, this_process
+from lakeshore.cell_jobs.reuse.study_identity import variables_named
 from lakeshore.context import active_context, current
-from lakeshore.reuse.studies import Instructions, TaskRecord, this_process
-from lakeshore.reuse.study_identity import variables_named
 from lakeshore.shipping.job_imports import importing
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads

@@ -7,8 +7,8 @@ import os
 import sys
 from collections.abc import Iterable, Iterator
 
+from lakeshore.base.locks import Lock
 from lakeshore.cells.settings import environment
-from lakeshore.locks import Lock
 
 _lock = Lock()
 _jobs: set[object] = set()

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
 from lakeshore import settings
+from lakeshore.base.text import size
 from lakeshore.errors import CaptureTooLarge, ContentError, DispatchError, PackError, PlaneUnavailable
 from lakeshore.planes.base import capabilities, stores_content
 from lakeshore.planes.content.folder import ContentFolder
@@ -20,7 +21,6 @@ from lakeshore.planes.hosted import host_of
 from lakeshore.planes.requirements import Requirements
 from lakeshore.planes.workers import traceable_id
 from lakeshore.queues.differences import warn_of_differences
-from lakeshore.text import size
 from lakeshore.wire.content import Label, Part, Split, size_of
 
 T = TypeVar("T")

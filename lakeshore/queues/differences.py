@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from lakeshore.base.warning import warn_user
 from lakeshore.operations.mismatch import destinations, mismatch
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import Destination
 from lakeshore.planes.requirements import Requirements
-from lakeshore.warning import warn_user
 
 LOOK_SECONDS = 2.0
 """How long a process relies on what it has read about the workers of a queue."""

@@ -16,6 +16,8 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from lakeshore import settings, wire
+from lakeshore.base.text import one_line, plural, precise_duration
+from lakeshore.base.warning import warn_user
 from lakeshore.context import active_context
 from lakeshore.errors import UnpackError
 from lakeshore.ids import new_id
@@ -24,8 +26,6 @@ from lakeshore.planes.contract import Plane, Submission
 from lakeshore.planes.limits import name_in
 from lakeshore.planes.schedules import NOTICE, NOTICE_PRIORITY
 from lakeshore.states import State
-from lakeshore.text import one_line, plural, precise_duration
-from lakeshore.warning import warn_user
 
 Notify = bool | str | Sequence[str]
 """The notification target: False for none, True for LAKESHORE_NOTIFY, a webhook URL, or a command."""

@@ -5,13 +5,14 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from lakeshore import hooks, wire
+from lakeshore import wire
+from lakeshore.base import hooks
 from lakeshore.errors import UnpackError
 from lakeshore.planes.base import BasePlane
 from lakeshore.planes.schedules import Schedule
 
 _IDENTITY: Final = "identity"
-"""The `cfg` entry of a schedule's envelope that holds the digests from `lakeshore.reuse.call_identity`."""
+"""The `cfg` entry of a schedule's envelope that holds the digests from `cell_jobs.reuse.call_identity`."""
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+")
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from lakeshore import hooks, settings, wire
+from lakeshore import settings, wire
+from lakeshore.base import hooks
 from lakeshore.errors import (
     Detached,
     DispatchError,

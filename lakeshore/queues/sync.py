@@ -14,7 +14,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Never
 
-from lakeshore import hooks, settings, wire
+from lakeshore import settings, wire
+from lakeshore.base import hooks
 from lakeshore.context import current
 from lakeshore.errors import Detached, DispatchError, UnpackError, job_not_found
 from lakeshore.keys import KeyNotFound, inside, join

@@ -19,8 +19,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from lakeshore.base.install import install_command
 from lakeshore.errors import PlaneUnavailable
-from lakeshore.install import install_command
 from lakeshore.planes.blobs import FULL, SCRATCH, FolderStore, read_parts, temporary_file
 from lakeshore.server.http import Refusal
 from lakeshore.shipping.git_trees.git import clean_url

@@ -12,8 +12,8 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
+from lakeshore.base.locks import Lock
 from lakeshore.errors import PlaneUnavailable
-from lakeshore.locks import Lock
 from lakeshore.planes.deadline import in_thread
 
 T = TypeVar("T")

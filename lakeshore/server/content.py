@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
+from lakeshore.base.text import size
 from lakeshore.errors import DispatchError
 from lakeshore.planes import protocol
 from lakeshore.planes.content.folder import PIECE_BYTES
@@ -13,7 +14,6 @@ from lakeshore.server.context import PRODUCERS, Call, Routes, serves
 from lakeshore.server.fields import Field, Fields, choice, data, flag, name, nested, several, whole
 from lakeshore.server.http import Refusal
 from lakeshore.server.openapi import content_of
-from lakeshore.text import size
 from lakeshore.wire import content
 
 _MOST_NAMES: Final = 100_000

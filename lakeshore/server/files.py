@@ -26,9 +26,9 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
 
 from lakeshore import settings
+from lakeshore.base.locks import Lock
 from lakeshore.errors import ClaimLost, LakeshoreError, PlaneUnavailable
 from lakeshore.keys import check_prefix
-from lakeshore.locks import Lock
 from lakeshore.planes import protocol
 from lakeshore.planes.blobs import FULL
 from lakeshore.planes.contract import check_name, check_whole

@@ -10,11 +10,11 @@ from typing import Any, Final, TypeVar
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
+from lakeshore.base.text import encodable
 from lakeshore.errors import LakeshoreError
 from lakeshore.planes import protocol
 from lakeshore.planes.protocol import HEADER, MSGPACK, SMALL_LIMIT, VERSION
 from lakeshore.server.options import Options
-from lakeshore.text import encodable
 
 T = TypeVar("T")
 JSON: Final = "application/json"

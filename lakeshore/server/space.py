@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
-from lakeshore import hooks
+from lakeshore.base import hooks
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.operations.space import N_LARGEST
 from lakeshore.planes import protocol

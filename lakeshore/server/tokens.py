@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.locks import Lock
 from lakeshore.errors import DispatchError
-from lakeshore.locks import Lock
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.http.access import keep_token, stored_token, token_file

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from lakeshore.base.file_version import FileVersion
 from lakeshore.errors import ContentError
-from lakeshore.file_version import FileVersion
 from lakeshore.shipping.manifest import MOST_FILES
 from lakeshore.wire.content import name_of, new_hash, size_of
 from lakeshore.wire.large import Source

@@ -16,8 +16,8 @@ import posixpath
 from pathlib import Path, PurePath
 from typing import Final
 
+from lakeshore.base.text import some
 from lakeshore.shipping.exclusions import Exclusions
-from lakeshore.text import some
 
 INCLUDE_FILE: Final = ".lakeshoreinclude"
 CLUTTER: Final = frozenset({".DS_Store", ".git", ".ipynb_checkpoints", ".venv", "__pycache__"})

@@ -20,9 +20,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from pathlib import Path
 from typing import IO, Any, Final
 
-from lakeshore import posix, settings
+from lakeshore import settings
+from lakeshore.base import posix
+from lakeshore.base.file_version import FileVersion
+from lakeshore.base.text import some
 from lakeshore.errors import TransportError
-from lakeshore.file_version import FileVersion
 from lakeshore.ids import new_id
 from lakeshore.planes.place import short_id
 from lakeshore.shipping import placed_files
@@ -33,7 +35,6 @@ from lakeshore.shipping.kernel_guard import is_placeholder, revalidate
 from lakeshore.shipping.manifest import MODEST_FILES, ListedFile, Manifest, OpenContent
 from lakeshore.shipping.placed_files import PLACEHOLDER, Copy, Shelf
 from lakeshore.shipping.returned import state_of
-from lakeshore.text import some
 from lakeshore.wire.content import size_of
 
 _LEDGER: Final = "copies.json"

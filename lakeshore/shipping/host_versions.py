@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from lakeshore import posix
-from lakeshore.file_version import FileVersion
+from lakeshore.base import posix
+from lakeshore.base.file_version import FileVersion
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.manifest import content_name
 from lakeshore.shipping.placed_files import Copy

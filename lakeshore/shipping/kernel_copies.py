@@ -9,9 +9,9 @@ from collections.abc import Mapping, Set
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
-from lakeshore import posix
+from lakeshore.base import posix
+from lakeshore.base.locks import Lock
 from lakeshore.ids import new_id
-from lakeshore.locks import Lock
 from lakeshore.shipping.returned import state_of
 
 FOLDER: Final = "/"

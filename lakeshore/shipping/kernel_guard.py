@@ -1,4 +1,4 @@
-"""`Guard`: ask the relay for a file before this process uses it.
+"""`FileGuard`: ask the relay for a file before this process uses it.
 
 Programs run this file through `lakeshore.tracking.startup`, so it must work on Python 3.8 without lakeshore.
 Unlike the listeners of `lakeshore.tracking`, it can fail a call, and keeps working in forked processes.
@@ -136,7 +136,7 @@ def _path_of(given: Any) -> str:
     return path if path.isprintable() else ""
 
 
-class Guard:
+class FileGuard:
     """The guard of one process. It asks for nothing while `is_exempt` returns True."""
 
     def __init__(self, kernel_folder: str, is_exempt: Callable[[], bool] = bool) -> None:
@@ -348,7 +348,7 @@ class Guard:
     # The hooks
 
     def install(self) -> None:
-        """Guard this process for the rest of its life."""
+        """FileGuard this process for the rest of its life."""
         events = {*_NEEDS, *_COMMANDS}
         is_exiting = sys.is_finalizing
 
@@ -502,4 +502,4 @@ class _Unsent:
 
 
 if __name__ == "_lakeshore_script" and VARIABLE in os.environ:
-    Guard(os.environ[VARIABLE]).install()
+    FileGuard(os.environ[VARIABLE]).install()

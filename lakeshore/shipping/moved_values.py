@@ -24,7 +24,7 @@ from lakeshore.analysis.constants import with_constants
 from lakeshore.analysis.modules import is_own, is_users_definition, loaded_own_modules, namespace_of
 from lakeshore.analysis.parts import CONTENTS, instance_dict, is_of_the_process, slots_of
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.patching import Assigned
+from lakeshore.base.patching import Assigned
 from lakeshore.shipping.manifest import MOST_FILES
 from lakeshore.shipping.moved_paths import Move, moved, relocate
 from lakeshore.shipping.own_folders.paths import OwnMove, own_move

@@ -11,8 +11,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.text import size, some, visible
 from lakeshore.shipping.git_trees.git import ignored_among
-from lakeshore.text import size, some, visible
 from lakeshore.wire.content import size_of
 
 _MOST_LISTED: Final = 3

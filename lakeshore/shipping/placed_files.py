@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from lakeshore.file_version import FileVersion, PortableVersion
+from lakeshore.base.file_version import FileVersion, PortableVersion
 from lakeshore.ids import new_id
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.file_versions import PIECE_BYTES

@@ -17,8 +17,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 
-from lakeshore import posix, settings
-from lakeshore.file_version import FileVersion
+from lakeshore import settings
+from lakeshore.base import posix
+from lakeshore.base.file_version import FileVersion
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.file_versions import local_content

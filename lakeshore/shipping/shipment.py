@@ -16,6 +16,7 @@ from itertools import filterfalse
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, NotRequired, Self, TypedDict
 
+from lakeshore.base.text import size
 from lakeshore.planes.content.progress import Bar
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.ssh.plane import SshDispatch
@@ -43,7 +44,6 @@ from lakeshore.shipping.outside_files import Boundary, announce
 from lakeshore.shipping.project import Rest, Wanted, is_project, small_files, without_private
 from lakeshore.shipping.returned import Returned
 from lakeshore.shipping.upload import LABEL, Upload
-from lakeshore.text import size
 from lakeshore.wire.content import Split, name_of, size_of
 from lakeshore.wire.large import Source
 

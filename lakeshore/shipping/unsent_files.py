@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
+from lakeshore.base.text import some
 from lakeshore.errors import TransportError
 from lakeshore.shipping.configurations import paths_among_words
 from lakeshore.shipping.hidden import how_to_send
@@ -19,7 +20,6 @@ from lakeshore.shipping.host_copies import Copies
 from lakeshore.shipping.kernel_guard import is_placeholder
 from lakeshore.shipping.manifest import Manifest
 from lakeshore.shipping.moved_paths import Move
-from lakeshore.text import some
 from lakeshore.tracking.accesses import COMMANDS, Access, unobserved
 
 _USES: Final = frozenset({"read", "append", "remove", "look", "time", "name", "argument", "database"})

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore import settings
+from lakeshore.base.text import some
 from lakeshore.operations.stored import WorkspaceReport
 from lakeshore.planes.place import short_id
 from lakeshore.shipping import traces
@@ -40,7 +41,6 @@ from lakeshore.shipping.own_folders.running import SweptJob, own_folder, tree_fo
 from lakeshore.shipping.traces import JobPaths, Tracer
 from lakeshore.shipping.unsent_files import Stopped, UnsentFiles
 from lakeshore.shipping.written_files import Snapshot, is_reported, store_all
-from lakeshore.text import some
 from lakeshore.tracking.accesses import Access, unobserved, watching, watching_events
 from lakeshore.tracking.patches import reporting_looks
 from lakeshore.tracking.reads import MOST_FILES

@@ -13,7 +13,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from lakeshore.file_version import FileVersion
+from lakeshore.base.file_version import FileVersion
 from lakeshore.operations.stored import WorkspaceReport, Written, key_of
 from lakeshore.shipping.hidden import is_hidden
 from lakeshore.shipping.manifest import content_name

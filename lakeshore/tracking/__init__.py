@@ -1,1 +1,1 @@
-"""Record which files and other inputs running code uses. `lakeshore.reuse` draws the conclusions."""
+"""Record which files and other inputs running code uses. `cell_jobs.reuse` draws the conclusions."""

@@ -21,7 +21,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, Final, Literal
 
-from lakeshore import posix, settings
+from lakeshore import settings
+from lakeshore.base import posix
 from lakeshore.ids import NEW_ID_EVENT
 from lakeshore.tracking import stamps
 

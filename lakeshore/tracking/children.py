@@ -13,7 +13,7 @@ from typing import Final
 
 import psutil
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.tracking import accesses
 from lakeshore.tracking.startup import sitecustomize
 

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from lakeshore import posix
+from lakeshore.base import posix
 
 MODIFY: Final = 0x2
 CLOSE_WRITE: Final = 0x8

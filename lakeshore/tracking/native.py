@@ -9,10 +9,10 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any, Final
 
-from lakeshore.integrations.base import Needs
-from lakeshore.integrations.features import Feature
-from lakeshore.integrations.imports import Patch, patched
-from lakeshore.patching import Patches
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.integrations.imports import Patch, patched
+from lakeshore.base.patching import Patches
 from lakeshore.tracking import accesses
 
 _Event = tuple[str, tuple[Any, ...]]

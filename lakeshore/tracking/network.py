@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import psutil
 
-from lakeshore.integrations import registry
-from lakeshore.integrations.base import Trait
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Trait
 from lakeshore.tracking import accesses
 from lakeshore.tracking.stamps import open_descriptors
 

@@ -13,8 +13,8 @@ from typing import Any, Final, cast
 
 from lakeshore import settings
 from lakeshore.analysis.modules import MAIN_MODULES, is_own
+from lakeshore.base.locks import RLock
 from lakeshore.ids import NEW_ID_EVENT
-from lakeshore.locks import RLock
 from lakeshore.tracking import accesses, inotify, native, network
 from lakeshore.tracking.accesses import Access
 from lakeshore.tracking.children import Children

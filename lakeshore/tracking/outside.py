@@ -16,9 +16,9 @@ from types import FrameType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_module
+from lakeshore.base.integrations.facts import Trait
+from lakeshore.base.integrations.registry import has_trait, package_of
 from lakeshore.ids import NEW_ID_EVENT
-from lakeshore.integrations.base import Trait
-from lakeshore.integrations.registry import has_trait, package_of
 from lakeshore.tracking import accesses
 from lakeshore.tracking.accesses import Access
 

@@ -18,9 +18,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore import posix
-from lakeshore.locks import RLock
-from lakeshore.patching import Patches
+from lakeshore.base import posix
+from lakeshore.base.locks import RLock
+from lakeshore.base.patching import Patches
 from lakeshore.tracking import accesses
 from lakeshore.tracking.accesses import Access
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, NamedTuple
 
-from lakeshore.file_version import FileVersion
+from lakeshore.base.file_version import FileVersion
 from lakeshore.tracking import accesses
 from lakeshore.tracking.stamps import is_clutter
 

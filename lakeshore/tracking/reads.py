@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
-from lakeshore.locks import Lock
+from lakeshore.base.locks import Lock
 from lakeshore.tracking import stamps
 from lakeshore.tracking.accesses import Access, is_importing
 from lakeshore.tracking.stamps import FileUse, Stamp, stamp_of

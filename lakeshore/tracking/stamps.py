@@ -12,7 +12,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from blake3 import blake3
 
-from lakeshore.file_version import FileVersion
+from lakeshore.base.file_version import FileVersion
 
 UseKind = Literal[
     "read", "exists", "output", "changing", "maybe", "pattern", "tree", "ambiguous", "unverified", "unused"

@@ -53,7 +53,7 @@ from typing import Any
 
 from msgpack import Packer, unpackb
 
-from lakeshore import hooks
+from lakeshore.base import hooks
 from lakeshore.errors import UnpackError
 from lakeshore.wire.large import Fields, Parts, split_raw, with_raw
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
-from lakeshore import text
+from lakeshore.base import text
 from lakeshore.wire import pieces
 from lakeshore.wire.codecs import CONTENT_MARK, Buffer, Pickled, Stored, marks_in, plain_packb
 from lakeshore.wire.large import BYTES, LARGE, Parts, Source

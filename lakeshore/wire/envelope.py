@@ -13,8 +13,8 @@ from typing import Any
 
 from msgpack import ExtType, Unpacker
 
+from lakeshore.base.install import install_command
 from lakeshore.errors import PackError, UnpackError
-from lakeshore.install import install_command
 from lakeshore.wire.codecs import LargeResult, Pickled, ResultOf, Stored, plain_packb
 from lakeshore.wire.content import Linked, check_name, link
 from lakeshore.wire.large import LARGE, Packed, take_args

@@ -81,7 +81,7 @@ class HeldGroup(TypedDict):
         Whether the job has only reserved the numbers of most objects. See `lakeshore.cells.bulks.slices`.
     why_unloadable, absorbed
         Only in a group that the kernel has made of results which it could not load: the error, and the
-        versions of the job's groups that have joined it. See `lakeshore.notebook.held.unloadable`.
+        versions of the job's groups that have joined it. See `lakeshore.cell_jobs.held.unloadable`.
     """
 
     version: str

@@ -18,8 +18,8 @@ from typing import Final, NamedTuple, Protocol
 
 import msgpack
 
+from lakeshore.base.file_version import modified_at
 from lakeshore.errors import DispatchError
-from lakeshore.file_version import modified_at
 from lakeshore.wire.large import LARGE, Source
 
 _LEAST_BYTES: Final = LARGE // 4

@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.integrations.registry import package_of, packages
+from lakeshore.base.locks import Lock
 from lakeshore.errors import CodecError, UnpackError
-from lakeshore.integrations.features import Feature
-from lakeshore.integrations.registry import package_of, packages
-from lakeshore.locks import Lock
 from lakeshore.wire import codecs
 from lakeshore.wire.large import Parts
 

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, NoReturn
 
+from lakeshore.base.locks import Lock
 from lakeshore.errors import JobCancelled
-from lakeshore.locks import Lock
 from lakeshore.worker.outcome import Reason
 
 _set_async_exc = ctypes.pythonapi.PyThreadState_SetAsyncExc

@@ -31,9 +31,9 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TextIO, TypeVar
 
 from lakeshore import wire
+from lakeshore.base.locks import Lock, RLock
 from lakeshore.errors import ClaimLost, DispatchError, JobCancelled, UnknownInvocation
 from lakeshore.functions import transport
-from lakeshore.locks import Lock, RLock
 from lakeshore.planes.contract import Claimed
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.worker import display, os_process, output, patches

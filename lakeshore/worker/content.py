@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
 from lakeshore import settings
+from lakeshore.base.text import size
 from lakeshore.errors import ClaimLost, ContentError, DispatchError
 from lakeshore.planes.base import capabilities, stores_content
 from lakeshore.planes.blobs import FULL
@@ -34,7 +35,6 @@ from lakeshore.planes.content.store import (
     unusable,
 )
 from lakeshore.planes.contract import Plane
-from lakeshore.text import size
 from lakeshore.wire.content import THREADS, Split, size_of
 from lakeshore.wire.envelope import content_in
 from lakeshore.wire.large import Source

@@ -11,11 +11,11 @@ import time
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from lakeshore.base.locks import Lock
+from lakeshore.base.text import duration
 from lakeshore.errors import PlaneUnavailable
-from lakeshore.locks import Lock
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.workers import Share
-from lakeshore.text import duration
 from lakeshore.worker import record
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from lakeshore import wire
+from lakeshore.base.integrations.features import Feature
 from lakeshore.errors import WireError
-from lakeshore.integrations.features import Feature
 from lakeshore.worker.os_process import shell
 
 DISPLAY_LIMIT: Final = 1024 * 1024

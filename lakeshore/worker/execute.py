@@ -15,7 +15,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from lakeshore import hooks, settings, wire
+from lakeshore import settings, wire
+from lakeshore.base import hooks
+from lakeshore.base.integrations.registry import package_of
+from lakeshore.base.locks import Lock
+from lakeshore.base.patching import Assigned
 from lakeshore.context import RunContext, current, job_context, stamp_of
 from lakeshore.errors import (
     ClaimLost,
@@ -35,12 +39,9 @@ from lakeshore.functions import transport
 from lakeshore.functions.body import BodyWrapper, run_body
 from lakeshore.functions.logs import logs_as
 from lakeshore.functions.yields import Yields, is_key_manifest
-from lakeshore.integrations.registry import package_of
 from lakeshore.keys import join, strings
-from lakeshore.locks import Lock
 from lakeshore.metrics.logged import Logger
 from lakeshore.metrics.numbers import numbers_in
-from lakeshore.patching import Assigned
 from lakeshore.planes.content.store import StorageError
 from lakeshore.planes.contract import RESULT_SUFFIX, Claimed
 from lakeshore.queues.notice import KIND as NOTICE

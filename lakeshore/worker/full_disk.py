@@ -9,10 +9,10 @@ import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from lakeshore.base.retry import Backoff
+from lakeshore.base.text import duration, size, timestamp
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.planes.contract import Plane
-from lakeshore.retry import Backoff
-from lakeshore.text import duration, size, timestamp
 from lakeshore.worker.heartbeat import RunningJob, retry_while_unavailable
 
 T = TypeVar("T")

@@ -15,11 +15,11 @@ from collections.abc import Callable
 from queue import Empty, SimpleQueue
 from typing import Final, Protocol, TypeVar
 
+from lakeshore.base.locks import Lock
+from lakeshore.base.retry import Backoff, retry
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable, StoreMoved
-from lakeshore.locks import Lock
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, Plane
-from lakeshore.retry import Backoff, retry
 from lakeshore.states import State
 from lakeshore.worker.outcome import Reason
 from lakeshore.worker.time_limit import Saves

@@ -8,7 +8,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.planes.contract import check_number, check_span
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.planes.place import is_this_machine
 from lakeshore.worker.outcome import user_traceback
 

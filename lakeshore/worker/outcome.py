@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from lakeshore import settings, version, wire
+from lakeshore.base.retry import JITTER
+from lakeshore.base.text import encodable, size
 from lakeshore.errors import InputRefused, LakeshoreError, NotImportable, UnpackError
 from lakeshore.metrics.memory import MemoryKills, memory_limit
 from lakeshore.planes.contract import POISON_LOSSES, Claimed, Ending, Plane
-from lakeshore.retry import JITTER
-from lakeshore.text import encodable, size
 from lakeshore.wire.envelope import NewerFormat
 from lakeshore.worker.reporting import checkpoints
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from lakeshore import settings
-from lakeshore.locks import Lock
+from lakeshore.base.locks import Lock
 from lakeshore.planes import files
 from lakeshore.shipping.git_trees.archive import BOUNDS, ArchiveRefused
 from lakeshore.shipping.git_trees.git import STORAGE

@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from lakeshore.retry import poll_until
+from lakeshore.base.retry import poll_until
 
 if sys.platform != "win32":
     import resource

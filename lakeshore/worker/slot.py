@@ -15,11 +15,11 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from lakeshore import settings, wire
+from lakeshore.base.locks import Lock
+from lakeshore.base.retry import Backoff
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
-from lakeshore.locks import Lock
 from lakeshore.planes.base import capabilities, end_each
 from lakeshore.planes.contract import CHECKPOINT_SUFFIX, Claimed, ClaimSpec, Ended, Ending, Plane
-from lakeshore.retry import Backoff
 from lakeshore.states import State
 from lakeshore.worker import time_limit
 from lakeshore.worker.children.keeper import Keeper

@@ -13,7 +13,7 @@ import weakref
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
-from lakeshore import hooks, posix
+from lakeshore.base import hooks, posix
 from lakeshore.worker.loop import Worker
 from lakeshore.worker.options import WorkerOptions
 from lakeshore.worker.os_process import shell

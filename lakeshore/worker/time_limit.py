@@ -13,9 +13,9 @@ import time
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.text import duration
 from lakeshore.errors import DispatchError
 from lakeshore.planes.contract import Claimed, Plane
-from lakeshore.text import duration
 from lakeshore.worker.reporting import checkpoints
 
 SIGNAL_NAME: Final = "SIGALRM"

@@ -14,7 +14,7 @@ from lab_machine import SYSTEM_PYTHON, LabMachine, needs_sshd
 from playwright.sync_api import expect
 from waiting import wait_until
 
-from lakeshore.kernel.host.ledger import Ledger
+from lakeshore.kernel.host.ledger import CellLedger
 from tests.browser.conftest import Front, _page, jupyter_server
 
 pytestmark = [pytest.mark.browser, pytest.mark.slow, needs_sshd, pytest.mark.timeout(900)]
@@ -89,7 +89,7 @@ def write_project(root):
 
 def test_run_all_and_close_the_laptop(machine, browser, tmp_path, home, request):
     def n_cells():
-        return sum(len(Ledger(path).unfinished()) for path in machine.agent.glob("kernels/*/ledger"))
+        return sum(len(CellLedger(path).unfinished()) for path in machine.agent.glob("kernels/*/ledger"))
 
     root = tmp_path / "project"
     write_project(root)

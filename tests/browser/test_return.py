@@ -19,8 +19,8 @@ MIRROR = ".lakeshore-cell"
 WIDGET = "application/vnd.jupyter.widget-view+json"
 SETUP = """\
 from IPython.display import HTML
-import lakeshore.reuse.earlier_cells
-lakeshore.reuse.earlier_cells.WORTH_ASKING_SECONDS = 0
+import lakeshore.cell_jobs.reuse.earlier_cells
+lakeshore.cell_jobs.reuse.earlier_cells.WORTH_ASKING_SECONDS = 0
 losses = []
 
 def wait_for(name):

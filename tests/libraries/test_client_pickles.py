@@ -7,12 +7,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from lakeshore.base.integrations.imports import patched
 from lakeshore.cells.clients import credentials, standard
 from lakeshore.cells.parcel import Packer, unpack
 from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.settings.base import RECORDERS
-from lakeshore.integrations.imports import patched
 
 pytest.importorskip("openai")
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::ResourceWarning")]

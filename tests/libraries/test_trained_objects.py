@@ -268,7 +268,7 @@ def test_each_process_keeps_its_own_device(book):
 def test_a_trainer_that_ran_on_the_cpu_moves_its_model_to_the_workers_device(book):
     book.plain(TRANSFORMERS + "trainer = make_trainer(model)\ntrainer.evaluate()")
     cell = """
-        from lakeshore.patching import Patches
+        from lakeshore.base.patching import Patches
         from lakeshore.integrations.transformers.patches import patch
         patches = Patches()
         patch(patches, transformers.trainer)

@@ -10,7 +10,7 @@ from lakeshore import Dispatch, wire
 
 AUTO = "%lakeshore auto q"
 LOCAL = "%%lakeshore local\n"
-PATIENT = "import lakeshore.notebook.run.status as status; status.SHORT_SECONDS = {}"
+PATIENT = "import lakeshore.cell_jobs.client.status as status; status.SHORT_SECONDS = {}"
 """A cell that sets how long a short cell may take, so that the tests do not depend on the machine's load."""
 
 

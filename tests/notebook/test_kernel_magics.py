@@ -152,4 +152,4 @@ def test_a_remote_error_shows_the_users_lines(shared_kernel: Kernel, tmp_path: P
     assert all(text in reply.text for text in ("ZeroDivisionError", "ratio", "return 10 / d", "line 3")), (
         reply.text
     )
-    assert "lakeshore/notebook" not in reply.text
+    assert "lakeshore/notebook" not in reply.text and "lakeshore/magics" not in reply.text

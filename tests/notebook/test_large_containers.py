@@ -77,8 +77,8 @@ def version(kernel):
 
 def hold(kernel, cell):
     magic = """
-from lakeshore.notebook.run.apply_result import ledger_of
-versions = lambda line: sorted(ledger_of(get_ipython()).groups)
+from lakeshore.cell_jobs.client.apply_result import held_variables_of
+versions = lambda line: sorted(held_variables_of(get_ipython()).groups)
 get_ipython().register_magic_function(versions, magic_name="versions")
 """
     kernel.ok("%reset -f", RECORDS, magic, RUN + cell)

@@ -115,7 +115,10 @@ def test_a_job_with_doubtful_inputs_is_replaced_with_one_answer(start):
 
 def test_a_job_that_finished_after_its_page_was_closed_is_offered_once(start):
     k = start()
-    k.ok("from lakeshore.reuse import earlier_cells\nearlier_cells.WORTH_ASKING_SECONDS = 0\nlosses = []")
+    k.ok(
+        "from lakeshore.cell_jobs.reuse import earlier_cells\n"
+        "earlier_cells.WORTH_ASKING_SECONDS = 0\nlosses = []"
+    )
     cell = RUN + HOLD + "losses.append(len(losses))\nprint('trained')"
     k.client.execute(cell)
     k.wait_for("runs")

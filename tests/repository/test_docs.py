@@ -26,7 +26,7 @@ from jupyter_client.manager import KernelManager
 
 from lakeshore import daemon
 from lakeshore.cli import app as cli
-from lakeshore.notebook import commands as magics
+from lakeshore.magics import commands as magics
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]

@@ -10,14 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from lakeshore.integrations import registry
+from lakeshore.base.integrations import registry
 
 ROOT = Path(__file__).parents[2]
 LAYERS = {
-    -1: "text patching shipping.credentials shipping.exclusions",
-    0: "errors states settings hooks locks version install posix gpus retry warning "
-    "shipping.hidden registry file_version",
-    1: "analysis ids inventory wire context keys metrics",
+    -1: "errors shipping.credentials shipping.exclusions base.text",
+    0: "base states settings version shipping.hidden",
+    1: "analysis ids inventory wire context keys metrics patching",
     2: "tracking charts shipping.git_trees",
     3: "planes",
     4: "operations",
@@ -25,28 +24,27 @@ LAYERS = {
     6: "functions",
     7: "worker",
     8: "notebook_jobs cells",
-    9: "reuse",
-    10: "pools notebook",
-    11: "executor joblib agent daemon",
+    9: "notebook cell_jobs.reuse",
+    10: "pools cell_jobs",
+    11: "executor joblib agent daemon magics",
     12: "kernel",
     13: "cli integrations",
     14: "__init__ hook_targets",
 }
 """The packages and modules of each level. A dotted name differs from the rest of its package."""
 LEVELS = {package: level for level, packages in LAYERS.items() for package in packages.split()}
-REGISTRY = {"base", "features", "imports", "libraries", "registry", "stored_names"}
-"""The modules of `integrations` that other packages may import."""
 # `context` uses the rules of `keys`.
-SAME_LEVEL = {("context", "keys"), ("posix", "errors")}
+SAME_LEVEL = {("context", "keys")}
+IN_IPYTHON = ("lakeshore/notebook/", "lakeshore/cell_jobs/", "lakeshore/magics/")
 IMPORTED_IN = {
-    "IPython": ("lakeshore/notebook/", "lakeshore/kernel/", "lakeshore/cells/shell.py"),
-    "ipywidgets": ("lakeshore/notebook/", "widgets/"),
-    "traitlets": ("lakeshore/notebook/", "lakeshore/cells/shell.py", "widgets/"),
+    "IPython": (*IN_IPYTHON, "lakeshore/kernel/", "lakeshore/cells/shell.py"),
+    "ipywidgets": (*IN_IPYTHON, "widgets/"),
+    "traitlets": (*IN_IPYTHON, "lakeshore/cells/shell.py", "widgets/"),
     "httpx": ("lakeshore/planes/http/connection.py", "lakeshore/worker/notifications/webhook.py"),
     "cloudpickle": ("lakeshore/functions/",),
     "joblib": (
         "lakeshore/joblib.py",
-        "lakeshore/reuse/earlier_studies.py",
+        "lakeshore/cell_jobs/reuse/earlier_studies.py",
     ),
     "jupyter_client": ("lakeshore/notebook_jobs/",),
     "nbclient": ("lakeshore/notebook_jobs/",),
@@ -67,11 +65,11 @@ NAMES_A_LIBRARY = {
     "cli/output.py": "rich pandas",  # it draws with rich, and prints a table as a result
     "functions/track.py": "rich",
     "metrics/lines.py": "keras safetensors",  # it parses text, which may come from another program
-    "notebook/held/placeholder.py": "torch",  # ``__torch_function__``
+    "cell_jobs/held/placeholder.py": "torch",  # ``__torch_function__``
     "pools/threads.py": "threadpoolctl",  # it limits the threads of any library with this
     "tracking/accesses.py": "matplotlib",  # its cache directory
     # `table` and `curves` return data frames.
-    "notebook/command_table.py": "pandas",
+    "magics/command_table.py": "pandas",
     "operations/tables.py": "pandas",
     "queues/sync.py": "pandas",
 }
@@ -87,8 +85,6 @@ def name(path: Path) -> str:
 
 def package_of(parts: tuple[str, ...]) -> str:
     """Return the name in `LEVELS` for a module path without its leading ``lakeshore``."""
-    if parts[:1] == ("integrations",) and REGISTRY.intersection(parts[1:2]):
-        return "registry"
     if ".".join(parts[:2]) in LEVELS:
         return ".".join(parts[:2])
     return parts[0] if parts else "__init__"
@@ -154,25 +150,59 @@ def import_graph(paths: Iterable[Path]) -> dict[str, set[str]]:
     return graph
 
 
+def reachable(graph: Mapping[str, set[str]], *starts: str) -> set[str]:
+    """Return the modules to which imports lead from these."""
+    found: set[str] = set()
+    left = list(starts)
+    while left:
+        new = graph[left.pop()] - found
+        found |= new
+        left += new
+    return found
+
+
 def cycles(graph: Mapping[str, set[str]]) -> list[set[str]]:
     """Return the groups of modules that all reach each other by imports."""
 
-    def reachable(start: str) -> set[str]:
-        found: set[str] = set()
-        left = [start]
-        while left:
-            new = graph[left.pop()] - found
-            found |= new
-            left += new
-        return found
-
-    reach = {module: reachable(module) for module in graph}
+    reach = {module: reachable(graph, module) for module in graph}
     groups = {
         frozenset(other for other in reach[module] if module in reach[other])
         for module in graph
         if module in reach[module]
     }
     return [set(group) for group in sorted(groups, key=sorted)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("product", "unread"),
+    [
+        ("queues functions worker planes wire server conformance", "notebook cells cell_jobs kernel magics"),
+        ("notebook operations metrics charts", "cell_jobs kernel magics"),
+        ("cell_jobs cells", "kernel magics"),
+    ],
+    ids=["queue", "submit", "cells as jobs"],
+)
+def test_a_product_can_be_read_without_those_above_it(product: str, unread: str) -> None:
+    graph = import_graph(LIBRARY)
+
+    def modules_of(packages: str) -> set[str]:
+        return {module for module in graph if set(module.split(".")[1:2]) & set(packages.split())}
+
+    assert reachable(graph, *modules_of(product)) & modules_of(unread) == set()
+
+
+@pytest.mark.slow
+def test_submit_stays_small_enough_to_read() -> None:
+    command = "lakeshore.notebook.submit.command"
+    n_lines = 0
+    for module in {command, *reachable(import_graph(LIBRARY), command)}:
+        path = ROOT.joinpath(*module.split("."))
+        file = path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
+        n_lines += file.read_text("utf-8").count("\n")
+    print(f"imports from submit reach {n_lines:,} lines")
+    assert n_lines <= 78_000
+    assert len(list((ROOT / "lakeshore/notebook").rglob("*.py"))) <= 65
 
 
 @pytest.mark.slow
@@ -269,9 +299,9 @@ def test_the_rule_of_init_files(source: str, is_allowed: bool) -> None:
 def test_mypy_checks_the_function_that_each_hook_calls() -> None:
     targets = ROOT / "lakeshore/hook_targets.py"
     imported = {module for _, module in imports(targets)}
-    source = (ROOT / "lakeshore/hooks.py").read_text("utf-8")
+    source = (ROOT / "lakeshore/base/hooks.py").read_text("utf-8")
     hooks = re.findall(r'^(\w+).* = _lazy\("(.+)", "(.+)"\)', source, re.MULTILINE)
-    assert len(hooks) == len(imported - {"typing.TYPE_CHECKING", "lakeshore.hooks"})
+    assert len(hooks) == len(imported - {"typing.TYPE_CHECKING", "lakeshore.base.hooks"})
     for hook, module, function in hooks:
         assert f"lakeshore.{module}.{function}" in imported
         assert f"hooks.{hook} = {function}\n" in targets.read_text("utf-8")
@@ -293,7 +323,7 @@ def libraries_named_in(path: Path) -> set[str]:
 
 @pytest.mark.slow
 def test_only_integrations_name_the_libraries_of_users() -> None:
-    outside = [path for path in LIBRARY + WIDGETS if not name(path).startswith("lakeshore/integrations/")]
+    outside = [path for path in LIBRARY + WIDGETS if "/integrations/" not in name(path)]
     named = {name(path).removeprefix("lakeshore/"): libraries_named_in(path) for path in outside}
     expected = {file: set(libraries.split()) for file, libraries in NAMES_A_LIBRARY.items()}
     assert {file: libraries for file, libraries in named.items() if libraries} == expected
@@ -302,12 +332,16 @@ def test_only_integrations_name_the_libraries_of_users() -> None:
 def test_there_is_one_import_hook() -> None:
     """The finders in `shipping` load the user's code, and patch nothing."""
     finders = [name(path) for path in LIBRARY if "def find_spec(" in path.read_text("utf-8")]
-    assert [file for file in finders if "/shipping/" not in file] == ["lakeshore/integrations/imports.py"]
+    assert [file for file in finders if "/shipping/" not in file] == [
+        "lakeshore/base/integrations/imports.py"
+    ]
 
 
 def test_locks_come_from_one_module() -> None:
     made = re.compile(r"threading\.R?Lock\(|from threading import .*Lock")
-    assert [name(path) for path in LIBRARY if made.search(path.read_text("utf-8"))] == ["lakeshore/locks.py"]
+    assert [name(path) for path in LIBRARY if made.search(path.read_text("utf-8"))] == [
+        "lakeshore/base/locks.py"
+    ]
 
 
 def test_the_widgets_know_nothing_of_lakeshore() -> None:

@@ -47,12 +47,12 @@ def test_objects_are_searched_in_one_place() -> None:
 def test_the_version_of_a_file_is_defined_in_one_place() -> None:
     # These check the store's own files. The first writes marks into their times, and the second is hot.
     of_the_store = {"planes/content/folder.py", "planes/sqlite/files.py"}
-    assert files_with(is_version, "time_ns") - of_the_store == {"file_version.py"}
+    assert files_with(is_version, "time_ns") - of_the_store == {"base/file_version.py"}
 
 
 def test_only_shipping_finds_the_users_modules() -> None:
     found = files_with(lambda node: getattr(node, "name", None) == "find_spec", "def find_spec")
-    assert {name for name in found if not name.startswith("shipping/")} == {"integrations/imports.py"}
+    assert {name for name in found if not name.startswith("shipping/")} == {"base/integrations/imports.py"}
 
 
 @pytest.mark.parametrize(

@@ -14,19 +14,19 @@ import pytest
 PACKAGE = Path(__file__).parents[2] / "lakeshore"
 CAPS = {
     "kernel": 8_662,
-    "integrations": 5_538,
-    "queue": 44_337,
-    "cells": 12_551,
-    "hosts": 6_898,
+    "integrations": 5_189,
+    "queue": 44_648,
+    "cells": 13_217,
+    "hosts": 6_281,
     "state": 16_556,
 }
 PATTERNS = {  # the first match counts, and everything else is the queue with its front ends
     "kernel": "kernel/* shipping/kernel_* cli/kernel.py operations/kernel_help.py",
     "integrations": "integrations/*",
     "queue": "shipping/git_trees/*",
-    "cells": "reuse/* notebook/run/* notebook/held/* notebook/auto/* cells/resident/* shipping/own_folders/* "
-    "cells/job.py cells/replay.py cells/parameters.py cells/frames.py notebook/debugging.py",
-    "hosts": "agent/* planes/ssh/* shipping/* notebook/returned/* notebook/fetch.py planes/host_files.py",
+    "cells": "cell_jobs/* cells/resident/* shipping/own_folders/* "
+    "cells/job.py cells/replay.py cells/parameters.py cells/frames.py",
+    "hosts": "agent/* planes/ssh/* shipping/* planes/host_files.py",
     "state": "cells/* tracking/* analysis/*",
 }
 

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from lakeshore.file_version import FileVersion, PortableVersion
+from lakeshore.base.file_version import FileVersion, PortableVersion
 
 
 def test_a_copy_is_equal_only_between_machines(tmp_path):

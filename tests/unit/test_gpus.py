@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from lakeshore.gpus import devices, gpu_environments, gpu_names, visible_gpus
+from lakeshore.base.gpus import devices, gpu_environments, gpu_names, visible_gpus
 
 CUDA, ORDER = "CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER"
 ROCR, HIP = "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lakeshore import install
+from lakeshore.base import install
 
 
 @pytest.mark.parametrize(
@@ -46,16 +46,16 @@ def test_it_names_where_this_copy_came_from(source, place, upgrade, tmp_path, mo
     if source is not None:
         (folder / "direct_url.json").write_text(json.dumps(source))
     monkeypatch.setattr(metadata, "distribution", lambda name: metadata.PathDistribution(folder))
-    monkeypatch.setattr(install, "__file__", str(tmp_path / "lakeshore" / "install.py"))
+    monkeypatch.setattr(install, "__file__", str(tmp_path / "lakeshore" / "base" / "install.py"))
     assert install.install_command("server").endswith(f"pip install {shlex.quote(place)}")
     assert install.install_command(upgrade=True).endswith(f"pip install {upgrade}")
 
 
 @pytest.mark.skipif(
-    not (Path(install.__file__).parents[1] / "pyproject.toml").is_file(), reason="this copy is no checkout"
+    not (Path(install.__file__).parents[2] / "pyproject.toml").is_file(), reason="this copy is no checkout"
 )
 def test_a_checkout_is_installed_as_one():
-    checkout = Path(install.__file__).parents[1]
+    checkout = Path(install.__file__).parents[2]
     assert install.install_command("server", "postgres").endswith(
         f"pip install -e {shlex.quote(f'{checkout}[server,postgres]')}"
     )

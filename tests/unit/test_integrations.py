@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from lakeshore import patching
-from lakeshore.integrations import registry
-from lakeshore.integrations.base import Needs
-from lakeshore.integrations.features import Feature
+from lakeshore.base import patching
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.integrations.features import Feature
 
 
 @pytest.fixture
@@ -78,15 +78,15 @@ def test_a_mistyped_class_of_a_plugin_gets_a_hint(shore, caplog, monkeypatch, ta
 
 
 def test_every_integration_is_registered():
-    folder = Path(registry.__file__).parent
+    folder = Path(registry.__file__).parents[2] / "integrations"
     packages = {path.parent.name for path in folder.glob("*/__init__.py")}
     modules = {path.stem for path in folder.glob("*.py") if "\nINTEGRATION = " in path.read_text("utf-8")}
     assert packages | modules == set(registry._BUILT_IN.values())
 
 
 LOAD_ALL = """
-import gc, sys, lakeshore.kernel.saving.saver, lakeshore.notebook.run.command
-from lakeshore.integrations import features, registry
+import gc, sys, lakeshore.kernel.saving.saver, lakeshore.cell_jobs.client.command
+from lakeshore.base.integrations import features, registry
 print([name for name in registry.packages() if f"lakeshore.integrations.{name}" in sys.modules])
 for feature in [each for each in gc.get_objects() if type(each) is features.Feature]:
     feature.declared()

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from lakeshore import locks
+from lakeshore.base import locks
 
 raise_in = ctypes.pythonapi.PyThreadState_SetAsyncExc
 

@@ -12,10 +12,11 @@ import types
 import pytest
 from job_logs import joined
 
-from lakeshore import Dispatch, SyncQueue, patching, run, thunk
-from lakeshore.integrations import registry
-from lakeshore.integrations.imports import patched
-from lakeshore.patching import Patches
+from lakeshore import Dispatch, SyncQueue, run, thunk
+from lakeshore.base import patching
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.imports import patched
+from lakeshore.base.patching import Patches
 from lakeshore.worker import patches
 from lakeshore.worker.patches import install
 

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from lakeshore.retry import Backoff
+from lakeshore.base.retry import Backoff
 from lakeshore.worker.outcome import retry_delay
 
 
@@ -22,7 +22,7 @@ def test_delays_draw_nothing_from_the_global_generator():
 def test_forked_processes_draw_different_jitter():
     program = """
 import os
-from lakeshore.retry import JITTER
+from lakeshore.base.retry import JITTER
 child = os.fork()
 if child:
     os.waitpid(child, 0)

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lakeshore import text
+from lakeshore.base import text
 
 
 @pytest.mark.parametrize(

@@ -22,13 +22,13 @@ from lakeshore.agent.slurm.claims import Claims, is_out_of_memory
 from lakeshore.agent.slurm.commands import SlurmFailed, SlurmJob
 from lakeshore.agent.slurm.messages import Orders, Report
 from lakeshore.agent.workers import Demand
-from lakeshore.locks import Lock
+from lakeshore.base.locks import Lock
+from lakeshore.base.text import duration, one_line
 from lakeshore.planes.kernel_queues import is_group, kernel_of
 from lakeshore.planes.sqlite import Dispatch
 from lakeshore.planes.ssh.protocol import SlurmOptions, known_fields, options_of
 from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.shipping.cluster_sharing import forget_ended
-from lakeshore.text import duration, one_line
 from lakeshore.worker.record import last_output
 
 MOST_FAILURES: Final = 3

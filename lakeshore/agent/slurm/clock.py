@@ -6,7 +6,7 @@ import threading
 import time
 from typing import Final
 
-from lakeshore.locks import Lock
+from lakeshore.base.locks import Lock
 
 _TICK_SECONDS: Final = 0.5
 _GAP_SECONDS: Final = 3.0

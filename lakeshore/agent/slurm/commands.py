@@ -13,8 +13,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from lakeshore.base.text import one_line
 from lakeshore.errors import DispatchError
-from lakeshore.text import one_line
 
 _PATIENCE_SECONDS: Final = 120.0
 _ENDED: Final = frozenset(

@@ -24,7 +24,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from lakeshore import gpus, settings
+from lakeshore import settings
 from lakeshore.agent import control, ownership
 from lakeshore.agent.bridge import Bridge
 from lakeshore.agent.environments import WorkerSpec
@@ -34,11 +34,12 @@ from lakeshore.agent.slurm.commands import own_allocation
 from lakeshore.agent.slurm.endings import LAST_CALL, LIMIT_IS_NEAR
 from lakeshore.agent.slurm.messages import REPORT, Orders, Report
 from lakeshore.agent.workers import Workers
+from lakeshore.base import gpus
+from lakeshore.base.text import duration
 from lakeshore.errors import DispatchError, LakeshoreError
 from lakeshore.planes.http import HttpDispatch
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.workers import id_prefix
-from lakeshore.text import duration
 from lakeshore.worker.loop import expire_leases_of
 
 _STEP_SECONDS: Final = 0.2

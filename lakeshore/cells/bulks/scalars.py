@@ -10,7 +10,7 @@ import zoneinfo
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from lakeshore.integrations.features import Feature
+from lakeshore.base.integrations.features import Feature
 
 _WITH_ZONES: Final = (datetime.datetime, datetime.time)
 _ZONES: Final = frozenset({type(None), datetime.timezone, zoneinfo.ZoneInfo})

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 import xxhash
 
+from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.cells import arrays
 from lakeshore.cells.bulks.reading import Bulk, Slice, is_named_tuple
 from lakeshore.cells.bulks.scalars import STANDARD_SCALARS, have_known_zones
@@ -29,7 +30,6 @@ from lakeshore.cells.bulks.transfer import FOR_MARSHAL, BulkUnpickler, Loaded, l
 from lakeshore.cells.pickling import passes, set_order
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE
-from lakeshore.integrations.stored_names import aliases
 
 __getattr__ = aliases(__name__)
 

@@ -8,10 +8,10 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeVar
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.integrations.registry import package_of
 from lakeshore.cells.clients.places import Place
-from lakeshore.integrations import libraries
-from lakeshore.integrations.features import Feature
-from lakeshore.integrations.registry import package_of
 
 T = TypeVar("T")
 

@@ -7,8 +7,8 @@ import sys
 from collections.abc import Container, Iterator
 from pathlib import Path
 
+from lakeshore.base.patching import tolerating
 from lakeshore.cells.clients import credentials, kinds, places
-from lakeshore.patching import tolerating
 from lakeshore.tracking import network
 from lakeshore.tracking.reads import Reads
 

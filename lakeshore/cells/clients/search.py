@@ -12,10 +12,10 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_definition
+from lakeshore.base.integrations import libraries
 from lakeshore.cells.clients import calls
 from lakeshore.cells.clients.kinds import CLIENTS, has_own_pickle, known, remember
 from lakeshore.cells.settings import environment
-from lakeshore.integrations import libraries
 
 COOKIE: Final = "a cookie"
 DISTINCT_LENGTH: Final = 12

@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qs, quote, unquote, urlsplit
 
 from lakeshore.analysis.modules import is_users_module
+from lakeshore.base.patching import Patches
 from lakeshore.cells.clients import calls
 from lakeshore.cells.clients.calls import Recorded
 from lakeshore.cells.clients.cursors import Cursor
@@ -27,7 +28,6 @@ from lakeshore.cells.clients.places import Place, SentPath, job
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.deferred import Deferred
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.patching import Patches
 
 _PARAMETERS: Final = (
     "database", "timeout", "detect_types", "isolation_level", "check_same_thread", "factory",

@@ -9,12 +9,12 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_definition
+from lakeshore.base.patching import Assigned
 from lakeshore.cells.clients import cursors, idle, search, sqlite, tls
 from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused, remember
 from lakeshore.cells.pickling.reducers import REDUCERS
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, Call
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.patching import Assigned
 
 PATCHES: Final = {"sqlite3": sqlite.patch, "ssl": tls.patch}
 """They record the calls that create their resources."""

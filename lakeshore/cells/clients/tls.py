@@ -13,10 +13,10 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
+from lakeshore.base.patching import Patches
 from lakeshore.cells.clients import calls
 from lakeshore.cells.clients.calls import Recorded
 from lakeshore.cells.clients.kinds import Client, remember_loaded
-from lakeshore.patching import Patches
 from lakeshore.tracking import accesses
 
 _METHODS: Final = ("set_default_verify_paths", "set_ciphers", "set_ecdh_curve", "load_dh_params")

@@ -13,12 +13,12 @@ import stat
 from collections.abc import Callable
 from typing import Any, Final
 
+from lakeshore.base.integrations.features import Feature
 from lakeshore.cells import rebuild
 from lakeshore.cells.opened.sources import Source, located, source_of
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler, Reducer
 from lakeshore.cells.pickling.reductions import REPEATABLE_SETTERS, Reduction
 from lakeshore.cells.resume.files import text_files
-from lakeshore.integrations.features import Feature
 
 _LAST_STANDARD_STREAM: Final = 2
 _COMPRESSED: Final = {"gzip": "myfileobj", "bz2": "_fp", "lzma": "_fp"}

@@ -8,10 +8,10 @@ import pickle
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from lakeshore.base.file_version import FileVersion
 from lakeshore.cells.resume.files.paths import path_of, shown
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.context import run
-from lakeshore.file_version import FileVersion
 from lakeshore.tracking.stamps import stamp_of
 
 _HASHED_BYTES: Final = 256 * 1024 * 1024

@@ -21,6 +21,8 @@ from lakeshore.analysis.module_source import modules_imported, plain_definitions
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, loaded_own_modules, location_of, namespace_of
 from lakeshore.analysis.parsing import compile_source
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import libraries
+from lakeshore.base.patching import tolerating
 from lakeshore.cells.own_modules.module_places import (
     ABSENT,
     is_data,
@@ -29,8 +31,6 @@ from lakeshore.cells.own_modules.module_places import (
     owners_in,
     places_of,
 )
-from lakeshore.integrations import libraries
-from lakeshore.patching import tolerating
 from lakeshore.tracking import accesses
 from lakeshore.tracking.stamps import FileUse
 

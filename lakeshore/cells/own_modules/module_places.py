@@ -31,7 +31,7 @@ from typing import Any, Final
 from lakeshore.analysis.function_copies import cells_of
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, is_users_definition, namespace_of
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.integrations.libraries import attributes_of
+from lakeshore.base.integrations.libraries import attributes_of
 
 ABSENT: Final = object()
 """The value of a place that does not exist."""

@@ -13,6 +13,8 @@ from types import ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_own, loaded_own_modules, namespace_of
+from lakeshore.base.patching import Patches, RunCode
+from lakeshore.base.text import some
 from lakeshore.cells.module_state import left_behind
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.own_modules.module_origins import origin_of
@@ -21,8 +23,6 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.remembered_reads import RememberedReads
 from lakeshore.cells.request import Cell
 from lakeshore.operations.stored import modules_frames
-from lakeshore.patching import Patches, RunCode
-from lakeshore.text import some
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
 from lakeshore.worker.output import Sink

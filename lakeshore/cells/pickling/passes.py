@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
 
-from lakeshore.patching import Assigned
+from lakeshore.base.patching import Assigned
 
 
 @dataclass(slots=True)

@@ -27,6 +27,8 @@ from blake3 import blake3
 from lakeshore.analysis.code_objects import function_content
 from lakeshore.analysis.modules import is_own, loaded_class, names_installed_module
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.features import HEAP_TYPE
 from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.bulks import slices
 from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS, Bulk, Seen, Slice, read_bulk
@@ -48,8 +50,6 @@ from lakeshore.functions.pickler import Culprit, Pickler
 from lakeshore.functions.reference import is_installed_global, reference_of
 from lakeshore.functions.source import annotations_of
 from lakeshore.functions.uses import module_of
-from lakeshore.integrations import libraries
-from lakeshore.integrations.features import HEAP_TYPE
 from lakeshore.wire.large import LARGE
 
 CLASS_CACHES: Final = frozenset({"__slotnames__", "__firstlineno__", "__annotations_cache__"})

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol
 
+from lakeshore.base.integrations.features import Feature
 from lakeshore.cells.pickling.table import Table
-from lakeshore.integrations.features import Feature
 
 
 class Pickler(Protocol):

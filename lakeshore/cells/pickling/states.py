@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import libraries
 from lakeshore.cells import arrays, rebuild, updates
 from lakeshore.cells.bulks.scalars import have_known_zones, is_scalar
 from lakeshore.cells.clients import kinds
@@ -24,7 +25,6 @@ from lakeshore.cells.pickling.reductions import NEW_OBJECT, REPEATABLE_SETTERS
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.updates import Update
 from lakeshore.functions import registries
-from lakeshore.integrations import libraries
 
 PLAIN_CONTAINERS: Final = (list, dict, set, bytearray)
 """The built-in types whose items are all of their state."""

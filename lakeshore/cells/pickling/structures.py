@@ -27,6 +27,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.modules import is_standard_or_ours, is_users_definition
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.cells import arrays, updates
 from lakeshore.cells.bulks.reading import is_named_tuple
 from lakeshore.cells.clients.kinds import CLIENTS
@@ -39,7 +40,6 @@ from lakeshore.cells.pickling.states import is_python_object
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.resume.features import CLASSES
 from lakeshore.functions.pickler import Culprit
-from lakeshore.integrations.libraries import attributes_of
 
 _IMMUTABLE: Final = (str, bytes, int, float, tuple)
 _BASES: Final = (collections.defaultdict, *updates.CONTAINERS, *_IMMUTABLE, object)

@@ -13,7 +13,7 @@ A job's objects are of two kinds:
   adds the few changes that bring the process's copies up to date (`mirror`).
 - *Held* objects are large or cannot be pickled, so the job does not return them (`split_results`). They
   form groups (`lakeshore.wire.held_records`), which stay in the store (`group_parcels`) and in the process
-  (`live_groups`). The notebook has placeholders for them (`lakeshore.notebook.held`).
+  (`live_groups`). The notebook has placeholders for them (`lakeshore.cell_jobs.held`).
 
 `live_objects` is what the process keeps, and `job_variables` is one job's use of it.
 """

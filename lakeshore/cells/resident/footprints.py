@@ -10,13 +10,13 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from lakeshore.analysis.modules import is_own
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Role
 from lakeshore.cells import arrays
 from lakeshore.cells.pickling.hashers import NoHash, try_to_read
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.reachable import notebook_code, parts_of
-from lakeshore.integrations import registry
-from lakeshore.integrations.base import Role
 
 Storage = tuple[str, int]
 """The device and the address of a tensor's memory."""

@@ -95,7 +95,7 @@ class Plan:
     entries: dict[Hashable, _Entry] = field(default_factory=dict)
 
 
-class Mirror:
+class ObjectMirror:
     """The objects that the kernel shares with the process that runs its cells on one queue.
 
     Attributes
@@ -243,7 +243,7 @@ class _Comparison:
 
     def __init__(
         self,
-        mirror: Mirror,
+        mirror: ObjectMirror,
         table: Table,
         numbers: Iterable[int],
         pinned: Collection[int],

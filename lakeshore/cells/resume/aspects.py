@@ -7,11 +7,11 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, ClassVar, Final, NamedTuple, NoReturn, Protocol
 
+from lakeshore.base.integrations.features import Feature
 from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resume.flow import Point
 from lakeshore.cells.resume.snapshots import Checkpoint
-from lakeshore.integrations.features import Feature
 from lakeshore.tracking.reads import Reads
 
 

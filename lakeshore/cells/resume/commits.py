@@ -18,10 +18,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
+from lakeshore.base.patching import Patches
 from lakeshore.cells.clients import cursors, sqlite
 from lakeshore.cells.resume.files.paths import size_of, target_of, version_of
 from lakeshore.cells.resume.files.set_aside import SetAside
-from lakeshore.patching import Patches
 from lakeshore.tracking import accesses
 
 _EXECUTING: Final = ("execute", "executemany", "executescript")

@@ -11,11 +11,11 @@ from types import MethodType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_definition, is_users_module
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.registry import package_of
 from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.resume.features import CLASSES, SUPPORT, Usage
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.integrations import libraries
-from lakeshore.integrations.registry import package_of
 
 _CLASSES: Final = (
     # These change only objects.

@@ -10,9 +10,9 @@ import functools
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final, Literal, NamedTuple
 
-from lakeshore.integrations.features import Feature
-from lakeshore.integrations.imports import Patch
-from lakeshore.patching import Patches
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.integrations.imports import Patch
+from lakeshore.base.patching import Patches
 
 Reducer = Callable[[Any], Any]
 """Returns an `aspects.Rebuild`, or None to leave the object as it is."""

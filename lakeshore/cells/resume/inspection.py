@@ -7,6 +7,8 @@ import time
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.install import install_command
+from lakeshore.base.text import timestamp
 from lakeshore.cells.ending import Applied
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.reachable import parts_of
@@ -16,7 +18,6 @@ from lakeshore.cells.resume import snapshots
 from lakeshore.cells.resume.live import LeftInJob
 from lakeshore.cells.resume.snapshots import Snapshot, State
 from lakeshore.errors import ContentError, DispatchError, UnpackError
-from lakeshore.install import install_command
 from lakeshore.operations.saving import ago, saving_of, within_job
 from lakeshore.operations.stored import Ending
 from lakeshore.planes.base import capabilities
@@ -24,7 +25,6 @@ from lakeshore.planes.content.kept import KeptContent
 from lakeshore.planes.content.progress import Bar
 from lakeshore.planes.content.store import ContentStore
 from lakeshore.planes.contract import Plane
-from lakeshore.text import timestamp
 from lakeshore.wire.content import size_of
 from lakeshore.worker.reporting import checkpoints
 from lakeshore.worker.reporting.positions import has_snapshot

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any, NoReturn
 
 from lakeshore import context, settings
+from lakeshore.base.text import plural, timestamp
 from lakeshore.cells.clients import credentials
 from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.request import Cell
@@ -24,7 +25,6 @@ from lakeshore.cells.resume.session import ASPECTS, Session, all_aspects, descri
 from lakeshore.cells.resume.snapshots import Checkpoint, Snapshot, State
 from lakeshore.errors import ClaimLost
 from lakeshore.operations.stored import saving_frames
-from lakeshore.text import plural, timestamp
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
 from lakeshore.wire.parcel_records import label_of

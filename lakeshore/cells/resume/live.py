@@ -10,8 +10,8 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
 
+from lakeshore.base.patching import Assigned
 from lakeshore.cells.resume.aspects import Rebuild
-from lakeshore.patching import Assigned
 
 _is_resuming: ContextVar[bool] = ContextVar("lakeshore_resuming", default=False)
 is_trial: ContextVar[bool] = ContextVar("lakeshore_trial", default=False)

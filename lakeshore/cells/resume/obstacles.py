@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from lakeshore.integrations.base import Needs
+from lakeshore.base.integrations.facts import Needs
 
 
 class Obstacle(Exception):

@@ -6,11 +6,11 @@ import contextlib
 from types import GeneratorType
 from typing import Any, Final
 
+from lakeshore.base.integrations.imports import patched
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.features import PATCHES, REDUCERS, Reducer
 from lakeshore.cells.resume.iterators import containers, frames, structs, wrappers
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.integrations.imports import patched
 
 _BY_TYPE: Final[dict[type, Reducer]] = {
     **containers.REDUCERS,

@@ -6,9 +6,9 @@ import contextlib
 from collections.abc import Callable
 from typing import Final
 
+from lakeshore.base.locks import RLock
 from lakeshore.cells.resume.aspects import Runner
 from lakeshore.errors import DispatchError
-from lakeshore.locks import RLock
 from lakeshore.operations.stored import SavingReport
 from lakeshore.worker.children.crashes import crashes_in, has_finished_calls
 

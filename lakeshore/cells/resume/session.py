@@ -10,6 +10,8 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NoReturn
 
+from lakeshore.base.patching import tolerating
+from lakeshore.base.text import first_line
 from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Aspect, Runner
 from lakeshore.cells.resume.databases import Databases
@@ -35,8 +37,6 @@ from lakeshore.cells.resume.report import Report
 from lakeshore.cells.set_up.recorder import record_unseen
 from lakeshore.cells.settings.shown_warnings import keeping_shown
 from lakeshore.errors import ClaimLost, DispatchError
-from lakeshore.patching import tolerating
-from lakeshore.text import first_line
 from lakeshore.tracking import accesses
 from lakeshore.worker.os_process import process_token
 from lakeshore.worker.sigterm_effects import watch

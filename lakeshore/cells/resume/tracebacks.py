@@ -7,10 +7,11 @@ from types import TracebackType
 from typing import Any, Final
 
 _WRAPPERS: Final = (
+    "lakeshore.base.integrations.",
+    "lakeshore.base.patching",
     "lakeshore.cells.resume.",
     "lakeshore.integrations.",
     "lakeshore.kernel.saving.",
-    "lakeshore.patching",
     "lakeshore.tracking.",
 )
 

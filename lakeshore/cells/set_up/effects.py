@@ -11,10 +11,10 @@ from typing import Any, Final
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.modules import is_installed, is_standard_or_ours, namespace_of
 from lakeshore.analysis.side_effects import side_effects_of
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.registry import facts_of, package_of
 from lakeshore.cells.resume.process.addresses import Address
 from lakeshore.cells.resume.process.user_code import home_of, ignoring_errors, layers_of
-from lakeshore.integrations import libraries
-from lakeshore.integrations.registry import facts_of, package_of
 
 _IGNORED: Final = re.compile(
     # They belong to one process.

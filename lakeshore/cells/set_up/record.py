@@ -11,11 +11,11 @@ from types import BuiltinFunctionType, EllipsisType, FunctionType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
+from lakeshore.base.integrations.facts import Trait
+from lakeshore.base.integrations.registry import has_trait, package_of
+from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.process.addresses import Address, is_same
 from lakeshore.cells.settings import environment, process_settings
-from lakeshore.integrations.base import Trait
-from lakeshore.integrations.registry import has_trait, package_of
-from lakeshore.patching import Patches
 
 _LARGEST_BYTES: Final = 1024 * 1024
 """The size limit for one value, since it is sent with every cell."""

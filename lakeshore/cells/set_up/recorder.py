@@ -18,6 +18,10 @@ from lakeshore.analysis.modules import is_users_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.scopes import DEFINITIONS
 from lakeshore.analysis.side_effects import Dotted
+from lakeshore.base.integrations.imports import patched
+from lakeshore.base.integrations.registry import package_of
+from lakeshore.base.patching import Patches, RunCode, tolerating
+from lakeshore.base.text import some
 from lakeshore.cells.clients import lending, standard
 from lakeshore.cells.resume.process.addresses import Address, address_of, is_same
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors
@@ -27,10 +31,6 @@ from lakeshore.cells.set_up.effects import Probe
 from lakeshore.cells.set_up.record import current
 from lakeshore.cells.set_up.statements import Arguments, Part
 from lakeshore.cells.settings.base import RECORDERS, loaded_functions, used_names
-from lakeshore.integrations.imports import patched
-from lakeshore.integrations.registry import package_of
-from lakeshore.patching import Patches, RunCode, tolerating
-from lakeshore.text import some
 from lakeshore.tracking import accesses
 
 _ACTION: Final = "record the set-up of libraries"

@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.scopes import DEFINITIONS
+from lakeshore.base.integrations.facts import Trait
+from lakeshore.base.integrations.registry import facts_of, has_trait, package_of
 from lakeshore.cells.resume.process.addresses import Address
 from lakeshore.cells.set_up import effects
 from lakeshore.cells.set_up.record import Call, current, has_credential, is_plain, texts_in
-from lakeshore.integrations.base import Trait
-from lakeshore.integrations.registry import facts_of, has_trait, package_of
 from lakeshore.tracking import accesses
 
 Locate = Callable[[str], Address | None]

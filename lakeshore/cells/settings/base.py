@@ -5,8 +5,8 @@ from types import FunctionType
 from typing import Any, Final, NamedTuple
 from weakref import WeakSet
 
-from lakeshore.integrations.features import Feature
-from lakeshore.integrations.imports import Patch
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.integrations.imports import Patch
 
 
 class Setting(NamedTuple):

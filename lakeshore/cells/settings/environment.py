@@ -20,9 +20,9 @@ from fnmatch import fnmatch
 from pathlib import Path
 from typing import Final, TypedDict
 
-from lakeshore import posix
+from lakeshore.base import posix
+from lakeshore.base.integrations import registry
 from lakeshore.errors import LakeshoreError
-from lakeshore.integrations import registry
 from lakeshore.worker.patches.gpus import as_requested
 
 Changes = dict[str, str | None]

@@ -9,11 +9,11 @@ import sys
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.facts import Trait
+from lakeshore.base.integrations.registry import facts_of
+from lakeshore.base.patching import tolerating
 from lakeshore.functions.logs import KERNEL_LOGGERS
-from lakeshore.integrations import libraries
-from lakeshore.integrations.base import Trait
-from lakeshore.integrations.registry import facts_of
-from lakeshore.patching import tolerating
 from lakeshore.shipping.own_folders.paths import own_path, shared_path
 
 

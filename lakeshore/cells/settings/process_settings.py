@@ -15,11 +15,11 @@ import warnings
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
+from lakeshore.base.integrations import libraries, registry
 from lakeshore.cells.generators import generators_of
 from lakeshore.cells.settings import loggers, unread
 from lakeshore.cells.settings.base import SETTINGS, Setting
 from lakeshore.errors import NotSupported
-from lakeshore.integrations import libraries, registry
 
 SET_UP: Final = "set-up of libraries"
 """The name of the setting for what statements have changed in libraries. Without changes, it is absent."""

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from lakeshore.text import first_line
+from lakeshore.base.text import first_line
 
 _errors: Final[dict[str, str]] = {}
 

@@ -1,5 +1,5 @@
 """Stored pickles refer to this module."""
 
-from lakeshore.integrations.stored_names import aliases
+from lakeshore.base.integrations.stored_names import aliases
 
 __getattr__ = aliases(__name__)

@@ -1,5 +1,5 @@
 """The integration of Accelerate."""
 
-from lakeshore.integrations.base import Integration
+from lakeshore.base.integrations.facts import Integration
 
 INTEGRATION = Integration(carried_calls=r".*set_seed", resumable_calls=r".*")

@@ -11,11 +11,11 @@ import importlib
 import sys
 from typing import Any, Final
 
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells import rebuild
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction, by_attributes, with_state
-from lakeshore.integrations.base import Needs
-from lakeshore.integrations.stored_names import stored_as
 
 
 def _reduce_shared_state(state: Any, _: Pickler) -> Reduction:

@@ -10,10 +10,10 @@ from types import ModuleType
 from typing import Any
 
 from lakeshore.analysis.modules import is_users_module
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.patching import Patches, tolerating
 from lakeshore.cells.clients import calls
 from lakeshore.cells.settings.base import RECORDERS
-from lakeshore.integrations.base import Needs
-from lakeshore.patching import Patches, tolerating
 
 
 def _recording_clients(create: Callable[..., Any]) -> Callable[..., Any]:

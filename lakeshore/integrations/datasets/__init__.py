@@ -1,5 +1,5 @@
 """The integration of Datasets."""
 
-from lakeshore.integrations.base import EVERYWHERE, OF_TABLES, Integration
+from lakeshore.base.integrations.facts import EVERYWHERE, OF_TABLES, Integration
 
 INTEGRATION = Integration(resumable_calls=r".*", read_only={EVERYWHERE: OF_TABLES})

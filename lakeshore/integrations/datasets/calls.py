@@ -13,13 +13,13 @@ from collections.abc import Callable, Iterator
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.journal import forks
 from lakeshore.cells.resume.journal.aspect import current_session, open_series, saved_counts
 from lakeshore.cells.resume.journal.effects import running
 from lakeshore.cells.resume.journal.series import Series, is_inside
-from lakeshore.integrations import libraries
-from lakeshore.patching import Patches
 
 _SHARE: Final = "lakeshore_share"
 _FILTER: Final = "`Dataset.filter`"

@@ -1,8 +1,8 @@
 """Save the iterators over a `Dataset`, and keep the finished calls of `map` and `filter`."""
 
+from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.resume.iterators.counted import count_items
 from lakeshore.cells.resume.journal.aspect import SITES
-from lakeshore.integrations.base import Needs
 from lakeshore.integrations.datasets import calls
 
 # This is below the transforms of a `Dataset`, which may be random.

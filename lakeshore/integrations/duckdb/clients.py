@@ -11,6 +11,7 @@ import importlib
 import weakref
 from typing import Any, Final
 
+from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.clients import calls
 from lakeshore.cells.clients.kinds import CLIENTS, Client, loaded, remember_loaded
 from lakeshore.cells.clients.places import Place, SentPath, job
@@ -19,7 +20,6 @@ from lakeshore.cells.resume import live
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.set_up.record import current as set_up
-from lakeshore.integrations.base import Needs
 from lakeshore.integrations.duckdb import memory
 
 _NEEDS: Final = Needs("open a connection again", since="2.0")

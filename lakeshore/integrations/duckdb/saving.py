@@ -2,8 +2,8 @@
 
 from typing import Any
 
+from lakeshore.base.integrations import libraries
 from lakeshore.cells.resume.aspects import Aspect
-from lakeshore.integrations import libraries
 from lakeshore.kernel.saving.features import DEFAULT_DATABASES
 
 

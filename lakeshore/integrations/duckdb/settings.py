@@ -6,9 +6,9 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
+from lakeshore.base.patching import Patches
 from lakeshore.cells.clients import calls
 from lakeshore.cells.settings.base import RECORDERS
-from lakeshore.patching import Patches
 
 
 def _patch(patches: Patches, duckdb: ModuleType) -> None:

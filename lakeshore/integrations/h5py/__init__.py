@@ -1,5 +1,5 @@
 """The integration of h5py."""
 
-from lakeshore.integrations.base import Integration
+from lakeshore.base.integrations.facts import Integration
 
 INTEGRATION = Integration(resumable_calls=r".*")

@@ -11,14 +11,14 @@ import io
 import weakref
 from typing import Any, NamedTuple
 
-from lakeshore import posix
+from lakeshore.base import posix
+from lakeshore.base.file_version import FileVersion
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.opened import reducers as opened
 from lakeshore.cells.opened.sources import Source, is_in_job, located, version_of
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.file_version import FileVersion
-from lakeshore.integrations.stored_names import stored_as
 
 
 class _Kept(NamedTuple):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused, note_request
 from lakeshore.cells.clients.search import basic_login
 from lakeshore.cells.pickling.reducers import REDUCERS
 from lakeshore.cells.pickling.reductions import Call, Reduction
 from lakeshore.cells.resume.obstacles import require
-from lakeshore.integrations.base import Needs
 
 _OF_USE: Final = ("_connections", "_requests", "_optional_thread_lock")
 

@@ -1,6 +1,6 @@
 """The integration of JAX."""
 
-from lakeshore.integrations.base import EVERYWHERE, OF_ARRAYS, Integration, Trait
+from lakeshore.base.integrations.facts import EVERYWHERE, OF_ARRAYS, Integration, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.USES_GPUS},

@@ -1,5 +1,5 @@
 """The integration of joblib."""
 
-from lakeshore.integrations.base import Integration
+from lakeshore.base.integrations.facts import Integration
 
 INTEGRATION = Integration(helper_programs=r"\bloky\.backend\.")

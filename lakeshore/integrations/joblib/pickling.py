@@ -3,8 +3,8 @@
 import os
 import sys
 
+from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.opened.reducers import CLOSERS
-from lakeshore.integrations.base import Needs
 from lakeshore.tracking.stamps import identity_of
 
 _POOLS = "joblib.externals.loky.reusable_executor"

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterable, Iterator, Sized
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.journal import elsewhere
 from lakeshore.cells.resume.journal.aspect import SITES, is_cells_call, open_series
-from lakeshore.integrations.base import Needs
-from lakeshore.integrations.features import Feature
-from lakeshore.patching import Patches
 
 Task = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 

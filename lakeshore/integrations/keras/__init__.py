@@ -1,6 +1,6 @@
 """The integration of Keras."""
 
-from lakeshore.integrations.base import EVERYWHERE, Integration
+from lakeshore.base.integrations.facts import EVERYWHERE, Integration
 
 INTEGRATION = Integration(
     carried_calls=r"keras\.(src\.)?(config|backend|mixed_precision|dtype_policies)\.|.*set_random_seed",

@@ -11,12 +11,12 @@ import operator
 from collections.abc import Iterable
 from typing import Any, Final
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells import rebuild, updates
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction
-from lakeshore.integrations import libraries
 from lakeshore.integrations.keras import parts
-from lakeshore.integrations.stored_names import stored_as
 
 _FUNCTION: Final = "keras.src.ops.function"
 _CACHES: Final = ("train_function", "test_function", "predict_function", "_jax_state", "_eval_epoch_iterator")

@@ -15,8 +15,8 @@ from types import FunctionType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import names_installed_module
-from lakeshore.integrations import libraries
-from lakeshore.integrations.stored_names import stored_as
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.stored_names import stored_as
 
 SAVEABLE: Final = "keras.src.saving.keras_saveable"
 _CONTAINERS: Final = (list, tuple, dict)

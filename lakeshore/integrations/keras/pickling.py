@@ -13,13 +13,13 @@ import zipfile
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.pickling.input_digests import NOISE, Noise
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import REPEATABLE_SETTERS
-from lakeshore.integrations import libraries
-from lakeshore.integrations.base import Needs
 from lakeshore.integrations.keras import attributes, parts
-from lakeshore.integrations.stored_names import stored_as
 
 _ADDRESS: Final = re.compile(rb'"shared_object_id": \d+')
 _HISTORY: Final = "keras.src.callbacks.history"

@@ -6,11 +6,11 @@ import importlib
 import sys
 from typing import Any, Final
 
+from lakeshore.base.integrations import libraries
 from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Aspect, Session
 from lakeshore.cells.resume.frameworks.aspect import add_training
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.integrations import libraries
 from lakeshore.integrations.keras.attributes import reduce_for_snapshot, uses_tensorflow
 from lakeshore.integrations.keras.parts import SAVEABLE, is_exact
 from lakeshore.integrations.keras.training import KerasTraining

@@ -11,6 +11,8 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.frameworks.training import (
     Invocation,
     Listener,
@@ -20,9 +22,7 @@ from lakeshore.cells.resume.frameworks.training import (
     replaced,
     set_plain_attributes,
 )
-from lakeshore.integrations.base import Needs
 from lakeshore.integrations.keras.attributes import uses_tensorflow
-from lakeshore.integrations.stored_names import stored_as
 
 _NEEDS: Final = Needs(
     "save `Model.fit`",

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
+from lakeshore.base.patching import Patches, tolerating
 from lakeshore.metrics.logged import numbers_of
-from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import output
 from lakeshore.worker.patches.install import add_everywhere
 

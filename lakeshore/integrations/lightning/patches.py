@@ -5,10 +5,10 @@ from __future__ import annotations
 from types import ModuleType
 from typing import Any
 
-from lakeshore.integrations.base import Needs
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.patching import Patches, tolerating
 from lakeshore.metrics.logged import numbers_of
 from lakeshore.metrics.numbers import AXES
-from lakeshore.patching import Patches, tolerating
 from lakeshore.worker import output
 from lakeshore.worker.patches.install import add_everywhere
 from lakeshore.worker.patches.wrappers import Function, around

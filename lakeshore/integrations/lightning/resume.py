@@ -17,6 +17,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.frameworks.aspect import add_training
 from lakeshore.cells.resume.frameworks.training import (
     Invocation,
@@ -28,9 +31,6 @@ from lakeshore.cells.resume.frameworks.training import (
     replaced,
 )
 from lakeshore.errors import DispatchError
-from lakeshore.integrations import libraries
-from lakeshore.integrations.base import Needs
-from lakeshore.integrations.stored_names import stored_as
 
 _WRITTEN: Final = "training file"
 _PRIVATE: Final = {

@@ -9,7 +9,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from lakeshore.patching import Patches
+from lakeshore.base.patching import Patches
 from lakeshore.shipping.own_folders.paths import SWEEP_PATCHES, project_path
 from lakeshore.tracking.accesses import unobserved
 

@@ -1,6 +1,6 @@
 """The integration of matplotlib."""
 
-from lakeshore.integrations.base import EVERYWHERE, OF_ARRAYS, OF_PLOTS, Integration, Role
+from lakeshore.base.integrations.facts import EVERYWHERE, OF_ARRAYS, OF_PLOTS, Integration, Role
 
 INTEGRATION = Integration(
     classes={Role.FIGURE: "matplotlib.figure:Figure"},

@@ -4,7 +4,7 @@ import sys
 from typing import Final
 
 from lakeshore.analysis.modules import namespace_of
-from lakeshore.notebook.auto.needs import KERNEL_NEEDS
+from lakeshore.cell_jobs.auto.needs import KERNEL_NEEDS
 
 _LIVE_BACKENDS: Final = ("widget", "ipympl", "notebook", "nbagg", "qt", "tk", "gtk", "wx", "macosx")
 

@@ -1,6 +1,6 @@
 """Refuse the backends of ``%matplotlib`` whose figures a job cannot show."""
 
-from lakeshore.notebook.run.code import MAGIC_REFUSALS
+from lakeshore.cell_jobs.client.code import MAGIC_REFUSALS
 
 
 def _refusal(arguments: str) -> str | None:

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 from types import ModuleType
 from typing import Any, NoReturn
 
-from lakeshore.integrations.base import Needs
-from lakeshore.patching import Patches
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.patching import Patches
 from lakeshore.worker import output
 from lakeshore.worker.patches.install import IN_FUNCTIONS
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import importlib
 from typing import Any, NamedTuple
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Aspect
 from lakeshore.cells.resume.features import CLASSES, SUPPORT, Support, Usage
 from lakeshore.cells.resume.obstacles import require
-from lakeshore.integrations import libraries
-from lakeshore.integrations.base import Needs
-from lakeshore.integrations.stored_names import stored_as
 
 
 @stored_as("cells.resume.process.figures")

@@ -1,6 +1,6 @@
 """The integration of MLflow."""
 
-from lakeshore.integrations.base import Integration, Trait
+from lakeshore.base.integrations.facts import Integration, Trait
 
 INTEGRATION = Integration(
     traits={Trait.TRACKS_RUNS},

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any, Final
 
-from lakeshore.patching import Patches
+from lakeshore.base.patching import Patches
 from lakeshore.shipping.own_folders.paths import SWEEP_PATCHES, project_path
 from lakeshore.tracking import accesses
 

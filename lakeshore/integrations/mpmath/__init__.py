@@ -1,5 +1,5 @@
 """The integration of mpmath."""
 
-from lakeshore.integrations.base import Integration
+from lakeshore.base.integrations.facts import Integration
 
 INTEGRATION = Integration(untracked=r"mpmath\.mp\.")

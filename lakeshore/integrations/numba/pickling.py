@@ -6,8 +6,8 @@ import functools
 from types import FunctionType
 from typing import Any
 
+from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
-from lakeshore.integrations.base import Needs
 
 
 def _reduce(dispatcher: Any, pickler: Pickler) -> Any:

@@ -1,6 +1,6 @@
 """The integration of NumPy."""
 
-from lakeshore.integrations.base import EVERYWHERE, OF_ARRAYS, Integration, Role, Trait
+from lakeshore.base.integrations.facts import EVERYWHERE, OF_ARRAYS, Integration, Role, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS, Trait.INDEXES_CHEAPLY},

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.bulks import slices
 from lakeshore.cells.bulks.scalars import CONVERTERS
-from lakeshore.integrations.stored_names import stored_as
 
 
 def _converter_for(kind: type) -> Callable[[Any], object] | None:

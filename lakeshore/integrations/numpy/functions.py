@@ -5,8 +5,8 @@ from collections.abc import Callable
 from itertools import chain
 from typing import Any
 
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.functions.layouts import LAYOUTS, Layout
-from lakeshore.integrations.stored_names import stored_as
 
 
 class _Arrays(Layout):

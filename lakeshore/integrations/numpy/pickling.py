@@ -5,10 +5,10 @@ from __future__ import annotations
 import sys
 from typing import Any
 
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.opened import reducers as opened
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import Reduction
-from lakeshore.integrations.stored_names import stored_as
 
 
 def _reduce_subclass(array: Any, _: Pickler) -> Reduction | None:

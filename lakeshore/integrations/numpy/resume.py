@@ -7,9 +7,9 @@ import importlib
 import sys
 from typing import Any
 
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import CLASSES, REDUCERS, Usage
-from lakeshore.integrations.stored_names import stored_as
 
 
 def _reduce_errstate(manager: Any) -> Rebuild | None:

@@ -8,12 +8,12 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.files.set_aside import SetAside
 from lakeshore.cells.resume.journal.aspect import current_session, saved_counts
 from lakeshore.cells.resume.pace import INTERVAL_SECONDS
-from lakeshore.integrations import libraries
-from lakeshore.integrations.base import Needs
 from lakeshore.tracking import accesses
 
 _TAG: Final = "optuna_trial"

@@ -15,15 +15,15 @@ from collections.abc import Callable, Iterator
 from types import ModuleType
 from typing import Any, Final
 
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.locks import RLock
+from lakeshore.base.patching import Patches, tolerating
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.journal.aspect import SITES, current_session, open_series
 from lakeshore.cells.resume.journal.series import Series
 from lakeshore.cells.resume.loops.base import LOOPS, Loop
-from lakeshore.integrations.base import Needs
 from lakeshore.integrations.optuna import databases
-from lakeshore.locks import RLock
-from lakeshore.patching import Patches, tolerating
 
 _OPTIMIZE: Final = "optuna.study._optimize"
 _NEEDS: Final = Needs("keep the finished trials of a study", [f"{_OPTIMIZE}:_run_trial"], "3.0")

@@ -8,12 +8,12 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.function_copies import cells_of
+from lakeshore.base.integrations import libraries, registry
+from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.journal.aspect import open_series
 from lakeshore.cells.resume.loops.applied import Applied, with_points
 from lakeshore.cells.resume.process.user_code import home_of, is_users
-from lakeshore.integrations import libraries, registry
-from lakeshore.patching import Patches
 
 _RECOGNIZED: Final = ("builtins", "numpy", "pandas")
 """The packages whose functions pandas may replace by its own methods, which a wrapper would prevent."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.patching import report_once
 from lakeshore.cells import arrays
 from lakeshore.cells.pickling.reducers import REDUCERS, TRUSTED, Pickler
-from lakeshore.integrations.base import Needs
-from lakeshore.patching import report_once
 
 
 def _reduce(table: Any, pickler: Pickler) -> Any:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 from typing import Any, Final
 
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import CLASSES, REDUCERS, SUPPORT, Support, Usage
 from lakeshore.cells.resume.files import paths
@@ -13,7 +14,6 @@ from lakeshore.cells.resume.journal.aspect import SITES
 from lakeshore.cells.resume.loops.base import COLLECTORS, LOOPS
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.integrations.pandas import calls
-from lakeshore.integrations.stored_names import stored_as
 
 _READERS: Final = "pandas.io.parsers.readers"
 

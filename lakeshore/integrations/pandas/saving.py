@@ -11,12 +11,12 @@ import pickle
 import sys
 from typing import Any, Final
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells import arrays
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.reductions import Call, state_of, with_state
 from lakeshore.cells.pickling.table import Table
-from lakeshore.integrations import libraries
-from lakeshore.integrations.base import Needs
 from lakeshore.kernel.saving.features import LEAN_REDUCERS, SCALARS, SINGLETONS
 from lakeshore.wire.large import LARGE
 

@@ -1,6 +1,6 @@
 """The integration of polars."""
 
-from lakeshore.integrations.base import EVERYWHERE, OF_TABLES, Integration, Role, Trait
+from lakeshore.base.integrations.facts import EVERYWHERE, OF_TABLES, Integration, Role, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.ALWAYS_LOADS},

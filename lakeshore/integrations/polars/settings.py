@@ -5,9 +5,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.patching import Patches
 from lakeshore.cells.settings.base import RECORDERS, SETTINGS, Setting
-from lakeshore.integrations import libraries
-from lakeshore.patching import Patches
 
 _MOST_DRAWS: Final = 20_000
 """Finding a position this far from the seed takes about a second."""

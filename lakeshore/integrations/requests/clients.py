@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused, note_request
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.integrations.base import Needs
 
 
 def _reduce_manager(manager: Any, _: object) -> Reduction:

@@ -1,5 +1,5 @@
 """The integration of Rich."""
 
-from lakeshore.integrations.base import FUNCTIONS, Integration
+from lakeshore.base.integrations.facts import FUNCTIONS, Integration
 
 INTEGRATION = Integration(resumable_calls=r".*", read_only={FUNCTIONS: {"print", "pprint"}})

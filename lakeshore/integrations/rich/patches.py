@@ -8,7 +8,7 @@ import time
 from types import ModuleType
 from typing import Any, Final
 
-from lakeshore.patching import Patches, tolerating
+from lakeshore.base.patching import Patches, tolerating
 from lakeshore.worker import output
 from lakeshore.worker.patches.install import add_everywhere
 from lakeshore.worker.patches.wrappers import Function, around

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from typing import Any
 
 from lakeshore.analysis import suspended
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import SUPPORT, Support
 from lakeshore.cells.resume.iterators.wrappers import advanced
-from lakeshore.integrations.stored_names import stored_as
 
 
 def _reduce_track(generator: Any) -> Rebuild | None:

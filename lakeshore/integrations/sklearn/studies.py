@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from lakeshore.reuse.studies import TASKS, LibraryTasks
+from lakeshore.cell_jobs.reuse.studies import TASKS, LibraryTasks
 
 _IGNORED: Final = ("verbose", "split_progress", "candidate_progress", "caller", "callback_ctx")
 """Arguments of fits that do not affect the result. Some of them change with the grid."""

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
+from lakeshore.base.patching import Patches
 from lakeshore.cells.clients import calls
 from lakeshore.cells.clients.places import Place
 from lakeshore.cells.settings.base import RECORDERS
-from lakeshore.patching import Patches
 
 PLACE = "_lakeshore_place"
 """The attribute of an engine that has its SQLite file."""

@@ -1,6 +1,6 @@
 """The integration of SymPy."""
 
-from lakeshore.integrations.base import Integration
+from lakeshore.base.integrations.facts import Integration
 
 INTEGRATION = Integration(
     # Any computation may create a dummy symbol, or import a module that adds to that mapping.

@@ -2,8 +2,8 @@
 
 from typing import Any
 
+from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.settings.base import SETTINGS, Setting
-from lakeshore.integrations.base import Needs
 
 
 def _put_options(printer: Any, options: dict[str, Any]) -> None:

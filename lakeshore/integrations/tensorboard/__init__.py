@@ -1,6 +1,6 @@
 """TensorBoard."""
 
-from lakeshore.integrations.base import Integration
+from lakeshore.base.integrations.facts import Integration
 
 INTEGRATION = Integration(
     # With TENSORBOARD_PROXY_URL, as on JupyterHub, the port is in the path.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from types import ModuleType
 
-from lakeshore.patching import Patches
+from lakeshore.base.patching import Patches
 from lakeshore.planes.workers import exists
 from lakeshore.worker.patches.install import IN_KERNELS
 

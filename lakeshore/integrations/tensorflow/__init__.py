@@ -1,6 +1,6 @@
 """The integration of TensorFlow."""
 
-from lakeshore.integrations.base import EVERYWHERE, Integration, Trait
+from lakeshore.base.integrations.facts import EVERYWHERE, Integration, Trait
 
 INTEGRATION = Integration(
     traits={Trait.USES_GPUS},

@@ -2,8 +2,8 @@
 
 import sys
 
+from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.resume.features import SUPPORT, Support
-from lakeshore.integrations.base import Needs
 
 _CONTEXT = "tensorflow.python.eager.context"
 _NEEDS = Needs("tell whether a seed is set", [f"{_CONTEXT}:global_seed"])

@@ -6,9 +6,9 @@ import importlib
 import sys
 from typing import Any, Final
 
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import CLASSES, MODES, REDUCERS, Mode, Usage
-from lakeshore.integrations.stored_names import stored_as
 
 
 class _Limits:

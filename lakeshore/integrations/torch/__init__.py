@@ -1,6 +1,6 @@
 """The integration of PyTorch."""
 
-from lakeshore.integrations.base import EVERYWHERE, FUNCTIONS, OF_ARRAYS, Integration, Role, Trait
+from lakeshore.base.integrations.facts import EVERYWHERE, FUNCTIONS, OF_ARRAYS, Integration, Role, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS, Trait.USES_GPUS},

@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused
 from lakeshore.cells.pickling.reductions import Reduction
-from lakeshore.integrations.stored_names import stored_as
 
 
 def _reduce(writer: Any, _: object) -> Reduction:

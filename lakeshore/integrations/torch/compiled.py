@@ -14,11 +14,11 @@ from types import FunctionType
 from typing import Any, Final
 
 from lakeshore.analysis.function_copies import cells_of
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells import rebuild
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction, by_attributes
-from lakeshore.integrations import libraries
-from lakeshore.integrations.stored_names import stored_as
 
 _FRAMES: Final = "torch._dynamo.eval_frame"
 _WRAPPER_METHODS: Final = ("get_compiler_config", "aot_compile")

@@ -4,7 +4,7 @@ import math
 from typing import Any
 
 from lakeshore.analysis.parts import CONTENTS, SAMPLE_ITEMS, Contents
-from lakeshore.integrations.registry import package_of
+from lakeshore.base.integrations.registry import package_of
 
 
 def _is_plain(tensor: Any) -> bool:

@@ -7,12 +7,12 @@ from collections.abc import Callable
 from types import FunctionType
 from typing import Any
 
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.functions.outlines import has_imported_hook
 from lakeshore.functions.reference import is_installed_global
 from lakeshore.functions.registries import Entry, Registry, add_registry
-from lakeshore.integrations.base import Needs
-from lakeshore.integrations.stored_names import stored_as
 
 
 class _Tensors(Layout):

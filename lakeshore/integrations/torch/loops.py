@@ -8,10 +8,10 @@ import importlib
 import sys
 from typing import Any
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, by_attributes, with_state
-from lakeshore.integrations import libraries
-from lakeshore.integrations.stored_names import stored_as
 from lakeshore.integrations.torch.devices import companions
 
 

@@ -10,12 +10,12 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
 
-from lakeshore.patching import Assigned
+from lakeshore.base.patching import Assigned
 
-_guard: ContextVar[Guard | None] = ContextVar("lakeshore_graph_guard", default=None)
+_guard: ContextVar[BackwardGuard | None] = ContextVar("lakeshore_graph_guard", default=None)
 
 
-class Guard:
+class BackwardGuard:
     """Calls `action`, unless it is None, when `backward` reaches one of the `nodes` that were made for it."""
 
     def __init__(self) -> None:
@@ -23,7 +23,7 @@ class Guard:
         self.nodes: weakref.WeakSet[Any] = weakref.WeakSet()
 
     def loading(self) -> contextlib.AbstractContextManager[None]:
-        """Guard the tensors that are loaded or updated in the block."""
+        """BackwardGuard the tensors that are loaded or updated in the block."""
         return Assigned(_guard, self)
 
     def trigger(self) -> None:
@@ -33,7 +33,7 @@ class Guard:
 
 
 def is_guarding() -> bool:
-    """Return whether this is within `Guard.loading`."""
+    """Return whether this is within `BackwardGuard.loading`."""
     return _guard.get() is not None
 
 

@@ -7,11 +7,11 @@ import sys
 from typing import Any, Final
 
 from lakeshore.analysis.modules import loaded_class
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, Call, by_attributes, state_of, with_state
 from lakeshore.cells.trained.left_behind import stand_ins
-from lakeshore.integrations import libraries
-from lakeshore.integrations.stored_names import stored_as
 from lakeshore.integrations.torch import compiled
 from lakeshore.integrations.torch.devices import companions
 

@@ -1,8 +1,8 @@
 """How the objects of PyTorch are pickled as variables."""
 
+from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.arrays import TENSORS
 from lakeshore.cells.pickling.reducers import FUNCTION_REDUCERS, MODELS, REDUCERS, Models
-from lakeshore.integrations.base import Needs
 from lakeshore.integrations.torch import compiled, loops, modules, tensors
 from lakeshore.integrations.torch.devices import reducers
 

@@ -6,10 +6,10 @@ import sys
 from collections.abc import Iterator
 from typing import Final
 
+from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Rebuild
 from lakeshore.cells.resume.features import CLASSES, MODES, PATCHES, REDUCERS, SUPPORT, Mode, Support, Usage
 from lakeshore.cells.resume.process.trackers import TRACKERS, Connection
-from lakeshore.integrations.base import Needs
 from lakeshore.integrations.torch.snapshots import graphs, loaders, modes
 
 _MODULES: Final = "torch.nn.modules.module"

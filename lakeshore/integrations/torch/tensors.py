@@ -8,13 +8,13 @@ import pickle
 import sys
 from typing import Any, NamedTuple
 
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells import arrays, updates
 from lakeshore.cells.arrays import Span
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.trained.left_behind import CanSend, stand_ins
-from lakeshore.integrations.stored_names import stored_as
 from lakeshore.integrations.torch import lost_graphs
 from lakeshore.integrations.torch.devices import backends, cpu_copies, records, reducers
 

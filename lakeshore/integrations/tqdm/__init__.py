@@ -1,6 +1,6 @@
 """The integration of tqdm."""
 
-from lakeshore.integrations.base import Integration, Role, Trait
+from lakeshore.base.integrations.facts import Integration, Role, Trait
 
 INTEGRATION = Integration(
     traits={Trait.FORWARDS_CALLS}, classes={Role.PROGRESS_BAR: "tqdm.std:tqdm"}, resumable_calls=r".*"

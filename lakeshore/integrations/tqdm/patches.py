@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import ModuleType
 from typing import Any
 
-from lakeshore.patching import Patches, tolerating
+from lakeshore.base.patching import Patches, tolerating
 from lakeshore.worker import output
 from lakeshore.worker.patches.install import IN_CELLS, IN_FUNCTIONS, IN_KERNELS
 from lakeshore.worker.patches.wrappers import Function, around

@@ -7,10 +7,10 @@ import sys
 import weakref
 from typing import Any
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import CLASSES, REDUCERS, Usage
-from lakeshore.integrations import libraries
-from lakeshore.integrations.stored_names import stored_as
 
 
 def _reduce_bar(bar: Any) -> Rebuild | None:

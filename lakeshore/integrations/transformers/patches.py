@@ -9,8 +9,8 @@ from __future__ import annotations
 from types import ModuleType
 from typing import Any
 
-from lakeshore.integrations.base import Needs
-from lakeshore.patching import Patches
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.patching import Patches
 from lakeshore.worker.patches.install import IN_CELLS
 from lakeshore.worker.patches.wrappers import Function, around
 

@@ -7,12 +7,12 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
+from lakeshore.base.integrations.stored_names import stored_as
+from lakeshore.base.patching import report_once
 from lakeshore.cells.pickling.input_digests import NOISE, Noise
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import Call, with_state
 from lakeshore.integrations.accelerate.pickling import STATE
-from lakeshore.integrations.stored_names import stored_as
-from lakeshore.patching import report_once
 
 
 def _reduce_arguments(arguments: Any, _: Pickler) -> Any:

@@ -18,6 +18,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.frameworks.aspect import add_training
 from lakeshore.cells.resume.frameworks.training import (
     Invocation,
@@ -31,8 +33,6 @@ from lakeshore.cells.resume.frameworks.training import (
 )
 from lakeshore.cells.resume.obstacles import Obstacle, require
 from lakeshore.context import run
-from lakeshore.integrations.base import Needs
-from lakeshore.integrations.stored_names import stored_as
 from lakeshore.integrations.transformers import loop
 from lakeshore.tracking import accesses
 

@@ -2,8 +2,8 @@
 
 import re
 
-from lakeshore.integrations.libraries import attributes_of
-from lakeshore.notebook.run.grid.effects import FIXED_PARTS
+from lakeshore.base.integrations.libraries import attributes_of
+from lakeshore.cell_jobs.sweeps.effects import FIXED_PARTS
 
 _OF_OPTIMIZER = re.compile(r"learning_rate|weight_decay|optim(_args)?|adam_\w+")
 

@@ -1,6 +1,6 @@
 """The integration of Weights & Biases."""
 
-from lakeshore.integrations.base import Integration, Trait
+from lakeshore.base.integrations.facts import Integration, Trait
 
 INTEGRATION = Integration(
     traits={Trait.LOGS_EACH_RUN, Trait.TRACKS_RUNS},

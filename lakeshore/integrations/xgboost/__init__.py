@@ -1,5 +1,5 @@
 """The integration of XGBoost."""
 
-from lakeshore.integrations.base import Integration, Role
+from lakeshore.base.integrations.facts import Integration, Role
 
 INTEGRATION = Integration(classes={Role.BOOSTER: "xgboost.core:Booster"})

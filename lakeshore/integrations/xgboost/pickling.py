@@ -6,10 +6,10 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.integrations.stored_names import stored_as
 
 
 def _reduce_matrix(matrix: Any, _: Pickler) -> Reduction:

@@ -17,7 +17,7 @@ from lakeshore.planes.ssh.address import LOCAL
 
 if TYPE_CHECKING:
     from lakeshore.kernel.client.ports import Ports
-    from lakeshore.kernel.files.mirror import Mirror
+    from lakeshore.kernel.files.sync import FileSync
 
 _PARTING_SECONDS: Final = 2.0
 """jupyter_client terminates a kernel that takes 2.5 seconds to shut down."""
@@ -35,11 +35,11 @@ class Binding:
         self._is_released = False
         self.waker = Waker(line)
         self._tasks = [tasks.create_task(self.line.run()), tasks.create_task(self.waker.run())]
-        self.files: Mirror | None = None
+        self.files: FileSync | None = None
         if isinstance(line.site, Host) and not line.site.is_in_place:
-            from lakeshore.kernel.files import mirror
+            from lakeshore.kernel.files import sync
 
-            self.files = mirror.Mirror(line.site, line)
+            self.files = sync.FileSync(line.site, line)
             self._tasks.append(tasks.create_task(self.files.run()))
         self.ports: Ports | None = None
         if isinstance(line.site, Host) and (self.record.host != LOCAL or line.site.spec.slurm is not None):

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from lakeshore.base.text import age, first_line, nearest, plural, size, some, timestamp
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.kernel.client import specs, transcript
 from lakeshore.kernel.client.identity import Notebook
@@ -25,7 +26,6 @@ from lakeshore.kernel.saving.head import Save
 from lakeshore.kernel.saving.index import Moment
 from lakeshore.planes.ssh.address import LOCAL, SshAddress
 from lakeshore.states import State
-from lakeshore.text import age, first_line, nearest, plural, size, some, timestamp
 
 COLUMNS: Final = ("id", "notebook", "host", "state", "saved", "disk")
 HISTORY_COLUMNS: Final = ("after cell", "code", "saved", "size", "without")

@@ -92,8 +92,8 @@ def _parse(line: str) -> argparse.Namespace | str:
     """Return the arguments of a magic, or its help. IPython takes a while to import."""
     from IPython.core.error import UsageError
 
+    from lakeshore.magics.commands import parse_line
     from lakeshore.notebook.arguments import HelpWanted
-    from lakeshore.notebook.commands import parse_line
 
     def evaluate(text: str) -> NoReturn:
         raise NameError(f"%lakeshore kernel does not run in the kernel, so it cannot use {text}")

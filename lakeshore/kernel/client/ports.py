@@ -9,7 +9,7 @@ import re
 import socket
 from typing import Final
 
-from lakeshore.integrations import registry
+from lakeshore.base.integrations import registry
 from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.host.address import Streams
 from lakeshore.kernel.host.ports import carry, dial_keeper

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import BinaryIO
 
 from lakeshore import settings
-from lakeshore.file_version import modified_at
+from lakeshore.base.file_version import modified_at
+from lakeshore.base.locks import Lock
 from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.host.record_file import read_records, write_records
-from lakeshore.locks import Lock
 
 _saving = Lock()
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.text import plural
 from lakeshore.errors import LakeshoreError
 from lakeshore.kernel.client import identity, vs_code
 from lakeshore.kernel.client.binding import Binding
@@ -27,7 +28,6 @@ from lakeshore.kernel.client.sites import Site
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.moving.hint import hint_for
 from lakeshore.kernel.packets import Request
-from lakeshore.text import plural
 
 _INTERRUPT_DELAY: Final = 0.3
 """jupyter_client interrupts a kernel just before each shutdown, which must not stop the training."""

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from lakeshore.base.text import plural, size, timestamp
 from lakeshore.kernel.client import specs
 from lakeshore.kernel.client.attendant import Attendant
 from lakeshore.kernel.client.commands import find
@@ -22,7 +23,6 @@ from lakeshore.kernel.moving.hint import latest_other
 from lakeshore.kernel.moving.transfer import Transfer, endpoint_of
 from lakeshore.kernel.options import INCOMING, KEPT_PREFIX
 from lakeshore.kernel.undo.command import command_in
-from lakeshore.text import plural, size, timestamp
 
 _BUSY: Final = "other cells are still running. Wait for them or interrupt them, and try again."
 _POLL_SECONDS: Final = 0.2

@@ -8,9 +8,9 @@ import sys
 from collections.abc import Callable, Container
 from typing import Any
 
+from lakeshore.base.locks import Lock
 from lakeshore.kernel.files.records import READY
 from lakeshore.kernel.packets import packed, unpacker
-from lakeshore.locks import Lock
 from lakeshore.planes.ssh.command import Session
 
 

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.kernel.files.records import BATCH_FILES, Chunk, size_in, time_in, version_of
 from lakeshore.planes.host_files import BATCH_BYTES
 from lakeshore.planes.place import short_id

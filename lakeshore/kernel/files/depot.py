@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.ids import new_id
 from lakeshore.kernel.files.channel import serve
 from lakeshore.kernel.files.chunks import Drafts, Part, read_chunk

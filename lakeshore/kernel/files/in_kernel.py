@@ -11,12 +11,12 @@ from typing import Any, Final
 
 import pexpect  # type: ignore[import-untyped]
 
+from lakeshore.base.text import some
 from lakeshore.kernel.files.writers import leave_mark
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.shipping import kernel_guard
-from lakeshore.shipping.kernel_guard import INDEX, KEEPER, VARIABLE, Guard
-from lakeshore.text import some
+from lakeshore.shipping.kernel_guard import INDEX, KEEPER, VARIABLE, FileGuard
 from lakeshore.tracking import accesses
 from lakeshore.tracking.startup import sitecustomize
 
@@ -58,7 +58,7 @@ def guard_files(kernel: Any, options: KernelOptions, keeper: KeeperLink) -> None
     os.environ[sitecustomize.SCRIPT] = kernel_guard.__file__
     os.environ[VARIABLE] = str(folder)
     leave_mark(folder, is_running=False)
-    guard = Guard(str(folder), is_exempt)
+    guard = FileGuard(str(folder), is_exempt)
     guard.install()
     pexpect.spawn.__init__ = spawn_with_files  # IPython's `!command` raises no audit event
     kernel.shell.events.register("pre_execute", guard.begin_cell)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.kernel.files.records import size_in
 from lakeshore.kernel.options import KEPT_SECONDS
 from lakeshore.shipping.cluster_sharing import STATE

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.text import size
 from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.files.chunks import Drafts, batches
 from lakeshore.kernel.files.records import UNSEEN, Change, Chunk, size_in, time_in, version_of
@@ -17,7 +18,6 @@ from lakeshore.shipping.kernel_guard import is_within
 from lakeshore.shipping.removed import RECENT_SECONDS, bytes_in, prune_outputs, removed_folder, set_aside
 from lakeshore.shipping.returned import ABSENT, SMALL_BYTES, SMALL_TOTAL_BYTES, free_name
 from lakeshore.shipping.written_files import is_returnable
-from lakeshore.text import size
 
 _FETCH: Final = "run `%lakeshore kernel fetch` with the path."
 _LARGE: Final = f"the host keeps large files, including {{}}. To download one, {_FETCH}"

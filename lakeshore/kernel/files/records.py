@@ -6,7 +6,7 @@ import os
 import stat
 from typing import Final, NamedTuple
 
-from lakeshore.file_version import FileVersion
+from lakeshore.base.file_version import FileVersion
 from lakeshore.shipping.kernel_copies import FOLDER
 from lakeshore.shipping.returned import ABSENT
 

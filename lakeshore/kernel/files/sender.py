@@ -8,12 +8,13 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.locks import RLock
+from lakeshore.base.text import size, some
 from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.files.chunks import batches, read_chunk
 from lakeshore.kernel.files.naming import Named, Naming
 from lakeshore.kernel.files.records import IN_USE, Demand, Offer, is_file, size_in, version_of
 from lakeshore.kernel.files.tree import Tree, parent_of
-from lakeshore.locks import RLock
 from lakeshore.planes.ssh.packages import Environment, walk
 from lakeshore.shipping.credentials import may_be_credential
 from lakeshore.shipping.file_versions import local_content
@@ -24,7 +25,6 @@ from lakeshore.shipping.manifest import MODEST_FILES, MOST_BYTES, MOST_FILES
 from lakeshore.shipping.outside_files import Boundary, announcements
 from lakeshore.shipping.project import is_project, small_files, without_private
 from lakeshore.shipping.returned import names_by_reason
-from lakeshore.text import size, some
 
 _HIDDEN: Final = "it is hidden or excluded. " + how_to_send("the notebook's directory")
 _CREDENTIAL: Final = "it is named like a credential. To send it, write its path as a string in a cell"

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 import psutil
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.kernel.files.records import time_in
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.shipping.kernel_copies import KernelCopies

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from lakeshore import settings
+from lakeshore.base.posix import is_private
 from lakeshore.kernel.host.record_file import read_records, write_records
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.planes.place import is_this_machine, machine_id
-from lakeshore.posix import is_private
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 BEAT_SECONDS: Final = 5.0

@@ -12,7 +12,7 @@ from typing import Final
 from lakeshore.kernel.host import inbox, recovery
 from lakeshore.kernel.host.address import Address, Streams
 from lakeshore.kernel.host.journal import Journal
-from lakeshore.kernel.host.ledger import Ledger
+from lakeshore.kernel.host.ledger import CellLedger
 from lakeshore.kernel.host.recall import Past
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.packets import (
@@ -112,7 +112,7 @@ class Dock:
             return
         # A hidden keeper moves cells from the inbox to the ledger and the journal, so read in that order.
         stored = [request for request in inbox.read(self._folder, removes=False) if request.is_cell]
-        ledger = Ledger(self._folder.ledger)
+        ledger = CellLedger(self._folder.ledger)
         self._send_journal()
         if isinstance(packet, Recall):
             outputs = Journal(self._folder.journal).outputs

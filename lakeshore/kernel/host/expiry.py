@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.text import timestamp
 from lakeshore.kernel.options import KEPT_SECONDS, KernelFolder
-from lakeshore.text import timestamp
 
 _NOTICE_SECONDS: Final = 14 * 86400.0
 _KEEP: Final = "keep"

@@ -19,8 +19,8 @@ from collections import defaultdict
 from queue import SimpleQueue
 from typing import Final
 
-from lakeshore import posix
 from lakeshore.agent.bridge import splice
+from lakeshore.base import posix
 from lakeshore.kernel.host.ports import dial_keeper
 from lakeshore.planes.ssh.command import SHELL
 from lakeshore.planes.ssh.multiplex import Multiplexer

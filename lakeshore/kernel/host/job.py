@@ -11,12 +11,12 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.context import run
 from lakeshore.kernel.host import expiry, saves_link
 from lakeshore.kernel.host.address import BEAT_SECONDS
 from lakeshore.kernel.host.keeper import Keeper
-from lakeshore.kernel.host.ledger import Ledger
+from lakeshore.kernel.host.ledger import CellLedger
 from lakeshore.kernel.host.variables import Variables
 from lakeshore.kernel.options import KernelFolder, KernelOptions
 from lakeshore.worker.sigterm_effects import watch
@@ -71,7 +71,7 @@ def stores_folder() -> Path:
 
 def _postpone(folder: KernelFolder, options: KernelOptions) -> None:
     """Note why the cells stay queued. The next relay that sees them submits another job."""
-    ledger = Ledger(folder.ledger)
+    ledger = CellLedger(folder.ledger)
     if not ledger.is_new:
         ledger.facts.notes.append(
             f"the kernel has waited for this notebook to send {', '.join(options.variables)} again, because "

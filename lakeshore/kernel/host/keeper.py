@@ -22,7 +22,7 @@ from lakeshore.kernel.host.attachment import Attachment
 from lakeshore.kernel.host.idleness import Idleness, stay_text
 from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.kernel_process import KernelProcess
-from lakeshore.kernel.host.ledger import Ledger
+from lakeshore.kernel.host.ledger import CellLedger
 from lakeshore.kernel.host.life import Life
 from lakeshore.kernel.host.recall import Past
 from lakeshore.kernel.host.recovery import Death
@@ -67,7 +67,7 @@ class Keeper:
         self._private = private
         self._variables = variables
         self._folder = KernelFolder(Path(options.folder))
-        self._ledger = Ledger(self._folder.ledger)
+        self._ledger = CellLedger(self._folder.ledger)
         self._facts = self._ledger.facts
         self._journal = Journal(self._folder.journal)
         self._relay = Attachment(self._journal, self._on_hello, self._on_request, self._status, self._past)

@@ -61,14 +61,14 @@ class KernelProcess:
             each: self._connect(each, f"{folder}/s-{ports[f'{each}_port']}") for each in _CHANNELS
         }
 
-        bell, self._bell = self._pipe()
+        wakeup, self._wakeup = self._pipe()
         stop, self._stop = self._pipe()
-        arguments = [str(each) for each in (connection_file, calls, bell, stop)]
+        arguments = [str(each) for each in (connection_file, calls, wakeup, stop)]
         python = activate(options, variables)
         self._process = subprocess.Popen(  # noqa: S603 - our own module
             [python, "-Xfrozen_modules=off", "-c", _RUN_MODULE, "lakeshore.kernel", "process", *arguments],
             stdin=subprocess.DEVNULL,
-            pass_fds=(bell, stop),
+            pass_fds=(wakeup, stop),
             env=variables,
             start_new_session=True,
         )
@@ -132,7 +132,7 @@ class KernelProcess:
             message = message.replacing("header", header | {"subshell_id": None})
         if message.channel == "shell":
             with contextlib.suppress(BlockingIOError):
-                os.write(self._bell, b".")
+                os.write(self._wakeup, b".")
         self._sockets[message.channel].send_multipart(self._signer.frames(message))
 
     def ask_to_leave(self) -> None:

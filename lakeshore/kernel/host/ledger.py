@@ -1,4 +1,4 @@
-"""`Ledger`: which cells are queued, running and finished. It outlives the keeper."""
+"""`CellLedger`: which cells are queued, running and finished. It outlives the keeper."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal
 
+from lakeshore.base.text import first_line
 from lakeshore.kernel.host.record_file import RecordFile, read_records
 from lakeshore.kernel.packets import Request
-from lakeshore.text import first_line
 
 _MOST_FINISHED: Final = 1000
 _MOST_APPENDS: Final = 10_000
@@ -89,7 +89,7 @@ class Facts:
     stays_for: dict[str, str] = field(default_factory=dict)
 
 
-class Ledger:
+class CellLedger:
     """The cells and facts of a kernel. Change them, and then call `commit`.
 
     Attributes

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.kernel.packets import packed, unpacker
 
 _RETRY_SECONDS: Final = 5.0

@@ -7,10 +7,10 @@ from typing import Final, NamedTuple
 
 from lakeshore import settings
 from lakeshore.agent.slurm import endings
-from lakeshore.kernel.host.ledger import Cell, Ledger
+from lakeshore.base.text import timestamp
+from lakeshore.kernel.host.ledger import Cell, CellLedger
 from lakeshore.kernel.packets import Saving
 from lakeshore.kernel.saving.head import MADE_WITH, Save
-from lakeshore.text import timestamp
 from lakeshore.worker.children.crashes import MOST_CRASHES
 
 _LISTED: Final = 30
@@ -55,7 +55,7 @@ def stopped() -> Death:
     return Death(reason and _STOPPED + reason)
 
 
-def unsaved(ledger: Ledger, save: Save | None) -> list[Cell]:
+def unsaved(ledger: CellLedger, save: Save | None) -> list[Cell]:
     """Return the finished cells whose effects a save lacks, wholly or in part."""
     if save is None:
         return ledger.finished()
@@ -68,7 +68,7 @@ def is_within(save: Save | None, cell: Cell | None) -> bool:
     return save is not None and cell is not None and save.cell == cell.number and save.line is not None
 
 
-def saving(ledger: Ledger, save: Save | None, failure: str | None = None) -> Saving:
+def saving(ledger: CellLedger, save: Save | None, failure: str | None = None) -> Saving:
     """Describe what a crash would lose now."""
     cell = ledger.running()
     return Saving(
@@ -87,7 +87,7 @@ def may_continue(cell: Cell, death: Death) -> bool:
     return not (death.is_fatal or cell.is_interrupted) and cell.stalls < 2 and cell.deaths <= MOST_CRASHES
 
 
-def account(ledger: Ledger, death: Death, save: Save | None) -> str:
+def account(ledger: CellLedger, death: Death, save: Save | None) -> str:
     """Describe the variables after a recovery, and all that is missing."""
     orderly = "has started a new process" if death.is_for_other_variables else "had been stopped"
     text = f"{death.cause or 'the kernel ' + orderly}. "

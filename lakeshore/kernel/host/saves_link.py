@@ -8,7 +8,7 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.errors import DispatchError
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.planes.blobs import sync

@@ -9,7 +9,7 @@ from typing import Final
 
 from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.kernel_process import KernelProcess
-from lakeshore.kernel.host.ledger import Cell, Ledger
+from lakeshore.kernel.host.ledger import Cell, CellLedger
 from lakeshore.kernel.messages import Exchange, Message
 from lakeshore.kernel.packets import NOTES, Plan, Request
 from lakeshore.kernel.runs import marker_of
@@ -40,7 +40,7 @@ class Traffic:
         The input request that waits for an answer.
     """
 
-    def __init__(self, ledger: Ledger, journal: Journal, publish: Callable[[Message], object]) -> None:
+    def __init__(self, ledger: CellLedger, journal: Journal, publish: Callable[[Message], object]) -> None:
         self._ledger = ledger
         self._publish = publish
         self._process: KernelProcess | None = None

@@ -10,11 +10,11 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.text import duration
 from lakeshore.kernel.host.kernel_process import KernelProcess
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.packets import Start, packed, values
 from lakeshore.metrics.memory import free_memory
-from lakeshore.text import duration
 from lakeshore.worker.outcome import how_ended
 
 _POLL_SECONDS: Final = 0.05

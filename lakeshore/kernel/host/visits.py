@@ -15,7 +15,7 @@ from lakeshore.kernel.files.pruning import sent_bytes
 from lakeshore.kernel.host import expiry, inbox, recovery
 from lakeshore.kernel.host.address import Address, runs_elsewhere
 from lakeshore.kernel.host.journal import Journal
-from lakeshore.kernel.host.ledger import Ledger
+from lakeshore.kernel.host.ledger import CellLedger
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.packets import ORDERS, Request, packed
@@ -43,7 +43,7 @@ class Survey(NamedTuple):
 
 
 def _survey(folder: KernelFolder) -> Survey:
-    ledger = Ledger(folder.ledger)
+    ledger = CellLedger(folder.ledger)
     head = next(heads(folder.saves(ledger.facts.variables)), None)
     save = None if head is None else head.save
     saved_bytes = 0
@@ -66,7 +66,7 @@ def _survey(folder: KernelFolder) -> Survey:
 
 
 def _history(folder: KernelFolder) -> list[tuple[Moment, Save, int]]:
-    states = History(folder.saves(Ledger(folder.ledger).facts.variables)).states()
+    states = History(folder.saves(CellLedger(folder.ledger).facts.variables)).states()
     return [(each.moment, each.head.save, each.size_bytes) for each in reversed(states) if each.moment]
 
 

@@ -10,9 +10,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from lakeshore.base.patching import Assigned
 from lakeshore.kernel.options import ORIGIN
 from lakeshore.kernel.saving.process_state import ProcessFacts
-from lakeshore.patching import Assigned
 from lakeshore.shipping.moved_paths import Move, moved
 from lakeshore.shipping.moved_values import MovedValues
 

@@ -9,15 +9,15 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.text import size
 from lakeshore.kernel.files.channel import serve
 from lakeshore.kernel.host import saves_link
-from lakeshore.kernel.host.ledger import Ledger
+from lakeshore.kernel.host.ledger import CellLedger
 from lakeshore.kernel.options import ORIGIN, KernelFolder, origin_of
 from lakeshore.kernel.saving import kept
 from lakeshore.kernel.saving.head import Save, heads, write_head
 from lakeshore.kernel.saving.index import Damaged, content_of, index_of, read_piece, write_piece
 from lakeshore.planes.blobs import free_bytes
-from lakeshore.text import size
 from lakeshore.wire.content import check_name, size_of
 
 ONE_WAY: Final = ("write",)
@@ -41,7 +41,7 @@ class Endpoint:
             folder.create()
             list(saves_link.prepare(folder, directory))  # that job repeats the warnings
         self._folder = folder
-        self._saves = folder.saves(Ledger(folder.ledger).facts.variables)
+        self._saves = folder.saves(CellLedger(folder.ledger).facts.variables)
         self._incoming = content_of(folder.incoming)
         self._thread = ThreadPoolExecutor(1)
         self._writing: Future[None] | None = None

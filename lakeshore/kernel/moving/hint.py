@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from lakeshore.base.text import age, size
 from lakeshore.errors import LakeshoreError
 from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.records import KernelRecord, all_records
 from lakeshore.kernel.client.sites import site_of
 from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.host.visits import Survey
-from lakeshore.text import age, size
 
 _PATIENCE_SECONDS: Final = 5.0
 """How long the first cell waits for the size. The laptop may be offline."""

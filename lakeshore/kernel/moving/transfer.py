@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any, Final
 
+from lakeshore.base.text import size
 from lakeshore.errors import DispatchError
 from lakeshore.kernel.client.records import KernelRecord, kernels_folder
 from lakeshore.kernel.client.sites import Host, Site
@@ -18,7 +19,6 @@ from lakeshore.kernel.moving.endpoint import ONE_WAY, Endpoint, Offer
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.saving.head import Save
 from lakeshore.planes.ssh.command import SshFailed
-from lakeshore.text import size
 from lakeshore.wire.content import size_of
 
 Call = Callable[..., Any]

@@ -81,13 +81,13 @@ class AutoMode(Aspect):
 
     def objects(self) -> argparse.Namespace | None:
         """Return the options with which it is on."""
-        mode = sys.modules.get("lakeshore.notebook.auto.mode")
+        mode = sys.modules.get("lakeshore.cell_jobs.auto.mode")
         return None if mode is None else mode.auto_of(get_ipython()).options
 
     def restore(self, objects: argparse.Namespace | None) -> None:
         """Switch it on again."""
         if objects is not None:
-            from lakeshore.notebook.auto.mode import auto_of
+            from lakeshore.cell_jobs.auto.mode import auto_of
 
             get_ipython().extension_manager.load_extension("lakeshore")
             auto_of(get_ipython()).switch_on(objects)

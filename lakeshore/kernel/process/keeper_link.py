@@ -23,16 +23,16 @@ class KeeperLink:
     path : str
         The keeper's socket. Connections are reused, so that a cell which runs out of file descriptors can
         still end. An interrupted call closes its connection, and so disturbs no other.
-    bell, stop : int
-        Pipes from the keeper. It writes to `bell` for each request, and to `stop` when the kernel must end.
+    wakeup, stop : int
+        Pipes from the keeper. It writes to `wakeup` for each request, and to `stop` when the kernel must end.
     """
 
-    def __init__(self, path: str, bell: int, stop: int) -> None:
+    def __init__(self, path: str, wakeup: int, stop: int) -> None:
         self.path = path
-        self._bell = bell
+        self._wakeup = wakeup
         self.stop_descriptor = stop
         self._unused: dict[int, list[socket]] = {}  # by process, since a forked child inherits them
-        os.set_blocking(bell, False)
+        os.set_blocking(wakeup, False)
 
     def call(self, verb: str, *arguments: Any) -> Any:
         """Return the result of one of the keeper's verbs."""
@@ -56,12 +56,12 @@ class KeeperLink:
 
     def is_wanted(self) -> bool:
         """Return whether a request has arrived since `clear_wanted`. This takes about a microsecond."""
-        return _is_readable(self._bell)
+        return _is_readable(self._wakeup)
 
     def clear_wanted(self) -> None:
         """Forget the requests that have arrived so far."""
         with contextlib.suppress(BlockingIOError):
-            os.read(self._bell, 1 << 16)
+            os.read(self._wakeup, 1 << 16)
 
     def is_stopping(self) -> bool:
         """Return whether the kernel should be saved as soon as possible, and then end."""

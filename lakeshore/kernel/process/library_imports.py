@@ -13,7 +13,7 @@ from types import CodeType
 from typing import Any, Final
 
 from lakeshore.analysis import syntax
-from lakeshore.integrations import registry
+from lakeshore.base.integrations import registry
 
 _THRESHOLD: Final = 50_021
 """An unusual number, so that one which the import itself has set can be told apart."""

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, Final
 from IPython.core.displaypub import CapturingDisplayPublisher
 
 from lakeshore import context
+from lakeshore.base.locks import Lock
+from lakeshore.base.patching import tolerating
 from lakeshore.kernel.process.output_area import LONG_SECONDS, Content, OutputArea
-from lakeshore.locks import Lock
 from lakeshore.metrics.logged import Logger
-from lakeshore.patching import tolerating
 from lakeshore.states import State
 from lakeshore.worker import output
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from lakeshore.operations.stored import SavingReport
 
 _TICK_SECONDS: Final = 0.5
-_WITH_OWN_STATUS: Final = ("lakeshore.notebook.magics", "lakeshore.notebook.run.command")
+_WITH_OWN_STATUS: Final = ("lakeshore.magics.extension", "lakeshore.cell_jobs.client.command")
 
 
 class _Cell:

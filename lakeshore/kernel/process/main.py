@@ -12,11 +12,11 @@ from lakeshore.kernel.process import conda
 from lakeshore.kernel.process.keeper_link import KeeperLink
 
 
-def main(connection_file: str, socket_path: str, bell: str, stop: str) -> None:
+def main(connection_file: str, socket_path: str, wakeup: str, stop: str) -> None:
     """Run an ipykernel for a keeper."""
-    for descriptor in (bell, stop):
+    for descriptor in (wakeup, stop):
         os.set_inheritable(int(descriptor), False)
-    keeper = KeeperLink(socket_path, int(bell), int(stop))
+    keeper = KeeperLink(socket_path, int(wakeup), int(stop))
     keeper.end_with_keeper()
     options, start = keeper.call("start")
 

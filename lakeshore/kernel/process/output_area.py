@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Callable
 from typing import Any, Final
 
-from lakeshore.locks import RLock
+from lakeshore.base.locks import RLock
 
 LONG_SECONDS: Final = 3.0
 """How long a cell runs, without a prompt and without clearing its output, before it gets a status line."""

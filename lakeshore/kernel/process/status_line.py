@@ -8,20 +8,20 @@ from collections import deque
 from operator import methodcaller
 from typing import Final
 
+from lakeshore.base.text import duration, zoned_timestamp
 from lakeshore.kernel.process.output_area import OutputArea
 from lakeshore.metrics.meter import Meter
 from lakeshore.metrics.recorder import Recorder
 from lakeshore.metrics.reports import Reported
+from lakeshore.notebook.notes import Remark
 from lakeshore.notebook.panels.plot_script import PlotScript
 from lakeshore.notebook.render.panel import cell_html
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.status_line import block_html, line_html, stale_html
 from lakeshore.notebook.render.text import usage_text
-from lakeshore.notebook.run.notes import Remark
 from lakeshore.operations.saving import Saving
 from lakeshore.operations.stored import SavingReport
 from lakeshore.states import State
-from lakeshore.text import duration, zoned_timestamp
 
 _PAUSE_SECONDS: Final = (0.9, 5.0)
 """The time between two updates: at first, and in a long cell."""

@@ -13,9 +13,9 @@ import psutil
 
 from lakeshore import settings
 from lakeshore.agent.slurm import endings
+from lakeshore.base.patching import Patches
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving.attempt import Interrupts
-from lakeshore.patching import Patches
 from lakeshore.worker import os_process
 from lakeshore.worker.patches import processes
 from lakeshore.worker.patches.wrappers import Function, around

@@ -8,9 +8,9 @@ from types import CodeType
 from typing import Any, Final
 
 from lakeshore.analysis import bytecode, syntax
+from lakeshore.base.patching import tolerating
 from lakeshore.cells.request import CellSource
 from lakeshore.kernel.saving.head import MADE_WITH
-from lakeshore.patching import tolerating
 
 _MOST_CHARACTERS: Final = 1000
 

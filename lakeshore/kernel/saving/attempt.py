@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 from ipykernel.iostream import OutStream
 
+from lakeshore.base.text import duration, size
 from lakeshore.cells import generators
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.picklers import VariablePickler
@@ -25,7 +26,6 @@ from lakeshore.cells.settings.shown_warnings import keeping_shown
 from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.store import Store
 from lakeshore.metrics.memory import free_memory
-from lakeshore.text import duration, size
 from lakeshore.tracking import accesses
 
 T = TypeVar("T")

@@ -12,8 +12,8 @@ from typing import Any
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.modules import is_users_module
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import libraries
 from lakeshore.cells.resume.process.user_code import Code, UserCode, is_users
-from lakeshore.integrations import libraries
 
 
 def frames(running: Iterable[object] = ()) -> list[FrameType]:

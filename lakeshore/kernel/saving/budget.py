@@ -7,8 +7,8 @@ import time
 from typing import Final
 
 from lakeshore import settings
+from lakeshore.base.patching import tolerating
 from lakeshore.cells.resume.pace import INTERVAL_SECONDS, SHARE
-from lakeshore.patching import tolerating
 
 _QUEUED_SECONDS: Final = 1.0
 """An advance on the share of a kernel that has just started, for cells that are waiting anyway."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.integrations.features import Feature
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.aspects import Aspect
-from lakeshore.integrations.features import Feature
 
 
 class GradientMode(NamedTuple):

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.planes.blobs import sync
 
 SUFFIX: Final = ".save"

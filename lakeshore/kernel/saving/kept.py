@@ -7,8 +7,8 @@ import shutil
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.text import timestamp
 from lakeshore.kernel.options import KernelFolder
-from lakeshore.text import timestamp
 
 _LATEST: Final = 2
 """The number of kept saves beside the oldest one, which was made before anything was lost."""

@@ -11,6 +11,8 @@ from pathlib import Path
 from types import FunctionType
 from typing import Any, Final
 
+from lakeshore.base.integrations import libraries, registry
+from lakeshore.base.integrations.facts import Role
 from lakeshore.cells import arrays
 from lakeshore.cells.clients.credentials import KEY
 from lakeshore.cells.clients.search import COOKIE
@@ -23,8 +25,6 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.variables import reduce_with
 from lakeshore.functions.nested import sharing_globals
 from lakeshore.functions.pickler import always_loads
-from lakeshore.integrations import libraries, registry
-from lakeshore.integrations.base import Role
 from lakeshore.kernel.saving.features import LEAN_REDUCERS, SINGLETONS
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.wire.parcel_records import Kind

@@ -10,7 +10,7 @@ from typing import Final
 
 import psutil
 
-from lakeshore.integrations import registry
+from lakeshore.base.integrations import registry
 
 STILL_RUNNING: Final = "it was still running"
 _MARK: Final = "JPY_PARENT_PID"

@@ -17,6 +17,7 @@ from pathlib import Path
 from types import CodeType
 from typing import Any, Final
 
+from lakeshore.base.patching import tolerating
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import CellSource
@@ -43,7 +44,6 @@ from lakeshore.kernel.saving.repeating import objections
 from lakeshore.kernel.saving.store import Store
 from lakeshore.kernel.undo.timeline import Timeline
 from lakeshore.operations.stored import SavingReport
-from lakeshore.patching import tolerating
 from lakeshore.tracking import accesses, native
 from lakeshore.tracking.patches import reporting_looks
 

@@ -9,6 +9,8 @@ from typing import Any, Final, NamedTuple
 from IPython.core.getipython import get_ipython
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cell_jobs.client.session import session_of
+from lakeshore.cell_jobs.reuse.history import saved
 from lakeshore.cells.ending import generated_in
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.request import CellSource
@@ -17,8 +19,6 @@ from lakeshore.cells.resume.process.user_code import is_users
 from lakeshore.cells.shell import register_sources
 from lakeshore.kernel.saving.features import DISPLAY_CLASSES
 from lakeshore.kernel.saving.secrets import Secrets
-from lakeshore.notebook.run.session import session_of
-from lakeshore.reuse.history import saved
 from lakeshore.wire.parcel_records import Kind, label_of
 
 RESULT: Final = Kind.CELL.name_for("result:")

@@ -18,6 +18,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Any, Final
 
+from lakeshore.base.locks import Lock
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.deferred import Deferred
@@ -27,7 +28,6 @@ from lakeshore.kernel.saving.head import CHECKPOINT, SUFFIX, Head, Save, encode,
 from lakeshore.kernel.saving.history import RECOVERY_SAVES, History, forget, state_of
 from lakeshore.kernel.saving.index import Damaged, Moment, content_of, index_of, write_piece
 from lakeshore.kernel.saving.pieces import Reader, index_for
-from lakeshore.locks import Lock
 from lakeshore.planes.blobs import FULL, free_bytes
 from lakeshore.tracking import accesses
 from lakeshore.wire.content import name_of

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from lakeshore.integrations.libraries import version_of
+from lakeshore.base.integrations.libraries import version_of
 from lakeshore.inventory import current_inventory, distributions_in
 
 _TOP_MODULE: Final = re.compile(r"^(\w+)(?:/__init__\.py|\.py|\.[^/,]+\.so),", re.MULTILINE)

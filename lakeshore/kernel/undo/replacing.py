@@ -8,6 +8,7 @@ import gc
 from collections.abc import Iterator
 from typing import Any
 
+from lakeshore.base.text import size
 from lakeshore.cells import arrays, module_state, rebuild
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel, unpack
@@ -27,7 +28,6 @@ from lakeshore.kernel.saving.shell_state import RESULT
 from lakeshore.kernel.saving.unloaded import UNLOADED
 from lakeshore.kernel.undo.difference import Link, Value, changed, first_numbers, values_of, without_unused
 from lakeshore.metrics.memory import free_memory
-from lakeshore.text import size
 from lakeshore.wire.parcel_records import Kind, Record, label_of
 
 

@@ -12,6 +12,7 @@ from typing import Any, Final
 from IPython.core.error import UsageError
 
 from lakeshore import settings
+from lakeshore.base.text import first_line, some
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.kernel.saving.head import Head
 from lakeshore.kernel.saving.history import State
@@ -19,7 +20,6 @@ from lakeshore.kernel.saving.image import GRAPH, Image, check_gpu
 from lakeshore.kernel.saving.index import Damaged, Moment
 from lakeshore.kernel.undo.command import Command, command_in
 from lakeshore.kernel.undo.replacing import Replacement
-from lakeshore.text import first_line, some
 from lakeshore.tracking import accesses
 
 _WITHOUT_EFFECT: Final = re.compile(

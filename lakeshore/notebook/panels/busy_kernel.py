@@ -13,7 +13,7 @@ from __future__ import annotations
 import contextlib
 from typing import Any
 
-from lakeshore.notebook.auto.requests import current_request
+from lakeshore.notebook.requests import current_request
 
 _answers_new_pages = False
 

@@ -16,6 +16,7 @@ from typing import Any
 
 from lakeshore import wire
 from lakeshore.analysis.primitives import PLAIN_TYPES
+from lakeshore.base.text import timestamp
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import DispatchError, UnknownInvocation, WireError
 from lakeshore.metrics.numbers import Metric, Progress, add_numbers, yielded_progress
@@ -29,7 +30,7 @@ from lakeshore.notebook.render.queue import QueueState
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.sweep import SweepState, live_parts, sweep_record, sweep_text
 from lakeshore.notebook.render.terminal import Terminal
-from lakeshore.notebook.render.text import RECORD_LINES, RECORD_ROWS, record_text, status_line
+from lakeshore.notebook.render.text import RECORD_LINES, RECORD_ROWS, place_text, record_text, status_line
 from lakeshore.notebook.render.values import (
     Shown,
     bundle_figure,
@@ -60,7 +61,6 @@ from lakeshore.planes.renaming import given_name
 from lakeshore.planes.workers import absence, is_gone
 from lakeshore.queues.notice import text_of_ending
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import timestamp
 from lakeshore.worker.reporting import checkpoints, positions
 
 POLL_SECONDS = 0.05
@@ -279,8 +279,6 @@ class JobFeed:
             self._saving_at = time.monotonic() + SAVING_SECONDS
             self._saving.read(self._facts)
         if self._facts.hardware is not None and self.panel.worker is not None:
-            from lakeshore.notebook.run.status import place_text  # only cells need it
-
             self.panel.place = place_text(self._facts.hardware, agent_url(self.plane))
         self.panel.saved = self._saving.text(row)
         if self.panel.saved:

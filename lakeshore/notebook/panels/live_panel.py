@@ -18,8 +18,9 @@ from typing import Any, Literal, NamedTuple
 
 from IPython.core.getipython import get_ipython
 
+from lakeshore.base import hooks
+from lakeshore.base.locks import Lock
 from lakeshore.errors import Detached, DispatchError, PlaneUnavailable, WaitTimeout
-from lakeshore.locks import Lock
 from lakeshore.notebook.panels.job_feeds import Feed, GroupFeed, JobFeed, queue_state
 from lakeshore.notebook.panels.reader import recover, thread_of
 from lakeshore.notebook.panels.surface import (
@@ -256,10 +257,8 @@ class Panel:
 
     def _load(self, id: str) -> None:
         """Load a job's variables in the clicking thread. The UI thread could do so while a cell runs."""
-        from lakeshore.notebook.variables import load_on_click  # imported lazily, since few panels need it
-
         self._report("loading\u2026")
-        self._report(*load_on_click(get_ipython(), self._feed.plane, id))
+        self._report(*hooks.load_on_click(get_ipython(), self._feed.plane, id))
 
     def _report(self, *lines: str) -> None:
         self._reports.append(list(lines))

@@ -18,6 +18,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
 from lakeshore import wire
+from lakeshore.base.locks import Lock
+from lakeshore.base.text import size
 from lakeshore.errors import (
     DispatchError,
     LakeshoreError,
@@ -26,7 +28,6 @@ from lakeshore.errors import (
     WaitTimeout,
     WireError,
 )
-from lakeshore.locks import Lock
 from lakeshore.notebook import job_refs
 from lakeshore.notebook.render.values import clip
 from lakeshore.operations.status import open_needs
@@ -35,7 +36,6 @@ from lakeshore.operations.why import Why
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.sqlite import Dispatch
-from lakeshore.text import size
 from lakeshore.wire.content import Opener, size_of
 
 LARGE_BYTES = 8 * 1024 * 1024

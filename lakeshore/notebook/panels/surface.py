@@ -20,11 +20,11 @@ from typing import Any, Protocol
 
 from IPython.core.getipython import get_ipython
 
-from lakeshore.locks import Lock
-from lakeshore.notebook.auto.requests import current_request, is_execution
+from lakeshore.base.locks import Lock
 from lakeshore.notebook.panels import busy_kernel
 from lakeshore.notebook.panels.plot_script import PlotScript
 from lakeshore.notebook.render.panel import BLANK, STYLE, hiding, report_html, stand_in_html
+from lakeshore.notebook.requests import current_request, is_execution
 from lakeshore.states import State
 from lakeshore.worker import output
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from html import escape
 from typing import Final
 
+from lakeshore.base.text import first_line, one_line, precise_duration, timestamp
 from lakeshore.notebook.render.fields import LEFT
 from lakeshore.notebook.render.panel import PANEL, STYLE, counts_html, notes_html, state_html
 from lakeshore.notebook.render.text import counts_text
@@ -14,7 +15,6 @@ from lakeshore.notebook.tables import Table
 from lakeshore.operations.recent import Listing, Submission
 from lakeshore.operations.scores import metrics_text, progress_text
 from lakeshore.states import State
-from lakeshore.text import first_line, one_line, precise_duration, timestamp
 
 CSS: Final = (
     ".lk-entry{display:grid;grid-template-columns:7.5em minmax(0,1fr) auto;gap:0 12px;align-items:baseline}"

@@ -13,6 +13,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from lakeshore.base import hooks
+from lakeshore.base.text import plural
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.panels.live_panel import CONFIRM_SECONDS
@@ -27,14 +29,12 @@ from lakeshore.notebook.panels.surface import (
 )
 from lakeshore.notebook.planes import impatient
 from lakeshore.notebook.recent.feed import Opened, RecentFeed
-from lakeshore.notebook.variables import load_on_click
 from lakeshore.operations import actions
 from lakeshore.operations.recent import Submission
 from lakeshore.operations.runs import ONLY_RUN, runs_of_cell
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import chosen_plane
 from lakeshore.planes.place import working_folder
-from lakeshore.text import plural
 
 BUSY_SECONDS, IDLE_SECONDS = 1.0, 3.0
 """Interval between polls while any listed job is unfinished, and otherwise."""
@@ -146,7 +146,7 @@ class Screen:
             self._later(partial(self._confirm, each, time.monotonic()))
         elif action == "load":
             self._report(key, "loading\u2026")
-            self._report(key, *load_on_click(self._shell, self._plane, key))
+            self._report(key, *hooks.load_on_click(self._shell, self._plane, key))
         elif (opened := self._feed.opened.get(key)) is not None and opened.button == action:
             self._later(partial(self._close_panel, key))
         else:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from html import escape
 from typing import Any
 
-from lakeshore.text import size
+from lakeshore.base.text import size
 
 MAX_IMAGE_BYTES = 1024 * 1024
 MAX_PIXELS = 25_000_000

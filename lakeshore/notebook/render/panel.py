@@ -12,6 +12,7 @@ from html import escape
 from itertools import groupby
 from typing import Final
 
+from lakeshore.base.text import one_line, zoned_timestamp
 from lakeshore.charts import style as chart_style
 from lakeshore.charts.plot import grouped, groups_html, has_curve
 from lakeshore.metrics.numbers import Metric
@@ -46,7 +47,6 @@ from lakeshore.notebook.render.text import (
 )
 from lakeshore.notebook.render.values import Shown, clip
 from lakeshore.states import State
-from lakeshore.text import one_line, zoned_timestamp
 
 PANEL: Final = "lakeshore-panel mathjax_ignore tex2jax_ignore"
 """The CSS classes of every panel. They stop the front end from treating a job's ``$`` as math."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from html import escape
 from typing import Any
 
+from lakeshore.base.text import precise_duration
 from lakeshore.notebook.render.fields import LEFT
 from lakeshore.notebook.render.panel import (
     PANEL,
@@ -20,7 +21,6 @@ from lakeshore.notebook.render.text import counts_text
 from lakeshore.notebook.render.values import clip
 from lakeshore.operations.summary import run_time
 from lakeshore.states import State
-from lakeshore.text import precise_duration
 
 LINES_SHOWN = 20
 

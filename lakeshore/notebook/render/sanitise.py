@@ -7,8 +7,8 @@ from collections.abc import Set
 
 import nh3
 
+from lakeshore.base.text import visible
 from lakeshore.notebook.render.images import RASTER, decode, dimensions_ok
-from lakeshore.text import visible
 
 MAX_HTML_BYTES = 64 * 1024
 """Maximum size of a display's HTML. The sanitised HTML may be twice as large."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from lakeshore.base.text import plural
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.metrics.usage import Usage
 from lakeshore.notebook.render.images import Figure
@@ -11,7 +12,6 @@ from lakeshore.notebook.render.terminal import Line
 from lakeshore.notebook.render.values import Shown
 from lakeshore.operations.summary import run_time
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import plural
 
 
 @dataclass(slots=True)

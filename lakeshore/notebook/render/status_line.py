@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from lakeshore.notebook.run.notes import Remark
+from lakeshore.notebook.notes import Remark
 from lakeshore.notebook.tables import NO_MATH
 from lakeshore.states import State
 

@@ -11,6 +11,7 @@ from html import escape
 from itertools import islice, zip_longest
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.text import one_line, precise_duration, size, timestamp
 from lakeshore.charts.lines import STYLES, Curve
 from lakeshore.charts.numbers import CELL_TEXT, cell_text, column_texts, number
 from lakeshore.charts.picture import key_html
@@ -29,7 +30,6 @@ from lakeshore.operations.ranking import Column, Ranking, sorted_rows
 from lakeshore.operations.saving import is_cell, may_have_snapshots
 from lakeshore.operations.sweep import SweepJob
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import one_line, precise_duration, size, timestamp
 from lakeshore.wire.envelope import short_text
 
 PAGE = STYLES

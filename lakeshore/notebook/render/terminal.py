@@ -13,7 +13,7 @@ from html import escape
 from itertools import groupby
 from typing import Any, Final
 
-from lakeshore.text import visible
+from lakeshore.base.text import visible
 
 MAX_COLUMNS = 400
 MAX_LINES = 200

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable
 
+from lakeshore import settings
+from lakeshore.base.text import plural, precise_duration, timestamp, visible
 from lakeshore.charts.numbers import number
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.terminal import PLAIN, Line, line_html, line_text
 from lakeshore.notebook.render.values import MAX_RESULT, Shown, clip
 from lakeshore.operations import scores
+from lakeshore.operations.stored import Hardware
+from lakeshore.planes.place import is_this_machine
+from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.states import State
-from lakeshore.text import plural, precise_duration, timestamp
 
 TEXT_BYTES = 5_800
 """Maximum size of the text form."""
@@ -192,3 +197,18 @@ def traceback_lines(state: PanelState, share: float) -> list[str]:
         return []
     lines = [clip(line, 300) for line in state.traceback[-budget:].rstrip().splitlines()]
     return lines[-TRACEBACK_LINES:]
+
+
+def place_text(hardware: Hardware, agent: str | None) -> str:
+    """Return where a job ran, as in "gpubox (NVIDIA A100)". `agent` is the address of a connected host."""
+    address = None if agent is None else SshAddress.read(agent)
+    if address is not None and not address.is_local and not hardware["is_node"]:
+        host = address.host  # the name by which the user knows it
+    elif is_this_machine(hardware["machine"]):
+        host = settings.kernel_host() or "this machine"
+    else:
+        host = hardware["host"]
+    names = []
+    for name, count in Counter(hardware["accelerators"]).items():
+        names.append(name if count == 1 else f"{count} x {name}")
+    return visible(f"{host} ({', '.join(names) or 'CPU'})")

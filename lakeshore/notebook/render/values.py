@@ -16,12 +16,12 @@ from numbers import Integral
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.base.text import one_line, size, visible
 from lakeshore.charts.numbers import number
 from lakeshore.errors import LakeshoreError
 from lakeshore.metrics.numbers import as_float, is_number
 from lakeshore.notebook.render.images import RASTER, Figure, as_bytes, raster, refused, shrunk, svg
 from lakeshore.notebook.render.sanitise import MAX_HTML_BYTES, sanitise
-from lakeshore.text import one_line, size, visible
 from lakeshore.wire.arguments import outline
 
 MAX_TEXT = 600

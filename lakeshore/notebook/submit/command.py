@@ -23,6 +23,8 @@ from typing import Any
 from IPython.core.error import UsageError
 
 from lakeshore import settings, wire
+from lakeshore.base import hooks
+from lakeshore.base.text import age, size, timestamp
 from lakeshore.cells.pickling.picklers import call_digest
 from lakeshore.errors import CaptureTooLarge
 from lakeshore.functions import transport
@@ -45,7 +47,6 @@ from lakeshore.queues.job import submission
 from lakeshore.queues.notice import NotifyWarning, common_name, submit_with_notice
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.shipping.shipment import Shipment
-from lakeshore.text import age, size, timestamp
 from lakeshore.wire.content import Split, size_of
 
 INTERRUPT_SECONDS = 0.2
@@ -73,7 +74,15 @@ class Call:
 
 
 def submit(
-    shell: Any, options: argparse.Namespace, header: str, body: str, *, plane: Plane, number: str, text: str
+    shell: Any,
+    options: argparse.Namespace,
+    header: str,
+    body: str,
+    *,
+    plane: Plane,
+    number: str,
+    text: str,
+    seeding: seeds.Seeding,
 ) -> None:
     """Submit the jobs of a cell. Nothing is stored if the cell cannot be submitted.
 
@@ -116,19 +125,17 @@ def submit(
             f"Instead of a function, this cell would submit: {plan.label}"
         )
     if plan.shape == "ipython":
-        from lakeshore.notebook.submit.ipython_cell import submit_cell  # it loads the whole engine of `run`
-
-        submit_cell(shell, plan, options, header, body, plane=plane, number=number)
+        hooks.submit_ipython_cell(shell, plan, options, header, body, plane=plane, number=number)
         return
     _register_source(plan, code)
     if plan.shape == "call":
         _warn_of_local_work(plan)
     states = {}
     if plan.code is not None:
-        states = seeds.states_for(shell, plan.code, repeats=options.cron is not None)
+        states = seeds.states_for(seeding, plan.code, repeats=options.cron is not None)
     with result_calls.lent(shell.user_ns, plan.results):
         shape, calls = _make_calls(shell, plan, options, code, flags, states)
-        more_hints = [seeds.hint(shell, states, body)]
+        more_hints = [seeds.hint(shell, seeding, states, body)]
         if plan.code is None:
             more_hints.append(hints.changed_copies(code.tree, shell.user_ns))
         plan = replace(plan, hints=(*plan.hints, *filter(None, more_hints)))

@@ -6,11 +6,11 @@ import contextlib
 from collections.abc import Collection
 
 from lakeshore import wire
+from lakeshore.base.text import age
 from lakeshore.errors import DispatchError, UnpackError
 from lakeshore.operations.find import rows_of
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
-from lakeshore.text import age
 
 COMPARED = 100
 """How many of a queue's newest queued and running jobs are compared."""

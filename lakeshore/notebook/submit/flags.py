@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import math
 
+from lakeshore.base.text import parse_size
 from lakeshore.notebook.arguments import (
     GPU_ADVICE,
     KEEP_HELP,
     Parser,
+    add_waiting,
     assignment,
     duration,
     duration_or_inf,
@@ -17,8 +19,6 @@ from lakeshore.notebook.arguments import (
     parsed_by,
     variable_name,
 )
-from lakeshore.notebook.run.flags import add_waiting
-from lakeshore.text import parse_size
 
 
 def add_submit(p: Parser) -> None:

@@ -8,11 +8,11 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from lakeshore.base.text import age, first_line
 from lakeshore.notebook import job_refs
 from lakeshore.notebook.submit import hints, planner
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.contract import Plane
-from lakeshore.text import age, first_line
 
 
 def follow(

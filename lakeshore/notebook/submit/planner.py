@@ -29,11 +29,11 @@ from lakeshore.analysis.modules import find_own, is_installed, names_installed_m
 from lakeshore.analysis.name_flow import free_names, required_names
 from lakeshore.analysis.scopes import DEFINITIONS, FUNCTIONS, has_star_import, loads, name_of_alias, yields
 from lakeshore.analysis.syntax import last_name
+from lakeshore.base.text import nearest, one_line, plural
 from lakeshore.notebook.submit.hints import assigned_names, may_change
 from lakeshore.notebook.submit.result_calls import with_results
 from lakeshore.notebook.submit.source import Source
 from lakeshore.notebook.submit.whole_compiler import compile_module
-from lakeshore.text import nearest, one_line, plural
 
 Shape = Literal["call", "def", "cell", "ipython"]
 COLLECT = "__lakeshore_call__"

@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 from types import CodeType
-from typing import Any
+from typing import Any, Protocol
 
 from lakeshore.analysis.bytecode import suspends
+from lakeshore.base.integrations import libraries
 from lakeshore.cells import generators
-from lakeshore.integrations import libraries
-from lakeshore.notebook.run.session import session_of
 
 
-def states_for(shell: Any, code: CodeType, *, repeats: bool) -> dict[str, Any]:
+class Seeding(Protocol):
+    """What the kernel has recorded about the seeds of its random generators."""
+
+    seeded: set[str]
+    """The generators for which a statement has called a seeding function."""
+
+    def is_seeded(self, name: str, /) -> bool:
+        """Return whether the state of a generator follows from a seed."""
+
+
+def states_for(seeding: Seeding, code: CodeType, *, repeats: bool) -> dict[str, Any]:
     """Return the states of the seeded random generators from which a whole cell's job continues.
 
     Scheduled jobs (`repeats`) get no states, since they would all draw the same numbers. A cell that yields
@@ -19,11 +28,10 @@ def states_for(shell: Any, code: CodeType, *, repeats: bool) -> dict[str, Any]:
     """
     if repeats or suspends(code):
         return {}
-    lineage = session_of(shell).lineage
-    return {name: state for name, state in generators.states().items() if lineage.is_seeded(name)}
+    return {name: state for name, state in generators.states().items() if seeding.is_seeded(name)}
 
 
-def hint(shell: Any, states: dict[str, Any], source: str) -> str | None:
+def hint(shell: Any, seeding: Seeding, states: dict[str, Any], source: str) -> str | None:
     """Return a hint about the random numbers of jobs that received these generator `states`.
 
     A cell that contains the word "seed" is assumed to set its own seed.
@@ -32,11 +40,10 @@ def hint(shell: Any, states: dict[str, Any], source: str) -> str | None:
     shell._lakeshore_random_states = states or earlier
     if "seed" in source.lower():
         return None
-    lineage = session_of(shell).lineage
     loaded = [name for name in generators.GENERATORS if libraries.loaded(name) is not None]
-    seeded = [name for name in loaded if lineage.is_seeded(name)]
+    seeded = [name for name in loaded if seeding.is_seeded(name)]
     # If no seeding call was seen, a library may have seeded the generator.
-    names = " and ".join(name for name in seeded if name in lineage.seeded or "random" in source)
+    names = " and ".join(name for name in seeded if name in seeding.seeded or "random" in source)
     if names and not states:
         return (
             f"the notebook's seed for {names} does not apply to the job. "

@@ -10,8 +10,8 @@ from dataclasses import replace
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.base.install import install_command
 from lakeshore.errors import NotSupported
-from lakeshore.install import install_command
 from lakeshore.planes.contract import (
     Claimed,
     ClaimSpec,

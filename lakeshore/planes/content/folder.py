@@ -23,12 +23,12 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-from lakeshore import posix
+from lakeshore.base import posix
+from lakeshore.base.text import size
 from lakeshore.errors import ContentError
 from lakeshore.planes.blobs import FULL, SCRATCH, FolderStore, file_bytes, free_bytes, sync
 from lakeshore.planes.content import cache
 from lakeshore.planes.content.seal import is_sealed, seal
-from lakeshore.text import size
 from lakeshore.wire.content import NAME, name_of, new_hash, size_of
 from lakeshore.wire.large import Source
 

@@ -8,8 +8,8 @@ from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Final
 
+from lakeshore.base.locks import Lock
 from lakeshore.errors import DispatchError
-from lakeshore.locks import Lock
 from lakeshore.planes.content.store import KEPT_PREFIX, ContentStore, Use
 from lakeshore.planes.deadline import call_within
 from lakeshore.planes.workers import traceable_id

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Final
 
-from lakeshore.text import size
+from lakeshore.base.text import size
 
 AFTER_SECONDS: Final = 1.0
 _REDRAW_SECONDS: Final = 0.2

@@ -23,7 +23,7 @@ from typing import Final
 from urllib.parse import quote, quote_plus, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.errors import DispatchError
 from lakeshore.planes.protocol import FORMER
 from lakeshore.settings import read_secret

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
 
+from lakeshore.base.retry import Backoff, retry_async
 from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable, store_closed
 from lakeshore.planes import protocol
 from lakeshore.planes.http.access import Address, Secret
@@ -26,7 +27,6 @@ from lakeshore.planes.http.connection import (
     run,
 )
 from lakeshore.planes.protocol import BODY_LIMIT, HEADER, MSGPACK, TRY_AGAIN, Route, field
-from lakeshore.retry import Backoff, retry_async
 
 T = TypeVar("T")
 

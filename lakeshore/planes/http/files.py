@@ -17,9 +17,10 @@ from pathlib import Path
 from typing import IO, Any, Final, cast
 from urllib.parse import urlencode, urlsplit
 
-from lakeshore import text
+from lakeshore.base import text
+from lakeshore.base.locks import Lock
+from lakeshore.base.retry import Backoff, retry
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
-from lakeshore.locks import Lock
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.http.client import HttpClient, RetryableError
@@ -36,7 +37,6 @@ from lakeshore.planes.protocol import (
     digest_header,
     read_digest,
 )
-from lakeshore.retry import Backoff, retry
 from lakeshore.shipping.git_trees.git import PackedTree, Repository, shipped
 
 JSON: Final = "application/json"

@@ -12,7 +12,7 @@ import threading
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from lakeshore.locks import Lock
+from lakeshore.base.locks import Lock
 from lakeshore.planes.contract import SIBLINGS
 
 

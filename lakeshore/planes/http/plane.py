@@ -11,7 +11,8 @@ from contextlib import aclosing
 from pathlib import Path, PurePath
 from typing import Any
 
-from lakeshore import posix, settings
+from lakeshore import settings
+from lakeshore.base import posix
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import (
     Claimed,

@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 import psycopg
 from psycopg import errors
 
+from lakeshore.base.text import age, duration
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.health import Finding, Measure, Verdict
 from lakeshore.planes.postgres import statements
@@ -26,7 +27,6 @@ from lakeshore.planes.postgres.schema import version_of
 from lakeshore.planes.store import content_health, engine
 from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.engine import Transaction
-from lakeshore.text import age, duration
 
 T = TypeVar("T")
 _MIB: Final = 1024**2

@@ -26,8 +26,8 @@ from psycopg import conninfo, errors
 from psycopg.pq import TransactionStatus
 from psycopg.types.numeric import Int8Dumper
 
+from lakeshore.base.locks import Lock
 from lakeshore.errors import DispatchError, PlaneUnavailable, store_closed
-from lakeshore.locks import Lock
 from lakeshore.planes.postgres import statements
 from lakeshore.planes.postgres.notifier import PostgresNotifier
 from lakeshore.planes.postgres.queue_heads import QueueHeads

@@ -15,12 +15,12 @@ from typing import TypeVar
 import psycopg
 from psycopg import errors
 
+from lakeshore.base.retry import JITTER
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.postgres import connection, schema
 from lakeshore.planes.postgres.connection import Connection, Database, PostgresAddress, unavailable
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import RECENT_SECONDS, WORKER_COLUMNS, Migration, Say, Standing, named
-from lakeshore.retry import JITTER
 
 T = TypeVar("T")
 PATIENCE = 600.0

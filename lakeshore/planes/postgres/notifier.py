@@ -23,10 +23,10 @@ from typing import Any
 
 import psycopg
 
-from lakeshore.locks import Lock
+from lakeshore.base.locks import Lock
+from lakeshore.base.retry import JITTER
 from lakeshore.planes.notifier import MemoryNotifier, MemorySubscription, Subscription, digest
 from lakeshore.planes.postgres import statements
-from lakeshore.retry import JITTER
 
 _READY_SECONDS = 2.0
 _POLL = (0.05, 0.15)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import psycopg
 from psycopg import errors
 
+from lakeshore.base.retry import JITTER
 from lakeshore.errors import CaptureError, DispatchError, PlaneUnavailable
 from lakeshore.planes.contract import Claimed, ClaimSpec, Ended, Submission, check_name
 from lakeshore.planes.hosted import HostedPlane
@@ -26,7 +27,6 @@ from lakeshore.planes.store import holders
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.jobs import INLINE_BYTES, Store, Vanished, _EndingStep
 from lakeshore.planes.store.sentinels import BATCHED
-from lakeshore.retry import JITTER
 from lakeshore.wire.envelope import content_in
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from lakeshore.locks import Lock
+from lakeshore.base.locks import Lock
 
 SLOW = 0.002
 """Full scans are slow if each of the last `_SCANS` took this many seconds more than a round trip."""

@@ -7,8 +7,8 @@ time: an advisory lock serializes them, and each change is one transaction.
 
 from __future__ import annotations
 
+from lakeshore.base.install import install_command
 from lakeshore.errors import PlaneUnavailable
-from lakeshore.install import install_command
 from lakeshore.planes.postgres import statements
 from lakeshore.planes.postgres.connection import Connection, PostgresAddress
 from lakeshore.planes.store import engine

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 import psycopg
 from psycopg.pq import TransactionStatus
 
+from lakeshore.base.retry import Backoff
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.planes.postgres import connection, schema, statements
 from lakeshore.planes.postgres.connection import Database, Session, named_rows, unavailable
@@ -21,7 +22,6 @@ from lakeshore.planes.postgres.plane import PostgresDispatch
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import RESERVED
 from lakeshore.planes.store.transfer import ClosedNote, Counters, Endpoint, Row, Selection, Table
-from lakeshore.retry import Backoff
 from lakeshore.wire.content import name_of, size_of
 from lakeshore.wire.large import Source
 

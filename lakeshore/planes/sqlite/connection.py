@@ -12,8 +12,8 @@ from typing import Any
 import apsw
 
 from lakeshore import settings
+from lakeshore.base.locks import Lock
 from lakeshore.errors import DispatchError, PlaneUnavailable, store_closed
-from lakeshore.locks import Lock
 from lakeshore.planes.sqlite.reserve import Reserve
 from lakeshore.planes.store.engine import Row, Transaction, row_maker
 

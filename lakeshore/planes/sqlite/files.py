@@ -16,9 +16,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from lakeshore import posix, settings
+from lakeshore import settings
+from lakeshore.base import posix
+from lakeshore.base.locks import Lock
 from lakeshore.errors import PlaneUnavailable
-from lakeshore.locks import Lock
 
 _NETWORK = frozenset(
     {"acfs", "afpfs", "afs", "beegfs", "ceph", "cifs", "coda", "cvfs", "dvs", "gfs", "gfs2", "glusterfs"}

@@ -24,7 +24,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from lakeshore.locks import Lock
+from lakeshore.base.locks import Lock
 from lakeshore.planes import notifier
 from lakeshore.planes.sqlite.files import make_private
 

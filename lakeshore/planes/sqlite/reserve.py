@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.planes.blobs import free_bytes
 from lakeshore.planes.sqlite.files import make_private
 

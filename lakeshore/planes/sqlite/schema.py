@@ -14,8 +14,8 @@ from typing import Any
 
 import apsw
 
+from lakeshore.base.install import install_command
 from lakeshore.errors import PlaneUnavailable
-from lakeshore.install import install_command
 from lakeshore.planes.sqlite.connection import unavailable
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import CLOSED, Migration, Version, closed_error

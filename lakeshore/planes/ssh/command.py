@@ -21,13 +21,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Any, Final
 
-from lakeshore import posix, settings
+from lakeshore import settings
+from lakeshore.base import posix
+from lakeshore.base.text import visible
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.place import short_id
 from lakeshore.planes.ssh import prompts
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.planes.ssh.shared_login import BRIEF, LASTING, SharedLogin, call_hub, wait_until
-from lakeshore.text import visible
 
 _OPTIONS: Final = {
     "ClearAllForwardings": "yes",  # do not occupy the ports of the user's own sessions

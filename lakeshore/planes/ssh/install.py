@@ -16,8 +16,9 @@ from typing import Final
 
 from packaging.utils import canonicalize_name
 
+from lakeshore.base.install import NAME, install_command
+from lakeshore.base.text import plural
 from lakeshore.errors import NotSupported
-from lakeshore.install import NAME, install_command
 from lakeshore.planes.ssh import tools, variants
 from lakeshore.planes.ssh.command import SshFailed
 from lakeshore.planes.ssh.host import Host
@@ -33,7 +34,6 @@ from lakeshore.planes.ssh.packages import (
 )
 from lakeshore.planes.ssh.setup import Setup
 from lakeshore.planes.ssh.tools import UV, Report, UvFailed
-from lakeshore.text import plural
 
 _OFFLINE: Final = re.compile(r"Failed to fetch|error sending request|Network connectivity is disabled")
 _PROGRESS: Final = re.compile(r"(Downloading|Installed|\s*Building) ")

@@ -13,8 +13,8 @@ import time
 from pathlib import Path
 from typing import Final
 
-from lakeshore import posix
-from lakeshore.locks import Lock
+from lakeshore.base import posix
+from lakeshore.base.locks import Lock
 from lakeshore.planes.http.connection import ConnectionFailure
 from lakeshore.planes.ssh import prompts
 from lakeshore.planes.ssh.command import Session, Ssh, SshFailed

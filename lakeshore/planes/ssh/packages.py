@@ -23,13 +23,13 @@ from blake3 import blake3
 from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name
 
+from lakeshore.base.file_version import FileVersion
+from lakeshore.base.install import NAME, install_command
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.text import size
 from lakeshore.errors import NotSupported
-from lakeshore.file_version import FileVersion
-from lakeshore.install import NAME, install_command
-from lakeshore.integrations.features import Feature
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.hidden import HiddenFiles, how_to_send
-from lakeshore.text import size
 
 Files = dict[str, Path | bytes]
 """Files to send, by their paths in the archive."""

@@ -14,9 +14,9 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from lakeshore.base.locks import Lock
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.inventory import Inventory, current_inventory
-from lakeshore.locks import Lock
 from lakeshore.planes.hosted import Destination, WorkerNote
 from lakeshore.planes.http import HttpDispatch
 from lakeshore.planes.http.access import Address, Secret

@@ -19,7 +19,8 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import Final
 
-from lakeshore import posix, settings
+from lakeshore import settings
+from lakeshore.base import posix
 
 _HELPER: Final = """\
 import os, socket, sys

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, Protocol
 
 from packaging.version import InvalidVersion, Version
 
-from lakeshore.integrations.features import Feature
+from lakeshore.base.integrations.features import Feature
 from lakeshore.planes.ssh.host import Host
 
 UNAVAILABLE: Final = re.compile(r"No solution found|Failed to (download and )?build|Distribution `")

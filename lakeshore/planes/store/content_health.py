@@ -11,15 +11,15 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
+from lakeshore.base.retry import JITTER
+from lakeshore.base.text import plural, size
 from lakeshore.errors import ContentError, DispatchError
 from lakeshore.planes.content.folder import shown
 from lakeshore.planes.health import Finding
 from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.content import StoredContent
 from lakeshore.planes.store.engine import Row
-from lakeshore.retry import JITTER
 from lakeshore.states import State
-from lakeshore.text import plural, size
 from lakeshore.wire.content import size_of
 
 Query = Callable[[str, dict[str, Any]], list[Row]]

@@ -15,6 +15,7 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, Self
 
+from lakeshore.base.text import encodable
 from lakeshore.errors import (
     ClaimLost,
     DispatchError,
@@ -52,7 +53,6 @@ from lakeshore.planes.store.sentinels import BATCHED, WAITING
 from lakeshore.planes.store.space import SpaceStore
 from lakeshore.planes.workers import DescribedWorker, is_automatic, share_of
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import encodable
 from lakeshore.version import __version__
 from lakeshore.wire.envelope import content_in
 

@@ -19,6 +19,15 @@ import jinja2
 from starlette.requests import Request
 from starlette.responses import Response
 
+from lakeshore.base.text import (
+    first_line,
+    iso_timestamp,
+    one_line,
+    precise_duration,
+    size,
+    timestamp,
+    visible,
+)
 from lakeshore.charts.controls import script
 from lakeshore.charts.numbers import cell_text
 from lakeshore.charts.style import STYLE
@@ -36,15 +45,6 @@ from lakeshore.server.page.views import ARRANGED, SEARCHED, comparison, job, job
 from lakeshore.server.space import SpaceRoutes
 from lakeshore.server.tokens import EVERYWHERE
 from lakeshore.states import State
-from lakeshore.text import (
-    first_line,
-    iso_timestamp,
-    one_line,
-    precise_duration,
-    size,
-    timestamp,
-    visible,
-)
 from lakeshore.version import __version__
 from lakeshore.wire.envelope import short_text
 

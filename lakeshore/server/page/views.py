@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from lakeshore import wire
+from lakeshore.base.text import parse_argument, parse_moment, plural
 from lakeshore.charts.columns import argument_columns
 from lakeshore.charts.picture import key_html
 from lakeshore.charts.plot import metrics_html, plot_html
@@ -38,7 +39,6 @@ from lakeshore.planes.workers import is_gone
 from lakeshore.server.http import Refusal, existing
 from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.states import TERMINAL, State
-from lakeshore.text import parse_argument, parse_moment, plural
 
 RECENT: Final = 15
 PAGE: Final = 50

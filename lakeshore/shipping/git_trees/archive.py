@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, Final, cast
 
+from lakeshore.base.posix import NO_FOLLOW
 from lakeshore.errors import TransportError
-from lakeshore.posix import NO_FOLLOW
 
 BLOCK: Final = 512
 _NAME_BYTES: Final = 100

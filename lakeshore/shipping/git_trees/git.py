@@ -19,12 +19,12 @@ from typing import IO, Any, Final, NamedTuple
 from urllib.parse import urlsplit, urlunsplit
 
 from lakeshore.analysis.modules import PACKAGE_FOLDERS
+from lakeshore.base.file_version import FileVersion
+from lakeshore.base.text import some
 from lakeshore.errors import TransportError
-from lakeshore.file_version import FileVersion
 from lakeshore.shipping.credentials import is_credential
 from lakeshore.shipping.git_trees.archive import BOUNDS, Entry, Names, pack
 from lakeshore.shipping.hidden import CLUTTER, INCLUDE_FILE, HiddenFiles, how_to_send
-from lakeshore.text import some
 
 TREE_BYTES: Final = 256 * 1024 * 1024
 """The maximum total size of the files in a work tree."""

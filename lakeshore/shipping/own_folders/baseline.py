@@ -15,12 +15,12 @@ from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
 from lakeshore import settings
-from lakeshore.file_version import FileVersion, PortableVersion
+from lakeshore.base.file_version import FileVersion, PortableVersion
+from lakeshore.base.text import some
 from lakeshore.shipping.credentials import is_credential, may_be_credential
 from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.own_folders.layout import Area, Placed, discard, read_data, write_data
 from lakeshore.shipping.returned import LINK_PREFIX
-from lakeshore.text import some
 from lakeshore.tracking.places import ENVIRONMENTS, is_shared
 from lakeshore.tracking.stamps import identity_of, open_files
 

@@ -25,7 +25,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
-from lakeshore import posix, settings
+from lakeshore import settings
+from lakeshore.base import posix
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.cluster_sharing import STATE

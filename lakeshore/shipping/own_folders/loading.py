@@ -8,7 +8,8 @@ import os
 from collections.abc import Collection
 from pathlib import Path
 
-from lakeshore.file_version import FileVersion
+from lakeshore.base.file_version import FileVersion
+from lakeshore.base.text import some
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.host_files import OwnFiles
@@ -19,7 +20,6 @@ from lakeshore.shipping.own_folders.publishing import is_vacant, publish
 from lakeshore.shipping.own_folders.tree import Tree, conflict_note
 from lakeshore.shipping.returned import ABSENT, noting_problem, state_of
 from lakeshore.states import TERMINAL
-from lakeshore.text import some
 from lakeshore.tracking.stamps import identity_of, open_files
 
 

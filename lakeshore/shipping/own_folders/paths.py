@@ -7,8 +7,8 @@ import re
 from contextvars import ContextVar
 from typing import Final, NamedTuple
 
-from lakeshore.integrations.features import Feature
-from lakeshore.integrations.imports import Patch
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.integrations.imports import Patch
 from lakeshore.shipping.moved_paths import pattern_of
 from lakeshore.tracking.accesses import OWN_TREE
 

@@ -13,8 +13,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NotRequired, TypedDict
 
+from lakeshore.base.integrations.imports import patched
+from lakeshore.base.text import some
 from lakeshore.errors import TransportError
-from lakeshore.integrations.imports import patched
 from lakeshore.operations.members import Members
 from lakeshore.operations.stored import WorkspaceReport
 from lakeshore.shipping.own_folders import baseline
@@ -26,7 +27,6 @@ from lakeshore.shipping.own_folders.sharing import Sharing
 from lakeshore.shipping.own_folders.tree import Tree
 from lakeshore.shipping.own_folders.writes import Writes
 from lakeshore.shipping.returned import names_by_reason, state_of
-from lakeshore.text import some
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
 from lakeshore.tracking.stamps import ABSENCES, FileUse, stamp_of

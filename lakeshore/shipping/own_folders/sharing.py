@@ -9,7 +9,7 @@ import shutil
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore.locks import RLock
+from lakeshore.base.locks import RLock
 from lakeshore.shipping.kernel_guard import is_placeholder
 from lakeshore.shipping.own_folders import intentions
 from lakeshore.shipping.own_folders.appends import RESULTS

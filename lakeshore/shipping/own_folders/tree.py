@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from lakeshore.file_version import FileVersion, PortableVersion
+from lakeshore.base.file_version import FileVersion, PortableVersion
+from lakeshore.base.text import some
 from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.own_folders.appends import Appends, Use
 from lakeshore.shipping.own_folders.baseline import Baseline, Entry, is_private, is_users_name
@@ -18,7 +19,6 @@ from lakeshore.shipping.own_folders.layout import Change, JobFolder, discard
 from lakeshore.shipping.own_folders.paths import OwnMove
 from lakeshore.shipping.placed_files import adopt_written
 from lakeshore.shipping.returned import ABSENT, state_of
-from lakeshore.text import some
 from lakeshore.tracking.stamps import identity_of
 
 _UNKEPT: Final = (

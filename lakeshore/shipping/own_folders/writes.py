@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore.locks import RLock
+from lakeshore.base.locks import RLock
 from lakeshore.shipping.kernel_guard import is_placeholder
 from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.own_folders.appends import RESULTS, Use

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from lakeshore.locks import Lock
+from lakeshore.base.locks import Lock
 from lakeshore.metrics.memory import MemoryKills
 from lakeshore.planes.contract import Claimed
 from lakeshore.worker.children import pipe

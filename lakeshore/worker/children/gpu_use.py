@@ -8,9 +8,9 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lakeshore.integrations.features import Feature
-from lakeshore.patching import tolerating
-from lakeshore.text import first_line
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.patching import tolerating
+from lakeshore.base.text import first_line
 
 _DEVICE_FILES: Final = ("/dev/nvidia", "/dev/kfd", "/dev/dri/", "/dev/dxg", "/dev/accel", "/dev/vfio/")
 """The files through which Linux processes reach NVIDIA, AMD and Intel GPUs, those of WSL, and TPUs."""

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore import settings
+from lakeshore.base.locks import Lock
 from lakeshore.errors import DispatchError, NotSupported, WaitTimeout
-from lakeshore.locks import Lock
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.holders import NOTICED_SECONDS, Holder

@@ -59,9 +59,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from lakeshore import posix, settings, wire
+from lakeshore import settings, wire
+from lakeshore.base import posix
+from lakeshore.base.locks import Lock
 from lakeshore.errors import ClaimLost, DispatchError
-from lakeshore.locks import Lock
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.wire import Envelope
 from lakeshore.worker.children import crashes, pipe

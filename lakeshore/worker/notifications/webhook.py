@@ -18,9 +18,9 @@ from urllib.parse import unquote
 
 import httpx
 
+from lakeshore.base.text import one_line
 from lakeshore.planes.http.access import ConfigError, certificates, proxy_of, refused_proxy
 from lakeshore.planes.http.client import retry_after
-from lakeshore.text import one_line
 from lakeshore.version import __version__
 from lakeshore.worker.outcome import Declined
 

@@ -16,11 +16,11 @@ from collections.abc import Mapping
 from types import ModuleType
 from typing import Any, Final
 
-from lakeshore.gpus import Assignment, has_opened_gpu
-from lakeshore.gpus.assignment import SELECTORS, VARIABLES
-from lakeshore.gpus.commands import with_values
-from lakeshore.patching import Patches
-from lakeshore.text import plural
+from lakeshore.base.gpus import Assignment, has_opened_gpu
+from lakeshore.base.gpus.assignment import SELECTORS, VARIABLES
+from lakeshore.base.gpus.commands import with_values
+from lakeshore.base.patching import Patches
+from lakeshore.base.text import plural
 from lakeshore.worker.patches.wrappers import Function, around
 
 SHELL_MODULES: Final = ("IPython.core.interactiveshell", "ipykernel.zmqshell")
@@ -35,7 +35,7 @@ _set: Final = type(os.environ).__setitem__
 _delete: Final = type(os.environ).__delitem__
 
 
-class _Guard:
+class _GpuGuard:
     """Translates the choices of this process's jobs.
 
     Attributes
@@ -132,7 +132,7 @@ class _Guard:
                 sys.stderr.write(f"lakeshore: {text}\n")
 
 
-_guard: _Guard | None = None
+_guard: _GpuGuard | None = None
 
 
 def as_requested() -> dict[str, str]:
@@ -147,7 +147,7 @@ def patch(patches: Patches) -> None:
     global _guard
     assignment = Assignment.of()
     if _guard is None and assignment is not None:
-        _guard = _Guard(assignment)
+        _guard = _GpuGuard(assignment)
     if _guard is None:
         return
     environ = type(os.environ)  # also the class of `os.environb`
@@ -187,14 +187,14 @@ def _is_guarded(name: object) -> bool:
     return isinstance(name, (str, bytes)) and os.fsdecode(name) in VARIABLES
 
 
-def _set_item(guard: _Guard, original: Function, self: Any, name: Any, value: Any) -> None:
+def _set_item(guard: _GpuGuard, original: Function, self: Any, name: Any, value: Any) -> None:
     if _is_guarded(name) and isinstance(value, (str, bytes)):
         guard.set(os.fsdecode(name), os.fsdecode(value))
     else:
         original(self, name, value)
 
 
-def _delete_item(guard: _Guard, original: Function, self: Any, name: Any) -> None:
+def _delete_item(guard: _GpuGuard, original: Function, self: Any, name: Any) -> None:
     if _is_guarded(name):
         guard.set(os.fsdecode(name), None)
     else:
@@ -207,7 +207,7 @@ def _clear(original: Function, self: Any) -> None:
         del self[name]
 
 
-def _putting(guard: _Guard, original: Function) -> Function:
+def _putting(guard: _GpuGuard, original: Function) -> Function:
     @functools.wraps(original)
     def putenv(name: Any, value: Any) -> None:
         is_of_environ = sys._getframe(1).f_code is _set.__code__  # its value is already translated
@@ -220,7 +220,7 @@ def _putting(guard: _Guard, original: Function) -> Function:
     return putenv
 
 
-def _start(guard: _Guard, original: Function, self: Any, args: Any, *more: Any, **options: Any) -> None:
+def _start(guard: _GpuGuard, original: Function, self: Any, args: Any, *more: Any, **options: Any) -> None:
     if options.get("env") is not None:
         options["env"] = guard.environment(options["env"])
     if options.get("shell") and isinstance(args, str):

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from lakeshore.integrations.base import Needs
-from lakeshore.integrations.features import Feature
-from lakeshore.integrations.imports import Patch, Source, Watch
-from lakeshore.locks import RLock
-from lakeshore.patching import Patches, tolerating
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.integrations.imports import Patch, Source, Watch
+from lakeshore.base.locks import RLock
+from lakeshore.base.patching import Patches, tolerating
 from lakeshore.worker import display, os_process
 from lakeshore.worker.patches import gpus, ipython, ipywidgets, multiprocessing, processes, prompts, streams
 from lakeshore.worker.sigterm_effects import watch

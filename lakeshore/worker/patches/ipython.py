@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from types import ModuleType
 from typing import Any, Final
 
-from lakeshore.patching import Patches, keep_pickle_name
+from lakeshore.base.patching import Patches, keep_pickle_name
 from lakeshore.worker import display, output
 
 DISPLAY_MODULE: Final = "IPython.display"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import ModuleType
 from typing import Any
 
-from lakeshore.patching import Patches
+from lakeshore.base.patching import Patches
 from lakeshore.worker import output
 from lakeshore.worker.patches.ipython import Area, areas, wrap_clear
 from lakeshore.worker.patches.wrappers import Function, around

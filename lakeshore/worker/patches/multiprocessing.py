@@ -6,7 +6,7 @@ import pkgutil
 from types import FunctionType, ModuleType
 from typing import Any
 
-from lakeshore.patching import Patches
+from lakeshore.base.patching import Patches
 
 
 def patch(patches: Patches, module: ModuleType) -> None:

@@ -7,7 +7,7 @@ import signal
 from types import FrameType
 from typing import Any
 
-from lakeshore.patching import Patches
+from lakeshore.base.patching import Patches
 from lakeshore.worker.patches.wrappers import Function, around
 from lakeshore.worker.sigterm_effects import watch
 

@@ -9,8 +9,8 @@ import pkgutil
 from collections.abc import Callable
 from typing import Any, Final
 
+from lakeshore.base.patching import Patches
 from lakeshore.errors import InputRefused
-from lakeshore.patching import Patches
 from lakeshore.worker import output
 
 _KERNEL_INPUTS: Final = (

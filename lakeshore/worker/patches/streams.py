@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from typing import Any, Self, TextIO
 
-from lakeshore.patching import Patches, keep_pickle_name
+from lakeshore.base.patching import Patches, keep_pickle_name
 from lakeshore.worker import output
 
 

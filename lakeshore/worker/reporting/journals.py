@@ -20,8 +20,8 @@ from itertools import chain, islice, zip_longest
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from lakeshore import wire
+from lakeshore.base.locks import Lock
 from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable
-from lakeshore.locks import Lock
 from lakeshore.metrics.numbers import Progress
 from lakeshore.operations.rewinds import rewind_item
 from lakeshore.planes.base import capabilities

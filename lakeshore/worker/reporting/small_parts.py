@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.text import size
 from lakeshore.functions.pickler import ByteCounter, size_of
-from lakeshore.text import size
 
 _MOST_ITEMS: Final = 1000
 """A container with more items is kept or left out as a whole."""

@@ -13,10 +13,10 @@ import pytest
 
 from lakeshore.analysis.object_graph import reachable
 from lakeshore.analysis.search import Search
+from lakeshore.cell_jobs.reuse.reach import Reach
+from lakeshore.cell_jobs.reuse.survey import Text, survey
 from lakeshore.cells.reachable import parts_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode
-from lakeshore.reuse.reach import Reach
-from lakeshore.reuse.survey import Text, survey
 from lakeshore.shipping.moved_paths import Move, relocate
 from lakeshore.shipping.moved_values import MovedValues
 

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from on_terminal import on_terminal
 
 from lakeshore import Dispatch, SyncQueue, result_of, thunk, wire
+from lakeshore.base.text import visible
 from lakeshore.cli import app
 from lakeshore.cli.output import last_lines, log_text, to_json
-from lakeshore.text import visible
 
 EVIL = "\x1b]52;c;ZXZpbA==\x07\x1b]0;owned\x1b\\ \x1b[2J\x1b[1;1H \x9b2J \u202e \x08 \x00 end"
 RED = "\x1b[1;31mred\x1b[0m"

@@ -5,10 +5,10 @@ import types
 
 import pytest
 
+from lakeshore.cell_jobs.client.command import Run
 from lakeshore.errors import PickleRefused
-from lakeshore.notebook import completion
-from lakeshore.notebook.run.command import Run
-from lakeshore.notebook.run.status import place_text
+from lakeshore.magics import completion
+from lakeshore.notebook.render.text import place_text
 from lakeshore.planes.place import machine_id
 
 

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 from IPython.core.error import UsageError
 
-from lakeshore.notebook import arguments, commands
+from lakeshore.magics import commands
+from lakeshore.notebook import arguments
 from lakeshore.notebook.words import split
 
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from lakeshore import Dispatch, wire
+from lakeshore.cell_jobs.client.command import Run
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.inventory import current_inventory
-from lakeshore.notebook.run.command import Run
 from lakeshore.planes.default import default_plane
 from lakeshore.planes.http.access import keep_token, token_file
 from lakeshore.server import Options, create_app

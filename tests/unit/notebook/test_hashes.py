@@ -6,8 +6,8 @@ import sys
 import pytest
 from IPython.core.error import UsageError
 
-from lakeshore.notebook.run import hashes
-from lakeshore.notebook.run.session import session_of
+from lakeshore.cell_jobs.client import hashes
+from lakeshore.cell_jobs.client.session import session_of
 
 SET_UP = """
 words = "the cat sat on a mat".split()

@@ -7,8 +7,8 @@ from unit.planes_http.real_server import PROTOCOL_HEADERS, RealServer
 from waiting import wait_until
 
 from lakeshore import HttpDispatch, WaitTimeout
-from lakeshore.notebook.run.job_reader import job_reader
-from lakeshore.notebook.run.listings import Listings
+from lakeshore.cell_jobs.client.job_reader import job_reader
+from lakeshore.cell_jobs.client.listings import Listings
 
 JOURNALS = ("a.log", "a.progress", "a.variables", "a")
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from lakeshore.notebook.run.session import session_of
+from lakeshore.cell_jobs.client.session import session_of
 
 pytestmark = pytest.mark.slow
 

@@ -42,7 +42,7 @@ def test_the_magics_say_so_in_one_line(
     nb: Notebook, away: HttpDispatch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(planes.impatient, "__defaults__", (0.1,))
-    monkeypatch.setattr("lakeshore.notebook.magics.TAB_SECONDS", 0.1)
+    monkeypatch.setattr("lakeshore.magics.extension.TAB_SECONDS", 0.1)
     monkeypatch.setattr("lakeshore.planes.http.connection.RESPONSE_SECONDS", 0.1)
     set_default_plane(away)
     for line in ("status", "ls gpu"):

@@ -14,6 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from lakeshore.base.text import precise_duration
 from lakeshore.charts.numbers import column_texts
 from lakeshore.charts.picture import sparkline
 from lakeshore.metrics.numbers import MAX_POINTS, Metric, Progress
@@ -28,7 +29,6 @@ from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.terminal import Terminal
 from lakeshore.notebook.render.values import show
 from lakeshore.states import State
-from lakeshore.text import precise_duration
 
 NOW = 1000.0
 ID = "01KPZ4T9Q0V7M2D8R5XW3YHBNC"

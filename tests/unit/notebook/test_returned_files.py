@@ -10,12 +10,12 @@ from unit.planes_http.real_server import RealServer
 
 from lakeshore import DispatchError, HttpDispatch, PlaneUnavailable
 from lakeshore.agent.job_files import job_file_routes
+from lakeshore.cell_jobs.fetch import bring_back
+from lakeshore.cell_jobs.returned import download, mentions
+from lakeshore.cell_jobs.reuse.sent_files import HostFiles
 from lakeshore.cells.stored import Stored
-from lakeshore.notebook.fetch import bring_back
-from lakeshore.notebook.returned import download, mentions
 from lakeshore.planes.host_files import BATCH_BYTES, AgentFiles, Range
 from lakeshore.planes.http import client
-from lakeshore.reuse.sent_files import HostFiles
 from lakeshore.shipping.manifest import content_name
 from lakeshore.shipping.returned import read_pending
 from lakeshore.shipping.written_files import changed_since

@@ -1,7 +1,7 @@
 """The copy of a cell's outputs that a reopened page gets."""
 
-from lakeshore.notebook.run import transcript
-from lakeshore.notebook.run.transcript import Transcript
+from lakeshore.cell_jobs.client import transcript
+from lakeshore.cell_jobs.client.transcript import Transcript
 
 
 def shown(record):

@@ -9,7 +9,8 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from lakeshore import SyncQueue, text, thunk
+from lakeshore import SyncQueue, thunk
+from lakeshore.base import text
 from lakeshore.operations import summary
 from lakeshore.states import State
 

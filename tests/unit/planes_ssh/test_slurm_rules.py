@@ -6,7 +6,7 @@ import lakeshore
 from lakeshore import Dispatch, PlaneUnavailable, SyncQueue, thunk, wire
 from lakeshore.agent.slurm.commands import own_allocation, seconds_in
 from lakeshore.agent.slurm.node import Margins
-from lakeshore.notebook import commands
+from lakeshore.magics import commands
 from lakeshore.planes.default import set_default_plane
 from lakeshore.planes.ssh.protocol import SlurmOptions
 

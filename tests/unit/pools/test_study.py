@@ -93,7 +93,7 @@ def test_a_changed_global_runs_the_task_again(q: SyncQueue, value: str) -> None:
 def test_the_identity_is_the_same_in_each_process() -> None:
     values = ", ".join(GLOBALS).replace("@", "1")
     script = f"""{IMPORTS}
-from lakeshore.reuse.study_identity import TaskIdentity
+from lakeshore.cell_jobs.reuse.study_identity import TaskIdentity
 for VALUE in [{values}]:
     print(TaskIdentity(lambda: VALUE, {{}}).digest)
 """
@@ -158,7 +158,8 @@ def test_the_source_of_an_editable_package_counts(tmp_path: Path) -> None:
     (tmp_path / "scores").mkdir()
     (tmp_path / "scores" / "__init__.py").write_text("def f():\n    from . import inner\n    return inner.N")
     script = (
-        "import scores, lakeshore.reuse.study_identity as it; print(it.TaskIdentity(scores.f, {}).digest)"
+        "import scores, lakeshore.cell_jobs.reuse.study_identity as it; "
+        "print(it.TaskIdentity(scores.f, {}).digest)"
     )
     digests = []
     for value in (1, 2, 1):

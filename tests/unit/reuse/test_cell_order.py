@@ -4,8 +4,8 @@ import ast
 
 import pytest
 
-from lakeshore.reuse.history.order import notebook_above
-from lakeshore.reuse.history.records import Executed, Execution
+from lakeshore.cell_jobs.reuse.history.order import notebook_above
+from lakeshore.cell_jobs.reuse.history.records import Executed, Execution
 
 
 def notebook_of(cells, saved=""):

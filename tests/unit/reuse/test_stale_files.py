@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from lakeshore import wire
-from lakeshore.reuse.stale_files import Differences, Files, LocalFiles, stale_files
+from lakeshore.cell_jobs.reuse.stale_files import Differences, Files, LocalFiles, stale_files
 from lakeshore.tracking.accesses import watching
 from lakeshore.tracking.patches import reporting_looks
 from lakeshore.tracking.reads import TOO_MANY, Reads

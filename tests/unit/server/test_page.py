@@ -10,7 +10,7 @@ import pytest
 from unit.server.conftest import Served
 
 from lakeshore import SyncQueue, run_worker, thunk
-from lakeshore.text import iso_timestamp
+from lakeshore.base.text import iso_timestamp
 
 EVIL = "<script>x</script>\u202e"
 

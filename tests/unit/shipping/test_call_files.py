@@ -95,7 +95,7 @@ def test_a_local_store_gets_no_files(q):
 
 
 def test_a_large_file_is_read_again_only_after_an_edit(tmp_path, monkeypatch):
-    monkeypatch.setattr("lakeshore.file_version._SETTLED_NS", 0)
+    monkeypatch.setattr("lakeshore.base.file_version._SETTLED_NS", 0)
     path = tmp_path / "large.bin"
     path.write_bytes(b"a" * 300_000)
     os.utime(path, (1e9, 1e9))

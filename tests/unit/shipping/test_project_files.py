@@ -136,7 +136,7 @@ def test_a_large_copy_is_not_written_again_unless_a_job_has_changed_it(folder, j
 
 
 def test_nothing_is_lost_in_the_users_directory(folder, job, host, monkeypatch):
-    monkeypatch.setattr("lakeshore.file_version._SETTLED_NS", 0)
+    monkeypatch.setattr("lakeshore.base.file_version._SETTLED_NS", 0)
     write(host, {"log.txt": "0", "own.txt": "theirs"})
     write(folder, {"log.txt": "0", "own.txt": "mine"})
     for n in (1, 2):

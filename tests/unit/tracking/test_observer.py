@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from lakeshore.reuse.stale_files import Differences, LocalFiles, stale_files
+from lakeshore.cell_jobs.reuse.stale_files import Differences, LocalFiles, stale_files
 from lakeshore.tracking import compared_folders, network, watched_folders
 from lakeshore.tracking.observer import observing
 from lakeshore.tracking.patches import reporting_looks

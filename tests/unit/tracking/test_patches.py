@@ -13,7 +13,7 @@ from IPython.core.interactiveshell import InteractiveShell
 
 import lakeshore.joblib  # noqa: F401 - it registers the backend
 from lakeshore import Dispatch, SyncQueue
-from lakeshore.reuse.lineage import Lineage
+from lakeshore.cell_jobs.reuse.lineage import Lineage
 from lakeshore.tracking.accesses import watching
 from lakeshore.tracking.patches import reporting_looks
 

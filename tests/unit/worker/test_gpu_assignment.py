@@ -6,10 +6,10 @@ import subprocess
 
 import pytest
 
+from lakeshore.base.gpus import Assignment, with_assignment
+from lakeshore.base.gpus.assignment import VARIABLES
+from lakeshore.base.patching import Patches
 from lakeshore.cells.settings import environment
-from lakeshore.gpus import Assignment, with_assignment
-from lakeshore.gpus.assignment import VARIABLES
-from lakeshore.patching import Patches
 from lakeshore.worker.os_process import ProcessState
 from lakeshore.worker.patches import gpus
 

@@ -13,7 +13,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
-from lakeshore import posix
+from lakeshore.base import posix
+from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.commits import modified_ns
 from lakeshore.cells.resume.databases import open_databases
@@ -31,7 +32,6 @@ from lakeshore.cells.resume.files.undo_log import Change, UndoLog
 from lakeshore.cells.resume.obstacles import CannotResume
 from lakeshore.cells.resume.process.user_code import UserCode
 from lakeshore.context import run
-from lakeshore.patching import Patches
 from lakeshore.shipping import traces
 from lakeshore.tracking import accesses
 from lakeshore.worker.os_process import process_token

@@ -11,11 +11,11 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from lakeshore.base.locks import RLock
 from lakeshore.cells.resume.files import paths, undo_log
 from lakeshore.cells.resume.files.remains import Remains
 from lakeshore.cells.resume.files.undo_log import LoggedFile, UndoLog
 from lakeshore.cells.resume.files.writers import Writers, descriptor_of
-from lakeshore.locks import RLock
 from lakeshore.tracking import accesses
 from lakeshore.tracking.accesses import WRITING, Access
 from lakeshore.tracking.reads import MOST_FILES

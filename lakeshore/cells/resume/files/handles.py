@@ -11,12 +11,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.file_version import FileVersion
+from lakeshore.base.integrations import libraries
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.files import csv_files, paths, temporary, text_files
 from lakeshore.cells.resume.files.writers import descriptor_of
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
-from lakeshore.file_version import FileVersion
-from lakeshore.integrations import libraries
 
 _STREAMS: Final = ("stdin", "stdout", "stderr")
 _CREATING: Final = os.O_CREAT | os.O_EXCL | os.O_TRUNC

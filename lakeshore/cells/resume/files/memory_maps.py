@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from lakeshore.base.text import size
 from lakeshore.cells import arrays
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.files.undo_log import COPIED_BYTES
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.text import size
 
 
 class MemoryMaps:

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore.file_version import FileVersion, PortableVersion
-from lakeshore.text import some
+from lakeshore.base.file_version import FileVersion, PortableVersion
+from lakeshore.base.text import some
 
 CLOCK_NS: Final = 10**7
 """How far the time of a file may lag behind the clock."""

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
-from lakeshore import posix
+from lakeshore.base import posix
 from lakeshore.cells.resume.files.paths import is_folder, size_of, version_of
 from lakeshore.tracking.reads import Reads
 

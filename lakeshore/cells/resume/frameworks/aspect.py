@@ -9,14 +9,14 @@ from collections.abc import Callable, Iterator
 from types import MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.integrations.imports import Patch, patched
+from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.flow import Point
 from lakeshore.cells.resume.frameworks.saver import Saver
 from lakeshore.cells.resume.frameworks.training import Invocation, Saved, Training
-from lakeshore.integrations.features import Feature
-from lakeshore.integrations.imports import Patch, patched
-from lakeshore.patching import Patches
 
 TRAININGS: Final = Feature[Patch]("resume")
 """The patches of training methods, which last for one cell. Integrations add them with `add_training`."""

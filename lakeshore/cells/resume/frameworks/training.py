@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, ClassVar, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import libraries, registry
+from lakeshore.base.integrations.facts import Role
+from lakeshore.base.patching import Patches
 from lakeshore.cells import arrays, generators
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.features import intercept
-from lakeshore.integrations import libraries, registry
-from lakeshore.integrations.base import Role
-from lakeshore.patching import Patches
 
 _ABSENT: Final = object()
 

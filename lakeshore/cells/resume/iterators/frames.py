@@ -10,12 +10,12 @@ from types import BuiltinMethodType, FunctionType, MethodDescriptorType, MethodT
 from typing import Any, Final
 
 from lakeshore.analysis import suspended
+from lakeshore.base.integrations import libraries
 from lakeshore.cells.resume import contexts
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import SUPPORT
 from lakeshore.cells.resume.iterators import counted
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
-from lakeshore.integrations import libraries
 
 _LISTS_DIRECTORIES: Final = frozenset({"glob", "os", "pathlib"})
 """Modules whose generators read a whole directory before they yield, and keep the closed `os.scandir`."""

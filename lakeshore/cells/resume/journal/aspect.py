@@ -13,18 +13,18 @@ from collections import Counter
 from collections.abc import Collection, Iterator
 from typing import Any, Final
 
+from lakeshore.base.integrations.facts import Trait
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.integrations.imports import Patch, patched
+from lakeshore.base.patching import tolerating
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.journal import elsewhere
-from lakeshore.cells.resume.journal.entries import Ledger, SeriesId
+from lakeshore.cells.resume.journal.entries import CallLedger, SeriesId
 from lakeshore.cells.resume.journal.pools import Pools
 from lakeshore.cells.resume.journal.series import Series, is_inside
 from lakeshore.cells.resume.journal.tasks import Tasks
 from lakeshore.cells.resume.process.activity import is_users_call
-from lakeshore.integrations.base import Trait
-from lakeshore.integrations.features import Feature
-from lakeshore.integrations.imports import Patch, patched
-from lakeshore.patching import tolerating
 from lakeshore.tracking import accesses
 from lakeshore.worker.os_process import process_token
 
@@ -47,7 +47,7 @@ def current_session() -> Session | None:
     return session
 
 
-def current_ledger() -> Ledger:
+def current_ledger() -> CallLedger:
     """Return the ledger of the running cell."""
     return _watching[-1]._ledger
 
@@ -90,7 +90,7 @@ class Journal(Aspect):
     def __init__(self, session: Session) -> None:
         super().__init__(session)
         self.thread = threading.get_ident()
-        self._ledger = Ledger(session)
+        self._ledger = CallLedger(session)
         self._lost_period = range(0)  # in nanoseconds
         self.counts: Counter[str] = Counter()
         self._series: weakref.WeakValueDictionary[SeriesId, Series] = weakref.WeakValueDictionary()

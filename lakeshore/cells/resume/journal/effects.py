@@ -20,11 +20,11 @@ from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.patching import Assigned, Patches
 from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.obstacles import NotKept
 from lakeshore.context import current
-from lakeshore.integrations import libraries
-from lakeshore.patching import Assigned, Patches
 from lakeshore.tracking import accesses
 
 

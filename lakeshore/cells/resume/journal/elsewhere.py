@@ -15,9 +15,9 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
+from lakeshore.base.patching import Assigned
 from lakeshore.cells.resume.journal import effects
 from lakeshore.cells.resume.journal.effects import Effects, Observer
-from lakeshore.patching import Assigned
 from lakeshore.wire.codecs import LoadsAs
 
 

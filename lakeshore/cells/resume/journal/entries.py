@@ -1,4 +1,4 @@
-"""`Ledger`: store finished calls in batches, each of them once, and read those of earlier attempts."""
+"""`CallLedger`: store finished calls in batches, each of them once, and read those of earlier attempts."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.locks import RLock
+from lakeshore.base.text import plural
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.journal.effects import Observer
 from lakeshore.cells.resume.obstacles import NotKept
 from lakeshore.cells.resume.pace import SHARE
 from lakeshore.errors import DispatchError
-from lakeshore.locks import RLock
-from lakeshore.text import plural
 from lakeshore.tracking import accesses
 from lakeshore.worker.children.crashes import FINISHED_CALLS
 from lakeshore.worker.sigterm_effects import watch
@@ -74,7 +74,7 @@ class Earlier:
     reason: str | None = None
 
 
-class Ledger:
+class CallLedger:
     """The entries of all series of a cell. Any thread may use it, within `working`.
 
     Attributes

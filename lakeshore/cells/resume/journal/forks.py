@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from lakeshore.cells.resume.journal.aspect import current_ledger, saved_counts
-from lakeshore.cells.resume.journal.entries import Earlier, Entry, Ledger, SeriesId
+from lakeshore.cells.resume.journal.entries import CallLedger, Earlier, Entry, SeriesId
 from lakeshore.cells.resume.journal.series import Series
 from lakeshore.cells.resume.obstacles import NotKept
 
 
 class Request(NamedTuple):
-    """A call of a method of the cell's `Ledger`."""
+    """A call of a method of the cell's `CallLedger`."""
 
     method: str
     arguments: tuple[Any, ...]
@@ -54,7 +54,7 @@ def sharing(name: str, n_processes: int) -> Iterator[list[Share]]:
             ledger.observer.discard(ids[0])
 
 
-class ForkedLedger(Ledger):
+class ForkedLedger(CallLedger):
     """The ledger of one share, in the forked process. It turns whatever must last into requests."""
 
     def __init__(self, share: Share, send: Callable[[Request], object]) -> None:

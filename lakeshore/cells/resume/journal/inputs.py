@@ -23,6 +23,9 @@ from lakeshore.analysis import bytecode, dynamic, imports
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.parts import CACHED_FUNCTION
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.facts import Trait
+from lakeshore.base.integrations.registry import has_trait, package_of
 from lakeshore.cells import arrays
 from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.pickling import passes
@@ -37,9 +40,6 @@ from lakeshore.cells.resume.process.user_code import Code, is_users
 from lakeshore.cells.updates import set_items
 from lakeshore.functions.capture import type_name
 from lakeshore.functions.uses import module_of
-from lakeshore.integrations import libraries
-from lakeshore.integrations.base import Trait
-from lakeshore.integrations.registry import has_trait, package_of
 
 TOO_SLOW: Final = "recording them would have taken more than 5 % of the time"
 _BYTES_A_SECOND: Final = 1e9

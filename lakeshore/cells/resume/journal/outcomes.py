@@ -7,6 +7,7 @@ import io
 from typing import Any, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.text import size
 from lakeshore.cells import arrays
 from lakeshore.cells.clients import credentials, kinds
 from lakeshore.cells.pickling.picklers import VariablePickler
@@ -17,7 +18,6 @@ from lakeshore.cells.resume.journal.inputs import Input, transient_pass
 from lakeshore.cells.resume.obstacles import NotKept
 from lakeshore.cells.resume.process import omissions
 from lakeshore.functions.pickler import BoundedFile, Unpickler
-from lakeshore.text import size
 
 
 class Outcome(NamedTuple):

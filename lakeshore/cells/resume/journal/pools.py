@@ -8,14 +8,14 @@ from collections.abc import Callable, Iterable, Iterator
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.imports import Patch
+from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.journal import elsewhere
 from lakeshore.cells.resume.journal.inputs import Arguments
 from lakeshore.cells.resume.journal.series import Call, Series
 from lakeshore.cells.resume.process.user_code import is_users, layers_of
-from lakeshore.integrations import libraries
-from lakeshore.integrations.imports import Patch
-from lakeshore.patching import Patches
 
 Opener = Callable[[str, object], Series | None]
 """Opens a concurrent series, given its name and what its calls share."""

@@ -10,14 +10,14 @@ import time
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.patching import tolerating
 from lakeshore.cells import generators
 from lakeshore.cells.resume.journal import effects, outcomes
 from lakeshore.cells.resume.journal.effects import Effects, Output
-from lakeshore.cells.resume.journal.entries import Entry, Ledger, SeriesId
+from lakeshore.cells.resume.journal.entries import CallLedger, Entry, SeriesId
 from lakeshore.cells.resume.journal.inputs import TOO_SLOW, Input, Inputs, parts_of
 from lakeshore.cells.resume.journal.outcomes import Outcome
 from lakeshore.cells.resume.obstacles import NotKept
-from lakeshore.patching import tolerating
 
 _BATCH_SHARE: Final = 0.02
 """The part of the time that comparing the shared inputs and storing batches may take."""
@@ -57,7 +57,7 @@ class _Finished(NamedTuple):
 class Recorder:
     """The entries of a series whose calls all get the `shared` objects. Any thread may use it."""
 
-    def __init__(self, ledger: Ledger, id: SeriesId, shared: list[Any], *, is_concurrent: bool) -> None:
+    def __init__(self, ledger: CallLedger, id: SeriesId, shared: list[Any], *, is_concurrent: bool) -> None:
         self._ledger = ledger
         self._id = id
         self._shared = shared

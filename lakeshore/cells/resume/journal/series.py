@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from typing import Any, Final, Self
 
 from lakeshore.cells.resume.journal import effects
-from lakeshore.cells.resume.journal.entries import Ledger, SeriesId
+from lakeshore.cells.resume.journal.entries import CallLedger, SeriesId
 from lakeshore.cells.resume.journal.inputs import TOO_SLOW, Arguments, parts_of
 from lakeshore.cells.resume.journal.recorder import Recorder, Recording
 from lakeshore.cells.resume.loops.base import retarget
@@ -34,7 +34,7 @@ class Series:
         False once a snapshot has been stored. Further calls then need a new series.
     """
 
-    def __init__(self, ledger: Ledger, id: SeriesId, shared: object, *, is_concurrent: bool) -> None:
+    def __init__(self, ledger: CallLedger, id: SeriesId, shared: object, *, is_concurrent: bool) -> None:
         self.is_open = True
         self.recorder = Recorder(ledger, id, list(parts_of(shared)), is_concurrent=is_concurrent)
         self._process = process_token()

@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterator
 from types import CodeType, CoroutineType, ModuleType
 from typing import Any, Final
 
+from lakeshore.base.integrations.imports import Patch
+from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.journal.pools import Opener
 from lakeshore.cells.resume.journal.series import Call, Series
-from lakeshore.integrations.imports import Patch
-from lakeshore.patching import Patches
 
 _SINGLE: Final = ("Runner.run", "BaseEventLoop.run_until_complete", "wait_for")
 """These run one coroutine, such as a ``main``. Its own tasks are the ones to keep."""

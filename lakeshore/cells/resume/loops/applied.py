@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, Final
 
+from lakeshore.base.patching import Assigned
 from lakeshore.cells.resume.loops.base import Loop, Pulse, retarget
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.user_code import UserCode
-from lakeshore.patching import Assigned
 
 _starting: Final[ContextVar[Applied | None]] = ContextVar("lakeshore_applied", default=None)
 

@@ -9,8 +9,8 @@ from collections.abc import Callable, Mapping
 from types import GeneratorType
 from typing import Any, Final
 
-from lakeshore.integrations import libraries
-from lakeshore.integrations.features import Feature
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.features import Feature
 
 LEAST_SECONDS = 0.01
 """Less work than this is not worth a snapshot, whatever the interval."""

@@ -19,13 +19,13 @@ from typing import Any, Final
 
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import libraries, registry
 from lakeshore.cells.pickling.picklers import probe
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.loops.base import COLLECTORS, LEAST_SECONDS, Loop, Pulse
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.pace import SHARE
 from lakeshore.cells.resume.started import Started
-from lakeshore.integrations import libraries, registry
 
 _MOST_BYTES: Final = 64 << 20
 """How much memory the items may take that the function itself would have freed."""

@@ -7,10 +7,10 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.integrations import libraries
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.features import MODES
 from lakeshore.cells.resume.modes import reducers
-from lakeshore.integrations import libraries
 
 _STREAMS: Final = ("stdout", "stderr")
 

@@ -6,9 +6,9 @@ import sys
 import warnings
 from typing import Any
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.cells.resume.aspects import Rebuild
-from lakeshore.integrations import libraries
-from lakeshore.integrations.stored_names import aliases
 
 __getattr__ = aliases(__name__)
 

@@ -16,12 +16,12 @@ from types import FrameType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_standard_or_ours, is_users_module
+from lakeshore.base.integrations import libraries, registry
+from lakeshore.base.integrations.facts import Trait
+from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.user_code import ignoring_errors, is_users
-from lakeshore.integrations import libraries, registry
-from lakeshore.integrations.base import Trait
-from lakeshore.patching import Patches
 
 _OURS: Final = "lakeshore."
 _FORWARDING: Final = (
@@ -32,7 +32,7 @@ _FORWARDING: Final = (
     __name__,
 )
 """Our modules that wrap the functions which start threads and processes."""
-_OF_A_KERNEL: Final = ("ipykernel.", "lakeshore.kernel.", "lakeshore.notebook.")
+_OF_A_KERNEL: Final = ("ipykernel.", "lakeshore.cell_jobs.", "lakeshore.kernel.", "lakeshore.notebook.")
 _FIX: Final = "which cannot be saved. Wait for it within one iteration, or use `run.checkpoint`"
 _TIMERS: Final = ("ITIMER_REAL", "ITIMER_VIRTUAL", "ITIMER_PROF")
 

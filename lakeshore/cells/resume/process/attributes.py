@@ -13,6 +13,8 @@ from lakeshore.analysis import imports
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, namespace_of
 from lakeshore.analysis.primitives import PLAIN_TYPES
 from lakeshore.analysis.side_effects import Dotted
+from lakeshore.base.integrations import libraries
+from lakeshore.base.text import some
 from lakeshore.cells import rebuild
 from lakeshore.cells.arrays import Anchors
 from lakeshore.cells.ending import variables_in
@@ -31,8 +33,6 @@ from lakeshore.cells.settings import environment
 from lakeshore.cells.updates import set_items
 from lakeshore.functions.capture import type_name
 from lakeshore.functions.reference import reference_of
-from lakeshore.integrations import libraries
-from lakeshore.text import some
 
 _STREAMS: Final = ("stdout", "stderr")
 _SUSPECT_BYTES: Final = 1 << 20

@@ -16,15 +16,15 @@ from lakeshore.analysis import bytecode
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.analysis.side_effects import BareCall
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Role
+from lakeshore.base.integrations.registry import facts_of
+from lakeshore.base.text import duration, some
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.features import SUPPORT
 from lakeshore.cells.resume.process.addresses import address_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users
 from lakeshore.cells.set_up.record import current
-from lakeshore.integrations import registry
-from lakeshore.integrations.base import Role
-from lakeshore.integrations.registry import facts_of
-from lakeshore.text import duration, some
 
 _WITHOUT_LOST_STATE: Final = (
     # They show or write something, wait, or free memory.

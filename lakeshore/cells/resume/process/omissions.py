@@ -11,6 +11,7 @@ from typing import Any, Final
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.parts import CACHED_FUNCTION
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
+from lakeshore.base.integrations import libraries
 from lakeshore.cells import arrays
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling import passes
@@ -20,7 +21,6 @@ from lakeshore.cells.resume.features import CLASSES, SUPPORT, Usage
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.user_code import Code, UserCode, ignoring_errors, is_users, layers_of
 from lakeshore.functions.capture import type_name
-from lakeshore.integrations import libraries
 
 _PICKLING_METHODS: Final = ("__getstate__", "__reduce__", "__reduce_ex__")
 _UNREPEATABLE: Final = re.compile(

@@ -13,9 +13,9 @@ from lakeshore.analysis import bytecode
 from lakeshore.analysis.modules import is_users_module, loaded_own_modules, namespace_of
 from lakeshore.analysis.parts import closure_of
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import libraries
 from lakeshore.cells.resume.process.addresses import Address
 from lakeshore.cells.resume.process.user_code import UserCode, home_of, layers_of
-from lakeshore.integrations import libraries
 
 _CONSTANTS: Final = (str, bytes, tuple, frozenset, PurePath, enum.Enum)
 """Values that only an assignment changes. An import may compute others, such as paths and credentials."""

@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Any, TypedDict
 
 from lakeshore.analysis import imports
+from lakeshore.base.integrations.registry import facts_of, packages
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process.user_code import UserCode
 from lakeshore.cells.settings import environment, process_settings
-from lakeshore.integrations.registry import facts_of, packages
 
 
 class _Source(TypedDict, total=False):

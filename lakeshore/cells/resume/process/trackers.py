@@ -8,11 +8,11 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.integrations import libraries, registry
+from lakeshore.base.integrations.features import Feature
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process.user_code import UserCode, ignoring_errors
-from lakeshore.integrations import libraries, registry
-from lakeshore.integrations.features import Feature
 
 Run = dict[str, Any]
 """The arguments that continue a run. They contain no credentials."""

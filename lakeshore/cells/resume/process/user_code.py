@@ -24,7 +24,7 @@ from lakeshore.analysis.parts import (
 )
 from lakeshore.analysis.search import DEFINITIONS, Search
 from lakeshore.analysis.side_effects import Dotted, SideEffects, side_effects_of
-from lakeshore.integrations import libraries
+from lakeshore.base.integrations import libraries
 
 if TYPE_CHECKING:  # it imports cloudpickle, which `%load_ext lakeshore` should not wait for
     from lakeshore.cells.resume.aspects import Session

@@ -6,8 +6,8 @@ import sys
 from collections.abc import Iterable
 from typing import Any, Final
 
-from lakeshore.integrations.base import Needs
-from lakeshore.patching import report_once
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.patching import report_once
 
 CPU: Final = "cpu"
 _GPU_TYPES: Final = ("cuda", "mps", "xpu")

@@ -12,7 +12,7 @@ import importlib
 import sys
 from typing import Any, Final
 
-from lakeshore import locks
+from lakeshore.base import locks
 
 _WORD_BYTES: Final = 4
 _CHUNK_WORDS: Final = 1 << 20

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from lakeshore.integrations import libraries
+from lakeshore.base.integrations import libraries
 from lakeshore.integrations.torch.devices import records
 
 

@@ -11,7 +11,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import is_own, is_users_module
-from lakeshore.integrations import libraries
+from lakeshore.base.integrations import libraries
 from lakeshore.integrations.torch.devices import backends
 from lakeshore.integrations.torch.devices.backends import CPU
 

@@ -7,8 +7,8 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
+from lakeshore.base.patching import Patches
 from lakeshore.integrations.torch.devices import backends
-from lakeshore.patching import Patches
 
 States = dict[str, list[bytes]]
 """The state of each GPU, by their type. A type that is missing starts from ``torch.initial_seed()``."""

@@ -14,10 +14,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
+from lakeshore.base.patching import Patches
 from lakeshore.cells.pickling import passes
 from lakeshore.integrations.torch.devices import backends
 from lakeshore.integrations.torch.devices.backends import CPU
-from lakeshore.patching import Patches
 
 Devices = tuple[str, ...]
 

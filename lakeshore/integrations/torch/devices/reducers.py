@@ -9,10 +9,10 @@ from typing import Any
 
 from blake3 import blake3
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Reduction
-from lakeshore.integrations import libraries
-from lakeshore.integrations.stored_names import stored_as
 from lakeshore.integrations.torch.devices import backends, cpu_copies, records
 from lakeshore.integrations.torch.devices.backends import CPU
 

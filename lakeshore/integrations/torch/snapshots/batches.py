@@ -10,8 +10,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import libraries
 from lakeshore.cells import arrays
-from lakeshore.integrations import libraries
 
 _NUMBERS: Final = 64
 """How many numbers of each tensor are read. Reading all of them would slow the loop."""

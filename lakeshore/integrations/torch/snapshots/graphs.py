@@ -11,14 +11,14 @@ from itertools import islice
 from typing import Any, Final
 
 from lakeshore.analysis.modules import loaded_class
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.patching import Patches
 from lakeshore.cells import arrays
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.user_code import ignoring_errors
-from lakeshore.integrations.base import Needs
 from lakeshore.integrations.torch import lost_graphs
-from lakeshore.patching import Patches
 
 _RECENT_NODES: Final = 8
 """A graph is still growing if at most this many nodes were created since. Older ones are leftovers."""
@@ -36,7 +36,7 @@ class Graphs(Aspect):
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
-        self._guard = lost_graphs.Guard()
+        self._guard = lost_graphs.BackwardGuard()
         self._loading = contextlib.ExitStack()
         self._patches = Patches()
 
@@ -68,7 +68,7 @@ class Graphs(Aspect):
                 )
 
     def prepare(self, facts: None) -> None:
-        """Guard the tensors that are about to be loaded."""
+        """BackwardGuard the tensors that are about to be loaded."""
         self._guard.action = functools.partial(self.session.start_again, _REASON)
         self._loading.enter_context(self._guard.loading())
 

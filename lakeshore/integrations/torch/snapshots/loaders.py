@@ -20,14 +20,14 @@ from dataclasses import dataclass, field
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.facts import Needs
+from lakeshore.base.integrations.stored_names import stored_as
+from lakeshore.base.patching import Patches, tolerating
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle, require
-from lakeshore.integrations import libraries
-from lakeshore.integrations.base import Needs
-from lakeshore.integrations.stored_names import stored_as
 from lakeshore.integrations.torch.snapshots.batches import checksum
-from lakeshore.patching import Patches, tolerating
 
 MODULE: Final = "torch.utils.data.dataloader"
 WITH_WORKERS: Final = f"{MODULE}:_MultiProcessingDataLoaderIter"

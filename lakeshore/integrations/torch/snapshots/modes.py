@@ -10,10 +10,10 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.integrations.stored_names import stored_as
+from lakeshore.base.patching import Patches, tolerating
 from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.integrations.stored_names import stored_as
-from lakeshore.patching import Patches, tolerating
 
 MODULE: Final = "torch.autograd.grad_mode"
 _DEVICES: Final = ("cpu", "cuda", "hpu", "mps", "xla", "xpu")

@@ -9,13 +9,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.text import first_line, plural
 from lakeshore.kernel.client.binding import Binding
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.pages.history import History, file_time
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.packets import Recall, Recalled
 from lakeshore.kernel.runs import Run
-from lakeshore.text import first_line, plural
 
 _LISTED: Final = 10
 _ENDS: Final = {"ok": "finished", "open": "has not finished", "lost": "has an unknown result"}

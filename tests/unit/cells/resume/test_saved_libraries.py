@@ -28,7 +28,7 @@ def test_the_aspects_keep_the_names_under_which_releases_store_them():
 def test_the_aspects_load_without_their_libraries():
     code = (
         "from lakeshore.cells.resume.session import all_aspects\n"
-        "from lakeshore.integrations import registry\n"
+        "from lakeshore.base.integrations import registry\n"
         "before = registry.imported()\nall_aspects()\nassert registry.imported() == before"
     )
     ended = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)

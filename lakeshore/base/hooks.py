@@ -1,0 +1,67 @@
+"""The functions of higher layers that lower layers call. Each is imported when it is called.
+
+They let a queue start a worker, or a stream display itself in a notebook, without importing the higher layer.
+`lakeshore.hook_targets` has mypy check that each function accepts the calls that are declared here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    import os
+    from pathlib import Path
+
+
+class _StartWorker(Protocol):
+    def __call__(self, q: Any, **options: Any) -> Any: ...
+
+
+class _ShowWorker(Protocol):
+    def __call__(self, worker: Any, /, *, plane: Any, kind: str) -> object: ...
+
+
+class _SaveNotebook(Protocol):
+    def __call__(self, plane: Any, id: str, file: str | os.PathLike[str], /, *, html: bool) -> Path: ...
+
+
+class _LoadVariables(Protocol):
+    def __call__(
+        self, plane: Any, id: str, names: tuple[str, ...], /, *, now: bool, allow_pickled: bool
+    ) -> dict[str, Any]: ...
+
+
+class _SubmitCell(Protocol):
+    def __call__(
+        self, shell: Any, plan: Any, options: Any, header: str, body: str, /, *, plane: Any, number: str
+    ) -> None: ...
+
+
+def _lazy(module: str, name: str) -> Any:
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return getattr(import_module(f"lakeshore.{module}"), name)(*args, **kwargs)
+
+    return call
+
+
+bring_back_files: Callable[[Any, list[str]], list[str]] = _lazy("cell_jobs.fetch", "bring_back_all")
+fetch_key: Callable[[str, Path], bool] = _lazy("planes.default", "fetch_key")
+identify_call: Callable[[Any], list[str]] = _lazy("cell_jobs.reuse.call_identity", "identify")
+inherit_public_methods: Callable[[type], None] = _lazy("planes.base", "inherit_public_methods")
+joblib_backend: Callable[..., Any] = _lazy("joblib", "Backend")
+keep_variables: Callable[[dict[str, Any], Any, Any], AbstractContextManager[object]]
+keep_variables = _lazy("cells.ending", "keeping")
+kernel_command: Callable[[Any], None] = _lazy("kernel.client.magic", "run_in_shell")
+load_on_click: Callable[[Any, Any, str], list[str]] = _lazy("cell_jobs.variables", "load_on_click")
+load_pickled: Callable[[Any, Any], Any] = _lazy("functions.pickler", "loads")
+load_variables: _LoadVariables = _lazy("cells.load", "variables")
+pruning_files: Callable[[Any], AbstractContextManager[None]] = _lazy("shipping.own_folders.layout", "pruning")
+save_notebook: _SaveNotebook = _lazy("notebook_jobs.saved", "save_notebook")
+show_queue: Callable[[Any], object] = _lazy("notebook.panels.live_panel", "show_queue")
+show_stream: Callable[[Any], object] = _lazy("notebook.panels.live_panel", "show_stream")
+show_worker: _ShowWorker = _lazy("notebook.kernel_workers", "show_worker")
+start_worker: _StartWorker = _lazy("worker.thread", "start_worker")
+submit_ipython_cell: _SubmitCell = _lazy("cell_jobs.ipython_cell", "submit_cell")

@@ -1,0 +1,272 @@
+"""Find the variables that a cell reads, directly or through the notebook's functions."""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Callable, Collection, Iterable, Mapping
+from types import CodeType
+from typing import Any, Final
+
+from lakeshore.analysis import bytecode, dynamic
+from lakeshore.analysis.module_source import modules_imported
+from lakeshore.analysis.parsing import WORD, compile_source
+from lakeshore.cell_jobs.client.code import Code
+from lakeshore.cell_jobs.client.lookups import Guesses
+from lakeshore.cell_jobs.held.job_inputs import JobInputs, base_name
+from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
+from lakeshore.cell_jobs.held.variables import Group
+from lakeshore.cells.ending import variables_in
+from lakeshore.cells.own_modules.module_origins import Origin
+from lakeshore.cells.parcel import Packer
+from lakeshore.cells.pickling.table import Table
+from lakeshore.cells.request import Lookups
+from lakeshore.cells.resident.footprints import tensors_among
+from lakeshore.cells.shell import read_settings
+from lakeshore.wire.parcel_records import Kind
+
+GUESSED_BYTES: Final = 32 * 1024 * 1024
+"""The size limit for a variable that is sent although the cell does not name it, for example for `eval`."""
+_UNUSED_MODULE_BYTES: Final = 1024 * 1024
+"""The size limit for a changed module that is sent although the cell's code does not lead to it."""
+_OF_IPYTHON: Final = frozenset({"open", "In", "Out", "_ih", "_oh", "_dh"})
+
+
+class Collector:
+    """Collect the variables that a cell reads, following calls into the notebook's functions.
+
+    Attributes
+    ----------
+    codes : set of CodeType
+        The code of those functions.
+    texts : set of str
+        Their string literals.
+    firm : set of str
+        The variables that the cell needs. The others are reached only through names that it assigns itself,
+        or that it may evaluate.
+    reads_any : bool
+        Whether the cell's result may depend on which variables exist.
+    modules : set of str
+        The user's modules that the cell's code and variables lead to.
+    unavailable : dict
+        For each held variable that the cell may read but cannot get, the reason.
+    """
+
+    def __init__(
+        self, shell: Any, table: Table, job_inputs: JobInputs, origins: Mapping[str, Origin]
+    ) -> None:
+        self.job_inputs = job_inputs
+        self.unavailable: dict[str, str] = {}
+        self.packer = Packer(table)
+        self.codes: set[CodeType] = set()
+        self.texts: set[str] = set()
+        self.modules: set[str] = set()
+        self._origins = origins
+        self._shell = shell
+        self._variables = variables_in(table.namespace)
+        if self._variables.get("open") is shell.user_ns_hidden.get("open"):  # IPython's wrapper
+            self._variables.pop("open", None)
+        self._limits: dict[str, float] = {}
+        self._reads_any = False
+        self._own: set[str] = set()
+        self._postponed: set[str] = set()
+        self._groups: set[Group] = set()
+        self._required: Collection[str] = ()
+        self._has_graph = False
+        self._withheld: set[str] = set()
+        self.firm: set[str] = set()
+        self.reads_any = False
+
+    def collect(self, code: Code, without: Collection[str]) -> Lookups:
+        """Add the settings and the variables for a cell, `without` some spare ones."""
+        for name in code.replay["rebuilt"] if code.replay else ():
+            self._variables.pop(name, None)
+        guesses = Guesses(code, self._variables)
+        self._required = code.reads.keys()
+        for name, value in read_settings(self._shell).items():
+            self._add(name, value, loose=True)
+        self._own = code.own
+        for name in code.reads:
+            self._want(name)
+        self._want_named_modules(code)
+        self._want_found(guesses, guesses.tables, math.inf)
+        self.firm = {*self.packer.probes, *self.packer.refused, *self.job_inputs.claims}
+        self._required = ()
+        # What follows is sent in case the cell reads it.
+        self._own = set()
+        for name in sorted(self._postponed):
+            self._want(name)
+        lookups = self._want_spares(code, guesses, without)
+        if self._has_graph and self.job_inputs.link.mirror.last_job is not None:
+            # `loss.backward()` changes parameters that the cell does not name, if the worker has the graph.
+            for name, value in self._variables.items():
+                is_wanted = name in self.packer.probes or name in self.job_inputs.claims
+                is_internal = name.startswith("_") or name in _OF_IPYTHON
+                if not (is_wanted or is_internal) and self.job_inputs.has_leaves(name, value):
+                    self._want(name)
+        self._want_named_modules(code)
+        self._want_changed_modules()
+        hidden = self._shell.user_ns_hidden
+        unsent = self._variables.keys() - self._sent() - code.own - code.deletes - hidden.keys()
+        lookups["unsent"] = sorted(unsent - {"_lakeshore"})
+        return lookups
+
+    def held_modules(self) -> list[Any]:
+        """Return the user's modules that the held groups refer to."""
+        names = {name for group in self._groups for name in group.description["code"]["own_modules"]}
+        return [sys.modules[name] for name in sorted(names) if name in sys.modules]
+
+    def _sent(self) -> set[str]:
+        return self._variables.keys() & {*self.packer.probes, *self.job_inputs.claims}
+
+    def _want_found(self, guesses: Guesses, find: Callable[[], set[str]], limit: float) -> None:
+        """Add the variables that a method of `guesses` finds, until they lead to no further ones."""
+        tried: set[str] = set()
+        while True:
+            guesses.add(self._sent(), self.codes, self.texts)
+            new = (self._variables.keys() & find()) - tried
+            if not new:
+                return
+            tried |= new
+            for name in sorted(new):
+                self._want(name, limit)
+
+    def _want_spares(self, code: Code, guesses: Guesses, without: Collection[str]) -> Lookups:
+        """Add the variables that the cell may look up by name. `Lookups.unsent` remains to be filled in."""
+
+        def within_values() -> set[str]:
+            ids = {key for probe in self.packer.probes.values() for key in probe.by_value}
+            return guesses.named_among(ids) - code.own
+
+        def guessed() -> set[str]:
+            return guesses.evaluated() | guesses.definitions() | guesses.tables() | within_values()
+
+        self._want_found(guesses, within_values, math.inf)
+        certain = self._sent()
+        self._withheld = set(without)
+        self.reads_any = code.reads_any or guesses.reaches_namespace
+        takes_all = self.reads_any or self._reads_any
+        may_list = takes_all and (guesses.lists_namespace or (code.reads_any and code.has_magics))
+        if takes_all:
+            self._want_all(guesses.texts)
+        elif guessed() - certain:
+            self._withheld |= guesses.credentials()
+        self._want_found(guesses, guessed, GUESSED_BYTES)
+        # The job cannot tell a lookup from an assignment, nor see what polars takes from a list of all names.
+        spare = set() if may_list else self._sent() - certain - code.own - guesses.tables()
+        is_refused = not self._variables.keys().isdisjoint(self.packer.refused)
+        are_likely = bool(spare) or takes_all or guesses.has_queries or is_refused
+        return Lookups(spare=sorted(spare), unsent=[], are_likely=are_likely)
+
+    def _want_all(self, texts: Iterable[str]) -> None:
+        """Add the variables that strings mention, at any size, and all other variables that are small."""
+        for name in {word for text in texts for word in WORD.findall(text)}:
+            self._want(name)
+        hidden = self._shell.user_ns_hidden
+        for name, value in self._variables.items():
+            is_output = name.startswith("_") and name in hidden and hidden[name] is value
+            if not is_output and name not in _OF_IPYTHON and not name.startswith("_lakeshore"):
+                self._want(name, GUESSED_BYTES)
+
+    def _want(self, name: str, limit: float = math.inf) -> None:
+        if name in self._own:
+            self._postponed.add(name)
+            return
+        if name not in self._variables or name in self.packer.probes or name in self._withheld:
+            return
+        if limit > self._limits.get(name, 0):  # a variable that was too large gets another try
+            self._limits[name] = limit
+            value = self._variables[name]
+            if type(value) is Placeholder:
+                self._want_held(name, value, limit)
+            elif limit < math.inf and self.job_inputs.has_lost_changes(value):
+                self.unavailable[name] = "an earlier job has changed it, and that change no longer exists"
+            else:
+                self._add(name, value, limit=limit)
+
+    def _want_held(self, name: str, placeholder: Placeholder, limit: float) -> None:
+        if name in self.job_inputs.claims:
+            return
+        if claim_of(placeholder).group.description["size_bytes"] > limit:
+            self.unavailable[name] = (
+                "it is large, and the cell does not refer to it by name. Mention it in the cell"
+            )
+            return
+        problem = self.job_inputs.want_held(name, placeholder, is_required=name in self._required)
+        if problem is None:
+            self.unavailable.pop(name, None)
+        else:
+            self.unavailable[name] = problem.rstrip(".")
+        self._add_groups()
+
+    def _add_groups(self) -> None:
+        """Add what the groups that the job has just got refer to."""
+        while new := [group for group in self.job_inputs.groups if group not in self._groups]:
+            group = new[0]
+            self._groups.add(group)
+            code = group.description["code"]
+            self._has_graph |= group.description["has_graph"]
+            self._add(base_name(group), list(group.base))
+            for module in code["own_modules"]:
+                self._want_module(module)
+            self._follow(code["reads"], code["texts"], math.inf, reads_any=code["reads_any"])
+
+    def _want_module(self, module_name: str) -> None:
+        if module_name in self.modules or module_name not in self._origins:
+            return
+        self.modules.add(module_name)
+        self._add(Kind.MODULE.name_for(module_name), sys.modules[module_name])
+        for imported in self._origins[module_name].imports:
+            self._want_module(imported)
+
+    def _want_named_modules(self, code: Code) -> None:
+        """Add the modules that the cell's code and functions import, or name as a package's member."""
+        own = map(compile_source, (code.text, *code.inner))
+        codes = [*filter(None, own)] if self._origins else []
+        n_known = -1
+        while n_known != len(self.modules) and len(self.modules) < len(self._origins):
+            n_known = len(self.modules)
+            identifiers: set[str] = set()
+            for each in (*codes, *self.codes):
+                identifiers |= bytecode.identifiers(each)
+                for name in modules_imported(each):
+                    self._want_module(name)
+            identifiers.update(*(self._origins[name].identifiers for name in self.modules))
+            for name in self._origins:
+                package, _, leaf = name.rpartition(".")
+                if (package in self.modules and leaf in identifiers) or "__subclasses__" in identifiers:
+                    self._want_module(name)
+
+    def _want_changed_modules(self) -> None:
+        """Add the other modules that have changed, since the cell may reach them by a computed name."""
+        used = set(self.modules)
+        for name, origin in self._origins.items():
+            if origin.was_changed and name not in self.modules:
+                self._add(Kind.MODULE.name_for(name), sys.modules[name], limit=_UNUSED_MODULE_BYTES)
+        self.modules = used
+
+    def _add(self, name: str, value: object, *, limit: float = math.inf, loose: bool = False) -> None:
+        probe = self.packer.add(name, value, limit=limit, loose=loose)
+        if probe is None:
+            return
+        if not loose:
+            self.job_inputs.want_owners(name, value, probe.seen)
+            self._add_groups()
+            tensors = tensors_among(obj for _, obj in probe.seen.values())
+            self._has_graph |= any(tensor.grad_fn is not None for tensor in tensors)
+        self.texts |= probe.files
+        for module in sorted(probe.modules):
+            self._want_module(module)
+        for code in probe.codes - self.codes:
+            self.codes.add(code)
+            reads = sorted(bytecode.globals_read(code))
+            self._follow(
+                reads, bytecode.string_constants(code), limit, reads_any=dynamic.reads_any_global(code)
+            )
+
+    def _follow(self, reads: Iterable[str], texts: Iterable[str], limit: float, *, reads_any: bool) -> None:
+        """Add what a function of the notebook needs."""
+        self.texts.update(texts)
+        self._reads_any |= reads_any
+        for name in reads:
+            self._want(name, limit)

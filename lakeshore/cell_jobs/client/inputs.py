@@ -1,0 +1,379 @@
+"""Collect what a cell needs on the worker."""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import linecache
+import os
+import site
+import sys
+from collections.abc import Collection
+from dataclasses import dataclass
+from pathlib import Path, PurePath
+from types import ModuleType
+from typing import Any, Final, NamedTuple
+
+from lakeshore.analysis.bytecode import string_constants
+from lakeshore.analysis.modules import namespace_of
+from lakeshore.analysis.parsing import parse_source
+from lakeshore.cell_jobs.client.code import Code
+from lakeshore.cell_jobs.client.collector import Collector
+from lakeshore.cell_jobs.client.hashes import kernel_seed
+from lakeshore.cell_jobs.client.modules import Modules
+from lakeshore.cell_jobs.client.session import session_of
+from lakeshore.cell_jobs.held.job_inputs import JobInputs, base_name
+from lakeshore.cell_jobs.held.placeholder import Placeholder
+from lakeshore.cell_jobs.held.variables import HeldVariables, Link
+from lakeshore.cell_jobs.reuse.cell_identity import identify_inputs, identify_variable
+from lakeshore.cell_jobs.reuse.clock_use import clock_of
+from lakeshore.cell_jobs.reuse.lineage import Lineage
+from lakeshore.cells.clients import kinds, lending
+from lakeshore.cells.ending import variables_in
+from lakeshore.cells.parcel import Packer, Parcel, references_digest
+from lakeshore.cells.pickling.table import Table, without_collections
+from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource, VariableIdentity, add_replay
+from lakeshore.cells.settings import environment, unread
+from lakeshore.cells.trained.left_behind import left_behind_note
+from lakeshore.errors import CaptureError
+from lakeshore.functions.uses import imports_of
+from lakeshore.planes.place import machine_id
+from lakeshore.shipping.module_sources import loaded_sources
+from lakeshore.shipping.project import Wanted
+from lakeshore.shipping.shipment import Shipment
+from lakeshore.tracking.accesses import LONGEST_PATH
+from lakeshore.wire.last_changes import LastChange
+from lakeshore.wire.parcel_records import Kind, label_of, records_to_stored
+
+BESIDE_BYTES: Final = 16 * 1024 * 1024
+"""The total size limit for variables that are stored because they share random numbers with the inputs."""
+_LONGEST_SCRIPT: Final = 16 * 1024
+
+
+class JobOptions(NamedTuple):
+    """What the magic's line and the plane determine about a cell's job.
+
+    Attributes
+    ----------
+    allowed : collection of str
+        Environment variables to store with the job even if they look like credentials.
+    may_retry : bool
+        Whether the job is retried after an error.
+    is_hosted : bool
+        Whether the plane is that of an agent, whose jobs get the files that they name.
+    is_automatic : bool
+        Whether ``%lakeshore auto`` has redirected the cell, which can therefore run in the kernel instead.
+    without : frozenset of str
+        Spare variables to leave out.
+    wanted : Wanted or None
+        The files that the cell's earlier jobs have lacked on a host.
+    """
+
+    allowed: Collection[str] = ()
+    may_retry: bool = False
+    is_hosted: bool = False
+    is_automatic: bool = False
+    without: frozenset[str] = frozenset()
+    wanted: Wanted | None = None
+
+
+class KernelVariable(Exception):
+    """Raised under ``%lakeshore auto`` with the name of a needed variable that cannot leave the kernel."""
+
+
+@dataclass(slots=True)
+class Inputs:
+    """The data that is sent to the worker with a cell.
+
+    Attributes
+    ----------
+    table : Table
+        The notebook's objects that are sent, numbered as in the job.
+    values : dict
+        The values of the parcel that have those objects, by their names in the parcel.
+    names : list of str
+        The variables that the job gets.
+    left : dict
+        For each variable that the cell may read but that is not sent, the reason.
+    cell : Cell
+        The `cell` argument of `lakeshore.cells.job.run_cell`.
+    private : dict
+        The environment variables that are not stored.
+    shipment : Shipment or None
+        The files and modules for the host of an agent.
+    used : set of str
+        The modules that the cell imports, or that the variables which it needs refer to.
+    references : dict
+        See `Packer.references`.
+    last_changes : dict
+        The earlier jobs that last changed the variables which the cell reads.
+    notes : list of str
+        Sentences for the status line.
+    """
+
+    table: Table
+    parcel: Parcel
+    values: dict[str, Any]
+    names: list[str]
+    left: dict[str, str]
+    cell: Cell
+    private: environment.Changes
+    shipment: Shipment | None
+    used: set[str]
+    references: dict[str, list[int]]
+    job_inputs: JobInputs
+    last_changes: dict[str, LastChange]
+    notes: list[str]
+
+
+def collect_reachable(
+    held_variables: HeldVariables,
+    link: Link,
+    code: Code,
+    count: int,
+    options: JobOptions,
+    *,
+    fetches_all: bool = False,
+) -> Inputs:
+    """Return a cell's inputs. Fetch the held groups that a job cannot get otherwise, or all that it needs."""
+    lineage = session_of(held_variables.shell).lineage
+    while True:
+        job_inputs = JobInputs(held_variables, link, overwritten={*code.own, *code.deletes})
+        inputs = collect(held_variables.shell, lineage, code, count, options, job_inputs)
+        has_fetched = job_inputs.fetch_unreachable() or (fetches_all and job_inputs.fetch_all())
+        if not has_fetched:
+            return inputs
+
+
+@without_collections()
+def collect(
+    shell: Any, lineage: Lineage, code: Code, count: int, options: JobOptions, job_inputs: JobInputs
+) -> Inputs:
+    """Pack a cell's settings and the variables that it reads, directly or through the notebook's functions.
+
+    `count` is the cell's number in the notebook. The held groups that it needs are added to `job_inputs`.
+
+    Raises
+    ------
+    CaptureError
+        If the cell itself reads a variable that cannot be pickled.
+    """
+    file = shell.compile.cache(code.text, count)
+    namespace = shell.user_ns
+    table = Table(namespace, shares_files=job_inputs.link.is_local)
+    own = Modules.of(shell, code)
+    collector = Collector(shell, table, job_inputs, own.origins)
+    lookups = collector.collect(code, options.without)
+    packer = collector.packer
+    names = [name for name in packer.probes if Kind.VARIABLE.includes(name)]
+    texts = [*code.texts, *collector.texts]
+
+    stored, private = environment.split(_environment(lineage, options.allowed), options.allowed)
+    imports = _imports(shell, lineage)
+    digests = {name: probe.digest for name, probe in packer.probes.items()}
+    environ = environment.named_in(texts) | stored | private
+    if kernel_seed() is not None:
+        environ["PYTHONHASHSEED"] = kernel_seed()
+    held = job_inputs.held_digests(digests)
+    identity = identify_inputs(digests, namespace, lineage, imports=imports, environ=environ, held=held)
+    own.identify(identity, collector.modules, packer)
+    identity["related"] = _add_beside(packer, names, namespace, lineage)
+    identity["beside"] = {name: related["origin"] for name, related in identity["related"].items()}
+    trees = [code.tree, *filter(None, map(parse_source, code.inner))]
+    clock = clock_of(trees, names, namespace, lineage.variables)
+    identity["uses_date"] = clock.uses_date
+    identity["timers"] = clock.timers
+
+    # Variables that a new kernel may lack come last, so that they do not change the numbers of other objects.
+    bases = set(map(base_name, job_inputs.groups))
+    optional = packer.probes.keys() - collector.firm - bases
+    parcel = packer.pack(last=optional, anchors=job_inputs.memory_of_bases())
+    numbered_alike = packer.references.keys() & collector.firm & set(names)
+    identity["references"] = {name: references_digest(packer.references[name]) for name in numbered_alike}
+    job_inputs.check_bases(packer.refused)
+    left = {name: why for name, why in packer.refused.items() if Kind.VARIABLE.includes(name)}
+    required = code.reads.keys() & collector.firm
+    if options.is_automatic and not collector.firm.isdisjoint(left):
+        raise KernelVariable(min(collector.firm.intersection(left)))
+    _check_sent(required, left, code)
+    if not job_inputs.link.is_local:
+        _check_far_clients(packer, collector.firm.intersection(names), required, options)
+    lending.lend(table.numbers)
+
+    in_code = list(texts)
+    values = [namespace[name] for name in names]
+    texts += [str(value) for value in values if issubclass(type(value), (str, PurePath))]
+    # The code itself shows how it uses its strings. Open files and the code that stays with a worker remain.
+    without_code = collector.texts.difference(*map(string_constants, collector.codes))
+    mentioned = [*without_code, *collector.codes, *values, *collector.held_modules()]
+    python = [code.text, *code.inner]
+    shipment = None
+    modules = own.sources({*collector.modules, *own.rewritten})
+    if options.is_hosted:
+        can_ask = options.wanted is not None and options.wanted.can_ask and not job_inputs.groups
+        history = shell.history_manager.input_hist_raw if can_ask else None
+        plane = job_inputs.link.plane
+        shipment = Shipment(
+            Path.cwd(), mentioned, python, plane=plane, wanted=options.wanted, history=history
+        )
+        identity["shipment"] = shipment.identity()
+        own.ship(shipment, identity)
+        modules = {}
+    elif not job_inputs.link.is_local:
+        modules |= own.sources(loaded_sources(Path.cwd(), mentioned, python))
+    cell = Cell(
+        format=HELD_FORMAT if job_inputs.groups else FORMAT,
+        records=records_to_stored(parcel.records),
+        required=[name for name in names if name in required],
+        firm=sorted((packer.probes.keys() if collector.reads_any else collector.firm) - bases),
+        assigned_here=lineage.variables.assigned_here(collector.firm),
+        deletes=sorted(code.deletes & namespace.keys()),
+        sources=_sources(shell, {file, *(each.co_filename for each in collector.codes)}, packer, in_code),
+        texts=[packer.hidden.redacted(line, ()) if packer.hidden else line for line in _lines_of(texts)],
+        imports=imports,
+        modules=modules,
+        unsent_modules=[label_of(name) for name in packer.refused if Kind.MODULE.includes(name)],
+        environment=stored,
+        private=sorted(private),
+        machine=None if options.is_hosted else machine_id(),
+        folder=str(Path.cwd()),
+        path=_import_path(),
+        python=sys.prefix,
+        prefixes=[*site.getsitepackages(), site.getusersitepackages(), sys.base_prefix + os.sep + "lib"],
+        identity=identity,
+        code=code.text,
+        file=file,
+        count=count,
+        flags=shell.compile.flags,
+        is_quiet=code.is_quiet,
+        own_imports=code.imports,
+        may_retry=options.may_retry,
+        lookups=lookups,
+    )
+    if code.replay is not None:
+        add_replay(cell, code.replay)
+    notes = [left_behind_note(label, "notebook") for label in packer.left_behind]
+    notes += unread.take_notes("notebook", "job")
+    notes += own.notes(collector.modules, table, packer)
+    sent = list(dict.fromkeys(name for name in (*names, *job_inputs.claims) if name not in left))
+    return Inputs(
+        table=table,
+        parcel=parcel,
+        values=packer.shared_values(),
+        names=sent,
+        left=left | collector.unavailable,
+        cell=cell,
+        private=private | (packer.hidden.for_private_file() if packer.hidden else {}),
+        shipment=shipment,
+        used=_used_modules(code, collector, job_inputs),
+        references=packer.references,
+        job_inputs=job_inputs,
+        last_changes=lineage.variables.last_changes({*collector.firm, *job_inputs.claims}),
+        notes=notes,
+    )
+
+
+def _lines_of(texts: list[str]) -> list[str]:
+    """Return `Cell.texts`. A query or a script has several lines, whereas a long text is data."""
+    lines = (line.strip() for text in texts if len(text) < _LONGEST_SCRIPT for line in text.splitlines())
+    return sorted({line for line in lines if len(line) < LONGEST_PATH and line.isprintable()})
+
+
+def _add_beside(
+    packer: Packer, names: list[str], namespace: dict[str, Any], lineage: Lineage
+) -> dict[str, VariableIdentity]:
+    """Add the variables that share random numbers with `names`, as far as they fit, and identify them."""
+    identities = {}
+    room = BESIDE_BYTES
+    for name, entry in lineage.variables.drawn_with(names).items():
+        if type(namespace[name]) is Placeholder:  # it is too large, or cannot be pickled
+            continue
+        probe = packer.add(Kind.BESIDE.name_for(name), namespace[name], limit=room, loose=True)
+        if probe is not None:
+            room -= probe.size
+            identities[name] = identify_variable(name, probe.digest, entry, lineage)
+    return identities
+
+
+def _check_sent(required: Collection[str], left: dict[str, str], code: Code) -> None:
+    """Raise for the first line that needs a variable which is not sent."""
+    missing = [name for name in left if name in required]
+    if missing:
+        name = min(missing, key=code.reads.__getitem__)
+        raise CaptureError(
+            f"line {code.reads[name]} uses `{name}`, which cannot be sent to the worker: {left[name]}. "
+            f"Create `{name}` in this cell or in an earlier job, or run the cell without %%lakeshore."
+        )
+
+
+def _check_far_clients(packer: Packer, names: set[str], required: set[str], options: JobOptions) -> None:
+    """Raise for a client that another machine cannot create."""
+    for name in sorted(names & packer.probes.keys()):
+        clients = [each for each in packer.clients_in(name) if not kinds.has_own_pickle(each)]
+        # The worker may lack its key or its server. A client that a job has created is known to work there.
+        if options.is_automatic and clients and not any(id(each) in kinds.loaded for each in clients):
+            raise KernelVariable(name)
+        for reference in packer.hidden.used[name] if packer.hidden else ():
+            if options.is_hosted and name in required and reference.is_only_here():
+                label = reference.label
+                raise CaptureError(
+                    f"`{name}` cannot be sent to another machine, because its {label} is a credential, which "
+                    "is never stored. Put it into an environment variable on both machines, and create the "
+                    "client from that variable."
+                )
+
+
+def _used_modules(code: Code, collector: Collector, job_inputs: JobInputs) -> set[str]:
+    """Return `Inputs.used`. Library settings and the notebook's other imports are optional on the worker."""
+    probes = [
+        probe
+        for name, probe in collector.packer.probes.items()
+        if name in collector.firm and (Kind.VARIABLE.includes(name) or Kind.MODULE.includes(name))
+    ]
+    codes = [code.compiled, *(each for probe in probes for each in probe.codes)]
+    pickled = {name for probe in probes for name in probe.used if name in sys.modules}
+    held = (group.description["code"]["used"] for group in job_inputs.groups)
+    pickled.update(name for used in held for name in used if name in sys.modules)
+    return pickled.union(*map(imports_of, codes))
+
+
+@functools.cache
+def _environment_at_start() -> dict[str, str]:
+    try:
+        return dict(importlib.import_module("psutil").Process().environ())  # ipykernel depends on psutil
+    except Exception:  # noqa: BLE001 - not available on this system; the errors have no common base
+        return dict(os.environ)
+
+
+def _environment(lineage: Lineage, allowed: Collection[str]) -> environment.Changes:
+    """Return the environment variables that the notebook has set, plus those in `allowed`."""
+    changes = environment.changes(_environment_at_start(), lineage.set_by_imports)
+    return changes | {name: os.environ.get(name) for name in allowed}
+
+
+def _imports(shell: Any, lineage: Lineage) -> list[str]:
+    """Return the modules that the notebook has imported; an import may have side effects that cells need."""
+    names = dict(lineage.imports)
+    for value in variables_in(shell.user_ns).values():  # these include the imports before `%load_ext`
+        if issubclass(type(value), ModuleType):
+            names[namespace_of(value).get("__name__", "")] = None
+    return [name for name in names if name in sys.modules and not name.startswith(("google.colab", "__"))]
+
+
+def _import_path() -> list[str]:
+    """Return the entries of `sys.path` that are paths. Other code may put any object there."""
+    entries = (entry for entry in sys.path if issubclass(type(entry), (str, PurePath)))
+    return [str(entry) for entry in entries]
+
+
+def _sources(shell: Any, files: set[str], packer: Packer, used: list[str]) -> dict[str, list[Any]]:
+    """Return `Cell.sources` for the files whose text is available."""
+    numbers = getattr(shell.compile, "_filename_map", {})
+    sources = {}
+    for file in files:
+        text = "".join(linecache.getlines(file)).removesuffix("\n")
+        if packer.hidden:  # the cell that defines a function may also create a client
+            text = packer.hidden.redacted(text, used)
+        if text:
+            sources[file] = list(CellSource(numbers.get(file), text))
+    return sources

@@ -1,0 +1,175 @@
+"""Display the log of a cell's job as the cell's own output until the job finishes."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import time
+from typing import Any, Final
+
+from lakeshore.cell_jobs.client.job_reader import job_reader
+from lakeshore.cell_jobs.client.status import STARTING, Status
+from lakeshore.cells.stored import Stored
+from lakeshore.errors import PlaneUnavailable, UnknownInvocation, WaitTimeout
+from lakeshore.notebook import detached_workers, job_refs
+from lakeshore.notebook.panels.reader import turn_text
+from lakeshore.notebook.planes import impatient
+from lakeshore.notebook.render.text import place_text
+from lakeshore.operations.metrics import JobMetrics
+from lakeshore.operations.rewinds import Redraws
+from lakeshore.operations.stored import StoredFacts
+from lakeshore.planes.contract import JobRow, Plane
+from lakeshore.planes.default import agent_url
+from lakeshore.planes.workers import absence
+from lakeshore.queues.stream import Stream
+from lakeshore.states import TERMINAL, State
+
+LOOK_SECONDS: Final = 0.2
+"""How long one read of the log waits for new output."""
+STATUS_SECONDS: Final = 1.0
+_STARTING_SECONDS: Final = 10.0
+"""How long the status says "starting a worker" after a worker has been launched."""
+
+
+class Follower:
+    """Follow one job. `follow` can be called again after an interrupt."""
+
+    def __init__(self, shell: Any, plane: Plane, id: str, queue: str, status: Status) -> None:
+        self._shell = shell
+        self._patient = plane
+        # Outages are routine on the way to an agent, so show them early.
+        self._plane = plane if agent_url(plane) is None else impatient(plane)
+        self._reader = job_reader(plane, id, watched=self._plane)
+        self._id = id
+        self._queue = queue
+        self._status = status
+        self._log = self._open_log()
+        self._redraws = Redraws()
+        self._metrics = JobMetrics(self._reader, id)
+        status.metrics = self._metrics
+        self._facts = StoredFacts(self._reader, id)
+        self._created_at = time.monotonic()
+        self._run: int | None = None
+        self._worker_started_at = -_STARTING_SECONDS
+
+    def _open_log(self) -> Stream:
+        journal = f"{self._id}.log"
+        return Stream(
+            self._reader, self._id, timeout=LOOK_SECONDS, journal=journal, raises=False, can_redraw=True
+        )
+
+    def ensure_worker(self) -> None:
+        """Start a worker if the plane is local and has no worker for the job."""
+        if detached_workers.ensure(self._plane, self._queue):
+            self._worker_started_at = time.monotonic()
+
+    def follow(self) -> JobRow:
+        """Display outputs as they arrive, and return the job's row once it has finished."""
+        status_at = time.monotonic() + LOOK_SECONDS
+        while True:
+            try:
+                if time.monotonic() >= status_at:
+                    try:
+                        self._update_status()
+                    finally:  # a slow update must leave time for the log
+                        status_at = time.monotonic() + STATUS_SECONDS
+                item = next(self._log, None)
+                if item is not None:
+                    self._take(item)
+                    continue
+                row = self._row()
+                if row["state"] in TERMINAL:
+                    self._metrics.poll()
+                    self._status.note_finished()
+                    return row
+                self._log = self._open_log()  # the log has ended, but the job was just requeued
+            except WaitTimeout:
+                continue
+            except PlaneUnavailable as error:
+                self._status.note_outage(error)
+                time.sleep(STATUS_SECONDS)
+
+    def read_stored(self, row: JobRow) -> Stored:
+        """Return what the finished job has stored."""
+        stored = Stored(self._reader, self._id)
+        stored.read_all(row)
+        stored.plane = self._patient  # its variables and files are downloaded later
+        return stored
+
+    def _take(self, item: dict[str, Any]) -> None:
+        """Show an item, or start again if the job has resumed from before the output that is shown."""
+        seq = self._log.cursor
+        if self._redraws.is_due(seq, item):
+            self._clear()
+            self._run = None
+            self._log = self._open_log()
+        elif self._redraws.admits(seq, item):
+            self.show(item)
+
+    def _clear(self) -> None:
+        self._shell.display_pub.clear_output(wait=True)
+        self._status.cleared()
+
+    def _row(self) -> JobRow:
+        row = self._reader.get(self._id)
+        if row is None:
+            raise UnknownInvocation(
+                f"job {self._id} was deleted while the cell waited for it. Run the cell again."
+            )
+        return row
+
+    def read_place(self) -> None:
+        """Read what the job has reported so far, and give the status line its hardware."""
+        with contextlib.suppress(PlaneUnavailable):  # `follow` reports an outage
+            self._facts.read(until_ending=True)
+        self.note_place(self._facts)
+
+    def note_place(self, facts: StoredFacts) -> None:
+        """Give the status line what the job has reported about its hardware and its snapshots."""
+        self._status.saving.note(facts.saving)
+        self._status.place = None
+        if facts.hardware is not None:
+            self._status.place = place_text(facts.hardware, agent_url(self._plane))
+
+    def _update_status(self) -> None:
+        row = self._row()
+        # A short job is spared this read, since its journal is read when it ends.
+        is_under_way = row["fence"] and row["state"] not in TERMINAL
+        if is_under_way and time.monotonic() - self._created_at >= STATUS_SECONDS:
+            self.read_place()
+        detail = ""
+        if row["state"] == State.QUEUED or absence(row, time.time()):
+            self.ensure_worker()
+            why = job_refs.why(self._plane, row)
+            is_starting = time.monotonic() - self._worker_started_at < _STARTING_SECONDS
+            detail = str(why)
+            if why.running:
+                detail = turn_text(why)
+            elif is_starting and why.cause in ("no_worker", "lost", "turn"):
+                detail = STARTING
+        self._metrics.poll(LOOK_SECONDS)
+        if row["state"] == State.RUNNING:
+            detail = detail or self._metrics.waiting or ""
+        self._status.show(row, detail)
+
+    def show(self, item: dict[str, Any]) -> None:
+        """Show one item of the log."""
+        publisher = self._shell.display_pub
+        if item.get("clear") or self._run not in (None, self._log.run):  # a new attempt replaces the output
+            self._clear()
+        self._run = self._log.run
+        self._status.note_output(item)
+        if "text" in item:
+            stream = sys.stderr if item["stream"] == "stderr" else sys.stdout
+            stream.write(item["text"])
+        elif item.get("result"):
+            hook = self._shell.displayhook
+            hook.start_displayhook()
+            hook.write_output_prompt()
+            hook.write_format_data(item["display"], item["metadata"])
+            hook.finish_displayhook()
+        elif item["display"]:
+            transient = {"display_id": item["id"]} if "id" in item else {}
+            publisher.publish(
+                item["display"], item.get("metadata"), transient=transient, update=bool(item.get("update"))
+            )

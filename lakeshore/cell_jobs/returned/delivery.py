@@ -1,0 +1,254 @@
+"""Apply a finished job's changes of files to the notebook's directory, without destroying local work."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+from lakeshore.base.text import some
+from lakeshore.cell_jobs.returned.download import download
+from lakeshore.cells.stored import Stored
+from lakeshore.errors import LakeshoreError
+from lakeshore.notebook.notes import Remark
+from lakeshore.operations.stored import Written
+from lakeshore.planes.contract import JobRow
+from lakeshore.planes.host_files import AgentFiles, OwnFiles
+from lakeshore.shipping.removed import RECENT_SECONDS, prune_outputs, removed_folder, set_aside
+from lakeshore.shipping.returned import (
+    SMALL_BYTES,
+    SMALL_TOTAL_BYTES,
+    HostFile,
+    Local,
+    Origin,
+    Returned,
+    free_name,
+    names_by_reason,
+    noting_problem,
+    state_of,
+    update_pending,
+)
+from lakeshore.shipping.written_files import is_returnable
+from lakeshore.states import State
+
+_WROTE: Final = "wrote {names}"
+_PENDING: Final = (
+    "wrote {names} on the host, to be downloaded when a cell uses it. To download now: %lakeshore fetch {id}"
+)
+_REMOVED: Final = "removed {names}"
+_MOVED: Final = "removed {names}. Your copy is in {removed}"
+_OUTPUT_MOVED: Final = "removed {names}. Your copy is in {outputs} for a while"
+_SET_ASIDE: Final = (
+    "the job replaced {names}, of which it had not been sent your version. That version was kept, with "
+    ".changed- in front of its name"
+)
+_EDITED: Final = (
+    "kept your version of {names}, which changed after the job was submitted. To replace it with the job's: "
+    "%lakeshore fetch {id} --force"
+)
+_NOT_REMOVED: Final = "the job removed {names} on the host. Your version differs, so it was kept"
+_OUTSIDE: Final = (
+    "wrote {names} on the host, which is outside this directory. To download it: %lakeshore fetch {id}"
+)
+_FAILED: Final = "could not update {names} ({why}). To try again: %lakeshore fetch {id}"
+
+
+class JobFiles:
+    """The files of a finished job on a host, and their counterparts under the local directory `project`.
+
+    Attributes
+    ----------
+    written : list of Written
+        The files that the job wrote. A name that no worker would report is left out.
+    removed : list of str
+        The files and directories that it removed.
+    """
+
+    def __init__(self, row: JobRow, stored: Stored, returned: Returned, sent: Mapping[str, str]) -> None:
+        self.stored = stored
+        self.returned = returned
+        self.sent = {**sent, **stored.sent}
+        self.origin = Origin.of(row, stored)
+        written = stored.written
+        self.removed = stored.removed
+        self._is_loaded = False
+        was_killed = not stored.has_listed_files and row["state"] != State.SUCCEEDED
+        if stored.folder and was_killed and stored.area is None:
+            changed = AgentFiles(stored.plane).changed(stored.folder, row["submitted_at"])
+            written = [Written(*fields) for fields in changed]
+        self.written = [file for file in written if is_returnable(file.name)]
+
+    def follow(self, own: OwnFiles, *, is_loaded: bool) -> None:
+        """Replace the files of a sweep's job with the versions that the host's directory has got."""
+        stored = {(file.name, file.size_bytes, file.modified_ns): file.content for file in self.written}
+        names = set(own.names)
+        self.written = [file for file in self.written if file.name not in names and not own.is_gone]
+        for name, (size_bytes, modified_ns) in own.present.items():
+            if is_returnable(name):
+                content = stored.get((name, size_bytes, modified_ns))
+                self.written.append(Written(name, size_bytes, modified_ns, content))
+        self.removed = self.removed if is_loaded else []
+        self._is_loaded = is_loaded
+
+    def has_arrived(self, name: str) -> bool:
+        """Return whether a path needs no update. The loaded job of a sweep also overrides later ones."""
+        return not self._is_loaded and self.returned.has_seen(name, self.origin)
+
+    def host_file(self, file: Written) -> HostFile:
+        """Return what is needed to download a file."""
+        project = str(self.returned.project)
+        return HostFile(
+            self.origin, project, file.name, file.size_bytes, file.modified_ns, file.content is not None
+        )
+
+    def local(self, name: str, file: Written | None) -> Local:
+        """Compare a local path with the file that the job has left, or with None if it removed the file."""
+        return self.returned.compare(name, file, self.sent.get(name))
+
+
+def _is_outside(name: str) -> bool:
+    return name.startswith("../")
+
+
+class Delivery:
+    """The automatic return of a job's files. Repeating it changes nothing.
+
+    Parameters
+    ----------
+    submitted_at : float
+        When the job was submitted. A local file that has changed since then is the newer one.
+    """
+
+    def __init__(self, job: JobFiles, submitted_at: float) -> None:
+        self._job = job
+        self._returned = job.returned
+        self._submitted_at = submitted_at
+        self._names = defaultdict[str, list[str]](list)  # by the note that names them
+        self._problems: dict[str, str] = {}
+        self._removed = removed_folder(job.origin.job, of_outputs=False)
+        self._outputs = removed_folder(job.origin.job, of_outputs=True)
+
+    def run(self) -> list[str]:
+        """Update the local files, and return the notes for the user."""
+        stored = self._job.stored
+        wanted = []
+        try:
+            # In this order, files come before their folder.
+            for name in sorted(filter(is_returnable, self._job.removed), reverse=True):
+                with noting_problem(self._problems, name):
+                    self._remove(name)
+            for name in filter(is_returnable, stored.created):
+                with noting_problem(self._problems, name):
+                    self._create(name)
+            # All outdated files are gone before the first transfer, which may fail or be interrupted.
+            for file in self._job.written:
+                with noting_problem(self._problems, file.name):
+                    if self._make_room(file):
+                        wanted.append(self._job.host_file(file))
+                        self._link(wanted[-1])
+        finally:
+            self._returned.save()
+            update_pending(wanted)
+        self._download_small(wanted)
+        return list(self._notes())
+
+    def _is_within_reach(self, name: str) -> bool:
+        """Return whether a path is in the project, or is one beyond it that the user has sent or fetched."""
+        return not _is_outside(name) or name in self._job.sent or name in self._returned.results
+
+    def _is_edited(self, path: Path) -> bool:
+        return path.lstat().st_ctime > self._submitted_at
+
+    def _remove(self, name: str) -> None:
+        path = self._returned.project / name
+        if not self._is_within_reach(name) or self._job.has_arrived(name):
+            return
+        if path.is_dir():
+            with contextlib.suppress(OSError):  # it has files that the job never saw
+                path.rmdir()
+        elif self._job.local(name, None) == "own":
+            self._names[_NOT_REMOVED].append(name)
+            return
+        elif path.exists():
+            self._set_aside(name)
+        elif os.path.lexists(path):  # it was never downloaded
+            path.unlink()
+            self._names[_REMOVED].append(name)
+        self._returned.note(name, self._job.origin)
+
+    def _set_aside(self, name: str) -> None:
+        project = self._returned.project
+        is_recent = (project / name).stat().st_mtime > time.time() - RECENT_SECONDS
+        is_output = is_recent and self._returned.is_unchanged(name)
+        if is_output and not self._names[_OUTPUT_MOVED]:
+            prune_outputs(self._outputs.parent)
+        set_aside(project, name, self._outputs if is_output else self._removed)
+        self._names[_OUTPUT_MOVED if is_output else _MOVED].append(name)
+
+    def _create(self, name: str) -> None:
+        if not _is_outside(name) and not self._job.has_arrived(name):
+            (self._returned.project / name).mkdir(parents=True, exist_ok=True)
+            self._returned.note(name, self._job.origin)
+
+    def _make_room(self, file: Written) -> bool:
+        """Clear a file's local place, and return True, unless what is there should stay."""
+        name = file.name
+        path = self._returned.project / name
+        if self._job.has_arrived(name):
+            return False
+        if not self._is_within_reach(name):
+            self._names[_OUTSIDE].append(name)
+            return False
+        local = self._job.local(name, file)
+        if local == "current":
+            self._returned.note(name, self._job.origin)
+            return False
+        if local == "own" and self._is_edited(path):
+            self._names[_EDITED].append(name)
+            return False
+        if local == "own":
+            path.rename(free_name(path))
+            self._names[_SET_ASIDE].append(name)
+        path.unlink(missing_ok=True)
+        return True
+
+    def _link(self, file: HostFile) -> None:
+        path = Path(file.path)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with contextlib.suppress(OSError):  # a file system without links gets every file at once
+            path.symlink_to(file.link)
+            self._returned.note(file.name, file.origin)
+
+    def _download_small(self, files: list[HostFile]) -> None:
+        small = []
+        room_bytes = SMALL_TOTAL_BYTES
+        for file in files:  # those nearest to the top are first
+            if file.size_bytes <= min(SMALL_BYTES, room_bytes) or state_of(file.path) != file.link:
+                small.append(file)
+                room_bytes = max(0, room_bytes - file.size_bytes)
+            else:
+                self._names[_PENDING].append(file.name)
+        try:
+            self._problems |= download(self._job.stored.plane, small, is_exact=False)
+        except LakeshoreError as error:
+            self._problems |= {file.name: str(error) for file in small if state_of(file.path) == file.link}
+        self._names[_WROTE] += [file.name for file in small if file.name not in self._problems]
+
+    def _notes(self) -> Iterator[str]:
+        id = self._job.origin.job
+        for text in (_WROTE, _PENDING, _REMOVED, _MOVED, _OUTPUT_MOVED):
+            if self._names[text]:
+                yield Remark(
+                    text.format(
+                        names=some(self._names[text]), id=id, removed=self._removed, outputs=self._outputs
+                    )
+                )
+        for text in (_SET_ASIDE, _EDITED, _NOT_REMOVED, _OUTSIDE):
+            if self._names[text]:
+                yield text.format(names=some(self._names[text]), id=id)
+        for why, names in names_by_reason(self._problems).items():
+            yield _FAILED.format(names=some(names), why=why.removesuffix("."), id=id)

@@ -1,0 +1,239 @@
+"""Submit a job for each combination of a grid that has none yet, and show the sweep's table."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import itertools
+import math
+import shlex
+import sys
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Any, Protocol
+
+from IPython.core.error import UsageError
+
+from lakeshore import wire
+from lakeshore.analysis.top_values import name_of
+from lakeshore.cell_jobs.client import background
+from lakeshore.cell_jobs.client.apply_result import held_variables_of
+from lakeshore.cell_jobs.client.inputs import Inputs
+from lakeshore.cell_jobs.client.session import session_of
+from lakeshore.cell_jobs.client.submission import Prepared, Submitter
+from lakeshore.cell_jobs.reuse.cell_identity import point_tag
+from lakeshore.cell_jobs.sweeps.axes import JOB_LIMIT, MOST_JOBS, Grid, Point
+from lakeshore.cell_jobs.sweeps.earlier import Reuse
+from lakeshore.cell_jobs.sweeps.folders import baseline
+from lakeshore.cell_jobs.sweeps.loading import Swept
+from lakeshore.cells import generators
+from lakeshore.cells.parameters import parameters_of
+from lakeshore.cells.request import replay_digest
+from lakeshore.cells.settings import process_settings
+from lakeshore.errors import CaptureError
+from lakeshore.notebook.notes import listed
+from lakeshore.operations import summary
+from lakeshore.operations.members import Members
+from lakeshore.planes.contract import Plane
+
+
+class Steps(Protocol):
+    """The steps that a sweep shares with a single run of a cell. See `cell_jobs.client.command.Run`."""
+
+    notes: list[str]
+
+    def collect(self, cell: Prepared) -> Inputs:
+        """Return the inputs of a cell."""
+
+    def submitter(self) -> Submitter:
+        """Return the context manager that submits jobs of the cell."""
+
+    def show_in_background(self, cell: Prepared, ids: list[str], changeable: Collection[str]) -> None:
+        """Show the notes and the live panel of the jobs."""
+
+
+class GridRun:
+    """One execution of a cell under ``%%lakeshore run --grid``."""
+
+    def __init__(
+        self, shell: Any, run: Steps, cell: Prepared, options: argparse.Namespace, plane: Plane, queue: str
+    ) -> None:
+        if options.attach is not None:
+            raise UsageError(
+                "--attach reuses one job, and --grid starts several. Leave out --attach: a sweep reuses the "
+                "jobs of its combinations by itself."
+            )
+        if "=" in queue:
+            raise UsageError(f"each variable needs its own option. Write --grid {queue}")
+        options.background = True
+        self._shell = shell
+        self._run = run
+        self._cell = cell
+        self._options = options
+        self._plane = plane
+        _import_generators(cell.code.imports)
+        self._grid = Grid(
+            shell,
+            cell.code,
+            options.grid,
+            repeats_effects=options.repeat_effects,
+            shares_files=options.share_files,
+        )
+        self._reuse = Reuse(shell, plane, queue)
+        self._notes = list(self._grid.notes)
+        self._read: set[str] = set()
+        self._changeable: set[str] = set()
+
+    def run(self) -> None:
+        """Submit the new jobs, all or none of them, and show them together with the reused ones."""
+        points = self._points()
+        with held_variables_of(self._shell).revealed():
+            if not self._options.fresh:
+                self._find_earlier(points)
+            if self._reuse.has_restored:  # the first points were compared with other inputs
+                self._find_earlier(points)
+            reused = self._reuse.chosen()
+            new = {number: point for number, point in enumerate(points) if number not in reused}
+            name = self._options.name or self._default_name(reused.values())
+            ids = reused | self._submit(new, reused, name)
+        ordered = [ids[number] for number in range(len(points))]
+        self._shell.user_ns["_lakeshore"] = ordered
+        self._run.notes += self._grid.upstream.notes()
+        self._run.notes += [*dict.fromkeys(self._notes), *self._unloaded_notes(ordered)]
+        self._run.notes += self._reuse.notes(len(points))
+        if len(ordered) > 1:
+            # Only a new job records which jobs the name stands for.
+            ref = shlex.quote(name) if new else "_lakeshore"
+            self._run.notes.append(f"to get the variables of the best job, run %lakeshore load {ref}")
+        self._run.show_in_background(self._cell, ordered, self._changeable)
+
+    def _unloaded_notes(self, ids: list[str]) -> list[str]:
+        """Return the notes about other background jobs that change the sweep's inputs."""
+        unloaded = session_of(self._shell).unloaded
+        for id in ids:
+            unloaded.forget(id)
+        swept = {name_of(axis.path) for axis in self._grid.axes}
+        return unloaded.notes(self._read - swept, reader=self._cell.key)
+
+    def _points(self) -> list[Point]:
+        axes = [axis.values for axis in self._grid.axes]
+        n_points = math.prod(map(len, axes))
+        if n_points > MOST_JOBS:
+            raise UsageError(f"--grid has {n_points:,} combinations. {JOB_LIMIT}")
+        return list(itertools.product(*axes))
+
+    def _find_earlier(self, points: list[Point]) -> None:
+        for number, point in enumerate(points):
+            rows = self._reuse.candidates(self._tag_of(point))
+            if rows:
+                with self._inputs_at(point) as (cell, inputs):
+                    self._reuse.consider(number, rows, cell, inputs)
+
+    def _tag_of(self, point: Point) -> str:
+        digests = {
+            name_of(axis.path): value.digest for axis, value in zip(self._grid.axes, point, strict=True)
+        }
+        if self._options.share_files:  # a job with its own files may have another result
+            digests["--share-files"] = b""
+        return point_tag(self._cell.key.tag, digests)
+
+    @contextlib.contextmanager
+    def _inputs_at(self, point: Point) -> Iterator[tuple[Prepared, Inputs]]:
+        """Yield the cell and its inputs. They share the notebook's memory, so use them in the block."""
+        with contextlib.ExitStack() as stack:
+            inputs = None
+            while inputs is None:
+                code = stack.enter_context(self._grid.applied(point))
+                cell = self._cell._replace(code=code, key=self._cell.key._replace(tag=self._tag_of(point)))
+                try:
+                    inputs = self._run.collect(cell)
+                except CaptureError:
+                    stack.close()
+                    if not self._grid.upstream.rebuild_unsent():
+                        raise
+            self._notes += inputs.notes
+            self._read.update(inputs.names, code.reads)
+            yield cell, inputs
+        self._changeable |= background.changeable(code, inputs)
+
+    def _submit(self, points: dict[int, Point], reused: dict[int, str], name: str) -> dict[int, str]:
+        """Submit a job for each of these points. Return their ids by the points' numbers."""
+        if not points:
+            return {}
+        members = Members.new([name] * len(points), None, [], reused=[reused[n] for n in sorted(reused)])
+        ids = dict(zip(points, members.ids(), strict=True))
+        seen: dict[str, Point] = {}
+        own_files: contextlib.AbstractContextManager[Mapping[str, Any]] = contextlib.nullcontext({})
+        if not self._options.share_files:
+            sizes = self._grid.upstream.former_sizes
+            own_files = baseline(self._plane, self._cell, self._shell.user_ns, members, sizes, self._notes)
+        with own_files as of_folder, self._run.submitter() as submitter:
+            for number, point in points.items():
+                with self._inputs_at(point) as (cell, inputs):
+                    _check_stored(inputs)
+                    self._check_differ(seen.setdefault(_fingerprint(inputs), point), point)
+                    cfg = {"name": name, **of_folder, **self._cfg_of(point, inputs)}
+                    if len(points) + len(reused) > 1:
+                        cfg["sweep"] = members.cfg()
+                    submitter.add(cell, inputs, id=ids[number], cfg=cfg)
+        return ids
+
+    def _default_name(self, reused: Iterable[str]) -> str:
+        """Return the name of the sweep that this one extends, or else the usual name of a cell's job."""
+        names = {summary.name_of(self._plane, id) for id in reused}
+        shared = names.pop() if len(names) == 1 else None
+        return shared or f"cell-{self._cell.place['cell']}"
+
+    def _check_differ(self, one: Point, other: Point) -> None:
+        """Reject two points with the same inputs, as when the value is an attribute of a library."""
+        for axis, first, second in zip(self._grid.axes, one, other, strict=True):
+            if first is not second:
+                raise UsageError(
+                    f"--grid {name_of(axis.path)} cannot affect this cell: it is not sent to the worker, so "
+                    "the jobs would get the same inputs. Assign it at the top of the cell."
+                )
+
+    def _cfg_of(self, point: Point, inputs: Inputs) -> dict[str, Any]:
+        labels = {}
+        swept = {}
+        for axis, value in zip(self._grid.axes, point, strict=True):
+            name = name_of(axis.path)
+            labels[name] = value.label
+            swept[name] = Swept(
+                path=list(axis.path),
+                literal=value.literal,
+                is_in_notebook=axis.is_in_notebook and "replay" not in inputs.cell,
+            )
+        parameters = parameters_of(inputs.cell, self._shell.user_ns, inputs.job_inputs.claims)
+        # The swept values come first, because listings show only the beginning.
+        shown = labels | {name: value for name, value in parameters.items() if name not in labels}
+        return {"grid": swept, "shown": [wire.pack([]), wire.pack(shown)]}
+
+
+def _fingerprint(inputs: Inputs) -> str:
+    """Return a text that is the same for two jobs only if they get the same code and values."""
+    identity = inputs.cell["identity"]
+    contents = {name: variable["content"] for name, variable in identity["variables"].items()}
+    others = identity["environment"], identity["settings"], identity.get("other_modules")
+    return repr((inputs.cell["code"], replay_digest(inputs.cell), contents, others))
+
+
+def _import_generators(imports: list[str]) -> None:
+    """Import the libraries with random generators that a cell may use, so that all jobs get one state."""
+    packages = {name.partition(".")[0] for name in imports} | sys.modules.keys()  # NumPy loads its own lazily
+    process_settings.import_all(
+        [name for name in generators.GENERATORS if name.partition(".")[0] in packages]
+    )
+
+
+def _check_stored(inputs: Inputs) -> None:
+    """Reject inputs that exist only in a worker's process, since the first job would use them up."""
+    job_inputs = inputs.job_inputs
+    job_inputs.check()
+    holder = job_inputs.holder()
+    if holder is not None and holder["is_required"]:
+        names = listed([name for name, claim in job_inputs.claims.items() if not claim.can_fetch])
+        raise UsageError(
+            f"each job of a sweep needs its own copy of {names or 'the inputs'}, but an earlier job has left "
+            "that only in its worker's process. Create it in this cell, or run the earlier cell again "
+            "without --keep."
+        )

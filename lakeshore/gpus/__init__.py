@@ -1,6 +1,0 @@
-"""The GPUs of a machine: which ones exist, how busy they are, and which ones a worker was assigned."""
-
-from lakeshore.gpus.assignment import Assignment, with_assignment
-from lakeshore.gpus.devices import gpu_environments, gpu_names, has_opened_gpu, visible_gpus
-
-__all__ = ["Assignment", "gpu_environments", "gpu_names", "has_opened_gpu", "visible_gpus", "with_assignment"]

@@ -1,0 +1,236 @@
+"""The `%%lakeshore` and `%lakeshore` magics, and the extension that registers them.
+
+Methods import what they need when they are called, which keeps `%load_ext lakeshore` fast.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import traceback
+from dataclasses import dataclass
+from typing import Any
+
+from IPython.core.error import UsageError
+from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_local_scope, no_var_expand
+
+from lakeshore import settings
+from lakeshore.cell_jobs.auto.mode import Redirect, auto_of
+from lakeshore.cell_jobs.client.session import session_of
+from lakeshore.cell_jobs.debugging import restore_debugger, watch_debugger
+from lakeshore.errors import Detached, LakeshoreError
+from lakeshore.magics import commands, completion
+from lakeshore.magics.line_commands import LineCommands
+from lakeshore.notebook import first_line
+from lakeshore.notebook.arguments import HelpWanted
+from lakeshore.notebook.interrupts import repeating_lost_interrupts
+from lakeshore.notebook.planes import TAB_SECONDS, impatient, plane_of
+from lakeshore.notebook.syntax_errors import restore_syntax_errors, show_syntax_error
+from lakeshore.notebook.tables import say
+from lakeshore.operations import connect
+from lakeshore.planes.default import default_plane
+
+
+@magics_class
+class LakeshoreMagics(Magics):  # type: ignore[misc]
+    """The magics of one IPython shell. `matcher` is their tab completer."""
+
+    def __init__(self, shell: Any) -> None:
+        super().__init__(shell)
+        self.matcher = completion.matcher(shell, lambda: impatient(default_plane(), TAB_SECONDS))
+        self._bodies: dict[int, list[int]] = {}
+
+    @no_var_expand  # type: ignore[untyped-decorator]
+    @needs_local_scope  # type: ignore[untyped-decorator]
+    @line_cell_magic  # type: ignore[untyped-decorator]
+    def lakeshore(  # noqa: D102 - its docstring is the help, made below
+        self, line: str, cell: str | None = None, local_ns: dict[str, Any] | None = None
+    ) -> Any:
+        __tracebackhide__ = True
+        try:
+            with repeating_lost_interrupts():
+                value = self._run(line, cell, local_ns)
+        except (LakeshoreError, ValueError) as error:
+            frames = traceback.walk_tb(error.__traceback__)
+            if any(frame.f_globals is self.shell.user_ns for frame, _ in frames):
+                raise  # an error in the notebook's own code keeps its traceback
+            if not isinstance(error, LakeshoreError):
+                raise UsageError(str(error)) from error
+            text = f"{type(error).__name__}: {error}"
+            error._render_traceback_ = lambda: [text]  # type: ignore[attr-defined]
+            raise
+        if type(value) is _Raised:
+            raise value.error
+        return value
+
+    def _run(self, line: str, cell: str | None, local_ns: dict[str, Any] | None) -> Any:
+        __tracebackhide__ = True
+
+        def evaluate(text: str) -> Any:
+            return eval(text, self.shell.user_global_ns, local_ns or self.shell.user_ns)  # noqa: S307 - the user's own
+
+        redirect = auto_of(self.shell).redirect
+        if redirect is not None:
+            return self._run_redirected(redirect, cell or "")
+        try:
+            command, options = commands.parse_line(line, cell, evaluate)
+        except HelpWanted as text:
+            sys.stdout.write(str(text))
+            return None
+        except Exception:
+            if line.split()[:1] == ["connect"]:
+                connect.block_local_plane()
+            raise
+        written = f"%lakeshore {line}" if cell is None else f"%%lakeshore {line}\n{cell}"
+        if options.notebook is not None:
+            return self._submit_notebook(options, written)
+        if command == "submit":
+            return self._submit(options, f"%%lakeshore {line}", "pass" if cell is None else cell, written)
+        if command == "run":
+            return self._run_cell(options, f"%%lakeshore {line}", cell or "")
+        if command == "local":  # only as a call or within another magic; see `auto.local.without_header`
+            return self._run_here(cell or "")
+        names = {**self.shell.user_ns, **(local_ns or {})}
+        value = LineCommands(self.shell).run(command, options, names)
+        return None if self._is_silenced() else value
+
+    def _is_silenced(self) -> bool:
+        """Return whether the cell ends with this magic and a semicolon. IPython checks only Python code."""
+        running = getattr(self.shell.displayhook, "exec_result", None)
+        cell = getattr(getattr(running, "info", None), "raw_cell", None) or ""
+        last = cell.rstrip().rpartition("\n")[2]
+        return last.startswith("%lakeshore") and last.endswith(";")
+
+    def _submit(self, options: argparse.Namespace, header: str, body: str, text: str) -> None:
+        __tracebackhide__ = True
+        from lakeshore.notebook.space import warn_if_low
+        from lakeshore.notebook.submit.command import submit
+
+        number = self._cell_number(body)
+        try:
+            submit(
+                self.shell,
+                options,
+                header,
+                body,
+                plane=plane_of(options),
+                number=number,
+                text=text,
+                seeding=session_of(self.shell).lineage,
+            )
+        except SyntaxError as error:
+            raise self._without_frames(error, header, body, number) from None
+        warn_if_low(plane_of(options), has_grown=True)
+
+    def _run_cell(self, options: argparse.Namespace, header: str | None, body: str) -> _Raised | None:
+        __tracebackhide__ = True
+        from lakeshore.cell_jobs.client.command import Run
+
+        if settings.running_notebook() is not None:
+            # The whole notebook is already a job, so a submitted cell would wait for its own worker.
+            return self._run_here(body)
+        number = self._cell_number(body)
+        try:
+            error = Run(self.shell, options, plane_of(options)).run(header, body, number)
+        except SyntaxError as refused:
+            raise self._without_frames(refused, header, body, number) from None
+        return None if error is None else _Raised(error)
+
+    def _run_redirected(self, redirect: Redirect, body: str) -> _Raised | None:
+        """Run the code that `auto` has redirected, which has no line with a magic above it."""
+        __tracebackhide__ = True
+        from lakeshore.cell_jobs.client.inputs import KernelVariable
+
+        try:
+            return self._run_cell(redirect.options, None, body)
+        except KernelVariable as variable:
+            redirect.kernel_variable = str(variable)
+            return None
+
+    def _run_here(self, body: str) -> _Raised | None:
+        __tracebackhide__ = True
+        result = self.shell.run_cell(body)
+        error = result.error_before_exec or result.error_in_exec
+        if error is None:
+            return None
+        vars(error)["_render_traceback_"] = list  # the traceback has already been displayed
+        return _Raised(error)
+
+    def _without_frames(self, error: SyntaxError, header: str | None, body: str, number: str) -> SyntaxError:
+        if str(error.filename).startswith(("<lakeshore ", "<tokenize>")):
+            source = body if header is None else f"{header}\n{body}"
+            show_syntax_error(self.shell, error, source=source, number=number)
+        return error.with_traceback(None)
+
+    def _submit_notebook(self, options: argparse.Namespace, text: str) -> None:
+        __tracebackhide__ = True
+        from lakeshore.notebook.submit.command import submit_notebook
+
+        plane, number = plane_of(options), self._cell_number(text)
+        submit_notebook(self.shell, options, options.notebook, plane=plane, number=number, text=text)
+
+    def _cell_number(self, body: str) -> str:
+        """Return the cell's execution count, or ``7.2`` for the second body that runs under count 7."""
+        running = getattr(self.shell.displayhook, "exec_result", None)
+        # IPython increments the count before the cell runs, but the result object has the cell's own number.
+        count = getattr(running, "execution_count", None) or self.shell.execution_count
+        bodies = self._bodies.setdefault(count, [])
+        if hash(body) not in bodies:
+            bodies.append(hash(body))
+        index = bodies.index(hash(body))
+        return f"{count}.{index + 1}" if index else str(count)
+
+
+# `%lakeshore?` displays the docstring, so the docstring is set to the help text.
+LakeshoreMagics.lakeshore.__doc__ = commands.overview()
+
+
+@dataclass(frozen=True, slots=True)
+class _Raised:
+    """The error of a cell that ran as a job. Unlike lakeshore's own errors, it is raised unshortened."""
+
+    error: BaseException
+
+
+def load(ipython: Any) -> None:
+    """Register the magics and the completer in a shell, replacing any earlier registration."""
+    _remove(ipython)
+    magics = LakeshoreMagics(ipython)
+    ipython.register_magics(magics)
+    completion.matchers_of(ipython).append(magics.matcher)
+    session_of(ipython).start_recording(ipython)
+    session_of(ipython).hook.start()
+    session_of(ipython).hashes.start()
+    watch_debugger(ipython, LakeshoreMagics.lakeshore.__code__)
+    first_line.add_transformers(ipython)  # before that of `auto`, which reads the first line
+    auto_of(ipython).load()
+    Detached.command = "%lakeshore cancel"
+
+
+def unload(ipython: Any) -> None:
+    """Stop this kernel's workers and panels, and remove the magics and the completer from the shell."""
+    _remove(ipython)
+    if (worker := sys.modules.get("lakeshore.notebook.kernel_workers")) is not None:
+        say(worker.stop_all())
+    if (surface := sys.modules.get("lakeshore.notebook.panels.surface")) is not None:
+        surface.shutdown()
+
+
+def _remove(ipython: Any) -> None:
+    manager = ipython.magics_manager
+    magics = manager.registry.pop(LakeshoreMagics.__name__, None)
+    for kind in ("line", "cell"):
+        manager.magics[kind].pop("lakeshore", None)
+    matcher = getattr(magics, "matcher", None)
+    matchers = completion.matchers_of(ipython)
+    matchers[:] = [other for other in matchers if other is not matcher]
+    if magics in ipython.configurables:  # `Magics` adds itself, for %config
+        ipython.configurables.remove(magics)
+    restore_syntax_errors()
+    restore_debugger()
+    first_line.remove_transformers(ipython)
+    auto_of(ipython).unload()
+    session_of(ipython).hashes.stop()
+    session_of(ipython).hook.stop()
+    session_of(ipython).stop_recording()
+    Detached.command = "lakeshore cancel"
