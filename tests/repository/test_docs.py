@@ -1,7 +1,8 @@
 """Run the code blocks of the README and the guide in a real kernel, with one kernel per page.
 
 ``python`` and ``ipython`` blocks run as cells, in order. A line ``expression  # → value`` must produce that
-value. The commands and flags in ``bash`` blocks must exist. Other blocks are not run.
+value. The commands and flags in ``bash`` blocks must exist. Other blocks are not run. The blocks below
+``<!-- kernel: lakeshore -->`` run in a durable kernel instead.
 
 The generated tables must have every magic, command, flag and environment variable. The names of the
 Python API are checked by test_public_names.py.
@@ -23,6 +24,7 @@ import pytest
 import typer
 from guide import guide_page
 from jupyter_client.manager import KernelManager
+from kernel_front import notebooks
 
 from lakeshore import daemon
 from lakeshore.cli import app as cli
@@ -33,11 +35,21 @@ PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").r
 _FENCE = re.compile(r"^```\{?(\w+)[^\n]*\n(.*?)^```\s*$", re.MULTILINE | re.DOTALL)
 _MAGIC = re.compile(r"(\w+ = )?[%!]")
 _ARROW = re.compile(r"\s# → (?P<value>.+)$")
+_DURABLE = "<!-- kernel: lakeshore -->"
+
+
+def fenced(text, *languages):
+    return [body for language, body in _FENCE.findall(text) if language in languages]
 
 
 def blocks(page, *languages):
-    fences = _FENCE.findall(page.read_text("utf-8"))
-    return [body for language, body in fences if language in languages]
+    return fenced(page.read_text("utf-8"), *languages)
+
+
+def cells(page, durable=False):
+    """Return the cells of a page that are meant for a plain kernel, or for a durable one."""
+    above, _, below = page.read_text("utf-8").partition(_DURABLE)
+    return fenced(below if durable else above, "python", "ipython")
 
 
 def checked(cell):
@@ -78,7 +90,7 @@ def kernel(tmp_path, home):
 def with_cells():
     """Return the pages to run. tests/notebook/test_connect.py runs those that need another machine."""
     pages = [page for page in PAGES if page.is_file() and page.name not in ("lab-machine.md", "slurm.md")]
-    runnable = [page for page in pages if blocks(page, "python", "ipython")]
+    runnable = [page for page in pages if cells(page)]
     return [
         pytest.param(page, marks=[pytest.mark.quick] if page.name == "start.md" else []) for page in runnable
     ]
@@ -87,7 +99,7 @@ def with_cells():
 @pytest.mark.slow
 @pytest.mark.parametrize("page", with_cells(), ids=lambda page: page.relative_to(ROOT).as_posix())
 def test_the_python_blocks_of_the_guide_run(page, kernel):
-    for number, cell in enumerate(blocks(page, "python", "ipython"), 1):
+    for number, cell in enumerate(cells(page), 1):
         output = []
         reply = kernel.execute_interactive(
             checked(cell),
@@ -99,6 +111,20 @@ def test_the_python_blocks_of_the_guide_run(page, kernel):
             f"{page.name}, block {number}:\n{cell}\n{reply.get('ename')}: {reply.get('evalue')}\n"
             + "".join(output)
         )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "page",
+    [page for page in PAGES if page.is_file() and cells(page, durable=True)],
+    ids=lambda page: page.name,
+)
+def test_the_blocks_for_the_durable_kernel_run(page, tmp_path, home, monkeypatch):
+    monkeypatch.setenv("IPYTHONDIR", str(tmp_path / "ipython"))
+    monkeypatch.setenv("JUPYTER_DATA_DIR", str(tmp_path / "jupyter"))
+    (tmp_path / "project").mkdir()
+    with notebooks(tmp_path / "project", home) as open_notebook:
+        open_notebook().ok(*map(checked, cells(page, durable=True)))
 
 
 def commands():
@@ -173,6 +199,12 @@ def test_the_links_of_the_guide_lead_to_files_and_headings():
 def test_the_readme_links_to_every_page_of_the_guide():
     linked = set(re.findall(r"\]\(docs/([\w-]+\.md)\)", (ROOT / "README.md").read_text("utf-8")))
     assert {page.name for page in (ROOT / "docs").glob("*.md")} - linked == {"index.md"}
+
+
+def test_the_guide_has_at_most_26000_words():
+    reference = {"cli.md", "magics.md", "reference.md", "settings.md", "limits.md"}
+    names = {page.name for page in (ROOT / "docs").glob("*.md")} - reference
+    assert sum(len(guide_page(name).split()) for name in names) <= 26_000
 
 
 def documented_flags(page, command):
