@@ -39,6 +39,9 @@ SOURCE_BYTES = 256 * 1024
 """The maximum amount of source code that is sent with a function for use in tracebacks."""
 _BUNDLED_BYTES = 2048
 """Arrays below this size stay inside the pickle."""
+_SUBMODULES = "_cloudpickle_submodules"
+_NEWER = ("lakeshore.base", "lakeshore.cell_jobs", "lakeshore.magics")
+"""Our private packages that earlier releases lack."""
 
 _PLAIN_MODULES = frozenset((
     "builtins", "types", "functools", "collections", "datetime", "decimal", "fractions", "pathlib", "re",
@@ -287,7 +290,10 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             finally:
                 func.__annotate__ = annotate  # type: ignore[attr-defined]
         self.functions.append(func)
-        taken = reduced[2][1]["__globals__"]
+        slots = reduced[2][1]
+        # Workers of other releases have other modules. See `_import_listed`.
+        slots[_SUBMODULES] = [each for each in slots[_SUBMODULES] if not each.__name__.startswith(_NEWER)]
+        taken = slots["__globals__"]
         for name, value in extra_globals(func).items():
             taken.setdefault(name, value)
         block = block_of(func.__code__)
@@ -400,6 +406,20 @@ def loads(data: bytes | memoryview, buffers: Iterable[Any] = ()) -> Any:
     return Unpickler(io.BytesIO(data), buffers=buffers).load()
 
 
+def _import_listed(name: str) -> Any:
+    """Import a module that a pickle lists. Return None for one of ours that this release does not have.
+
+    For a function that uses a package, cloudpickle lists each submodule whose name occurs anywhere in the
+    code. With ``lakeshore.run`` and ``response.text``, that was the unused ``lakeshore.text``.
+    """
+    try:
+        return engine.subimport(name)
+    except ModuleNotFoundError as error:
+        if not str(error.name).startswith("lakeshore."):
+            raise
+        return None
+
+
 class Unpickler(pickle.Unpickler):
     """Creates each by-value class afresh, whereas cloudpickle would find and modify an existing class.
 
@@ -424,6 +444,7 @@ class Unpickler(pickle.Unpickler):
             "_class_setstate": self._fill_class,
             "_make_skeleton_enum": lambda *args: engine._make_skeleton_enum(*args[:5], None, *args[6:]),
             "_make_typevar": lambda *args: engine._make_typevar(*args[:5], None),
+            "subimport": _import_listed,
         }
 
     def persistent_load(self, loaded: Any) -> Any:

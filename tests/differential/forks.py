@@ -32,7 +32,7 @@ _LIBRARIES = (
     "pyarrow.dataset", "pyarrow.parquet", "pyarrow.pandas_compat", "safetensors.numpy", "sqlite3", "psutil",
     "polars", "multiprocessing.pool", "multiprocessing.popen_fork", "multiprocessing.synchronize",
 )  # fmt: skip
-_PACKAGES = ("cells", "notebook", "planes.sqlite", "reuse", "shipping", "tracking", "worker")
+_PACKAGES = ("cell_jobs", "cells", "magics", "notebook", "planes.sqlite", "shipping", "tracking", "worker")
 _SECONDS = 120
 
 
