@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import sys
+from collections.abc import Iterator
 from types import CodeType
 from typing import TYPE_CHECKING, Any
 
@@ -73,98 +74,76 @@ class StatementHook:
         return result is not None and self._requests is not None and self._requests.is_users_cell(result.info)
 
     def _wrapped(self, run_code: RunCode) -> RunCode:
-        return self._with_last_job(self._with_notes(self._prepared(self._with_files(run_code))))
-
-    def _with_last_job(self, run_code: RunCode) -> RunCode:
         @functools.wraps(run_code)
-        async def with_last_job(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
-            if self._requests is not None:
+        async def prepared(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
+            if self._requests is None:
+                return await run_code(code, result, **kwargs)
+            with contextlib.ExitStack() as stack:
                 try:
                     with tolerating("restore _lakeshore"):
                         self.last_job.restore_for(code)
-                except KeyboardInterrupt as error:
+                    assigns = self._report_unloaded(code, result)
+                    stack.enter_context(self._with_variables(code, result))
+                    stack.enter_context(self._with_files(code, result))
+                except (LakeshoreError, KeyboardInterrupt) as error:
                     self._fail(result, error)
-                    return True
-            return await run_code(code, result, **kwargs)
-
-        return with_last_job
-
-    def _with_notes(self, run_code: RunCode) -> RunCode:
-        @functools.wraps(run_code)
-        async def with_notes(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
-            if not self._unloaded or not self._is_users_cell(result):
-                return await run_code(code, result, **kwargs)
-            assert self.held_variables is not None
-            if self._told_cell is not result.info:
-                self._told_cell = result.info
-                self._told = set()
-            reads, assigns = _statements().variables_of(self.held_variables, code)
-            for note in self._unloaded.notes(reads - self._told):
-                sys.stdout.write(f"lakeshore: {note}\n")
-            self._told |= reads
-            has_failed = await run_code(code, result, **kwargs)
-            if not has_failed:
+                    return True  # IPython's value for a statement that has failed
+                has_failed = await run_code(code, result, **kwargs)
+            if assigns and not has_failed:
                 self._unloaded.note_assigned(assigns)
             return has_failed
 
-        return with_notes
-
-    def _with_files(self, run_code: RunCode) -> RunCode:
-        @functools.wraps(run_code)
-        async def with_files(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
-            if self._requests is None or not has_pending():
-                return await run_code(code, result, **kwargs)
-            from lakeshore.cell_jobs.returned.needs import Needs  # most users never have a pending file
-
-            self._needs = self._needs or Needs()
-            with contextlib.ExitStack() as stack:
-                try:
-                    stack.enter_context(self._needs.served(code, self._shell.user_ns))
-                except KeyboardInterrupt as error:
-                    self._fail(result, error)
-                    return True
-                has_failed = await run_code(code, result, **kwargs)
-            if has_failed and result is not None:
-                self._needs.explain(result.error_in_exec)
-            return has_failed
-
-        return with_files
-
-    def _prepared(self, run_code: RunCode) -> RunCode:
-        @functools.wraps(run_code)
-        async def prepared(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
-            held_variables = self.held_variables
-            if held_variables is None or not held_variables.groups or self._requests is None:
-                return await run_code(code, result, **kwargs)
-            was_in_cell = self._is_in_cell
-            was_in_statement = held_variables.is_in_statement
-            try:
-                # A magic such as `%%capture` runs further statements, which belong to its cell.
-                self._is_in_cell = was_in_cell or self._is_users_cell(result)
-                if not self._prepare(held_variables, code, result):
-                    return True  # IPython's value for a statement that has failed
-                has_failed = await run_code(code, result, **kwargs)
-                if has_failed and result is not None:
-                    _statements().explain(held_variables, result.error_in_exec)
-                return has_failed
-            finally:
-                held_variables.unhide()
-                self._is_in_cell = was_in_cell
-                held_variables.is_in_statement = was_in_statement or self._requests is None
-
         return prepared
 
-    def _prepare(self, held_variables: HeldVariables, code: CodeType, result: Any) -> bool:
-        """Fetch what a statement needs. If that fails, show the error as the statement's and return False."""
+    def _report_unloaded(self, code: CodeType, result: Any) -> set[str]:
+        """Print the notes about unloaded results that a statement reads. Return the names that it assigns."""
+        if not self._unloaded or not self._is_users_cell(result):
+            return set()
+        assert self.held_variables is not None
+        if self._told_cell is not result.info:
+            self._told_cell = result.info
+            self._told = set()
+        reads, assigns = _statements().variables_of(self.held_variables, code)
+        for note in self._unloaded.notes(reads - self._told):
+            sys.stdout.write(f"lakeshore: {note}\n")
+        self._told |= reads
+        return set(assigns)
+
+    @contextlib.contextmanager
+    def _with_variables(self, code: CodeType, result: Any) -> Iterator[None]:
+        """Fetch the held variables of the statement that runs in the block, and explain its error."""
+        held = self.held_variables
+        if held is None or not held.groups:
+            yield
+            return
+        was_in_cell = self._is_in_cell
+        was_in_statement = held.is_in_statement
         try:
-            held_variables.is_in_statement = False
-            held_variables.is_in_statement = _statements().prepare(
-                held_variables, code, is_cell=self._is_in_cell
-            )
-        except (LakeshoreError, KeyboardInterrupt) as error:
-            self._fail(result, error)
-            return False
-        return True
+            # A magic such as `%%capture` runs further statements, which belong to its cell.
+            self._is_in_cell = was_in_cell or self._is_users_cell(result)
+            held.is_in_statement = False
+            held.is_in_statement = _statements().prepare(held, code, is_cell=self._is_in_cell)
+            yield
+            if result is not None and not result.success:
+                _statements().explain(held, result.error_in_exec)
+        finally:
+            held.unhide()
+            self._is_in_cell = was_in_cell
+            held.is_in_statement = was_in_statement or self._requests is None
+
+    @contextlib.contextmanager
+    def _with_files(self, code: CodeType, result: Any) -> Iterator[None]:
+        """Download the pending files of the statement that runs in the block, and explain its error."""
+        if not has_pending():
+            yield
+            return
+        from lakeshore.cell_jobs.returned.needs import Needs  # most users never have a pending file
+
+        self._needs = self._needs or Needs()
+        with self._needs.served(code, self._shell.user_ns):
+            yield
+        if result is not None and not result.success:
+            self._needs.explain(result.error_in_exec)
 
     def _fail(self, result: Any, error: BaseException) -> None:
         if result is not None:
