@@ -141,9 +141,13 @@ def everyday(scale: float) -> Figures:
         seconds(notebook("warm.ipynb", "python3"), EVERYDAY[0])  # so that no kernel reads from a cold disk
         plain = notebook("plain.ipynb", "python3")
         ours = notebook()
-        for kernel in (plain, ours):
+        loaded = notebook("loaded.ipynb", "python3")
+        seconds(loaded, "%load_ext lakeshore")
+        kernels = (plain, loaded, ours)
+        for kernel in kernels:
             seconds(kernel, f"rows = {int(1_000_000 * scale)}")
-        usual, taken = ({code: seconds(kernel, code) for code in EVERYDAY} for kernel in (plain, ours))
+        usual, observed, taken = ({code: seconds(kernel, code) for code in EVERYDAY} for kernel in kernels)
+        yield "a plain kernel with the extension / one without", sum(observed.values()) / sum(usual.values())
         yield "time / that of a plain kernel", sum(taken.values()) / sum(usual.values())
         yield "ms added to the slowest glance", 1000 * max(taken[code] - usual[code] for code in GLANCES)
         yield from saving(ours, plain)

@@ -21,10 +21,12 @@ def test_a_tiny_cell_does_not_copy_an_unrelated_table(notebook):
     assert peak - before < 100e6
 
 
-def test_only_the_import_of_a_library_collects_garbage_less_often(notebook, folder):
+@pytest.mark.parametrize(("kernel", "start"), [("lakeshore", "pass"), ("python3", "%load_ext lakeshore")])
+def test_only_the_import_of_a_library_collects_garbage_less_often(notebook, folder, kernel, start):
     for name in ("cupy", "mine"):
         (folder / f"{name}.py").write_text("import gc\nseen = gc.get_threshold()[0]")
-    nb = notebook()
+    nb = notebook(kernel=kernel)
+    nb.ok(start)
     nb.ok("import gc\ngc.set_threshold(900)\nimport mine")
     assert nb.run("from cupy import seen, typo").error == "ImportError"
     assert nb.ok("seen > 900, mine.seen, gc.get_threshold()[0]") == "(True, 900, 900)"

@@ -29,7 +29,6 @@ from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.resume.tracebacks import without_wrappers
 from lakeshore.cells.set_up.recorder import recording
 from lakeshore.kernel.process.keeper_link import KeeperLink
-from lakeshore.kernel.process.library_imports import imports_libraries, with_few_collections
 from lakeshore.kernel.saving.assignments import Assignments
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import Budget, chosen_interval
@@ -325,9 +324,6 @@ def _run_code(
     run_code: Callable[..., Any], assignments: Assignments, code_obj: CodeType, *args: Any, **kwargs: Any
 ) -> Any:
     """Record the user's new modules before a statement can change them."""
-    is_import = False
     with tolerating("record the imported modules"):
         module_origins.record_new()
-        is_import = imports_libraries(code_obj)
-    statement = assignments.recording(code_obj, run_code(code_obj, *args, **kwargs))
-    return with_few_collections(statement) if is_import else statement
+    return assignments.recording(code_obj, run_code(code_obj, *args, **kwargs))
