@@ -1,4 +1,4 @@
-"""`FileVersion`: what it means that a file is unchanged."""
+"""Decide from its metadata whether a file is unchanged, in the same way throughout lakeshore."""
 
 from __future__ import annotations
 

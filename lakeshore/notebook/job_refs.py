@@ -1,4 +1,4 @@
-"""Helpers for the magics: resolving a REF to job ids, and waits that Ctrl-C interrupts promptly."""
+"""Find the jobs that the argument of a magic means, and wait for them so that Ctrl-C works promptly."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Holders: the worker slots that keep a notebook's process between its cells, and the cells' wishes."""
+"""Send a notebook's next cell to the worker that still has its variables in memory.
+
+A *holder* is the worker slot that keeps the notebook's process, and a *wish* names the process that a cell
+prefers.
+"""
 
 from __future__ import annotations
 

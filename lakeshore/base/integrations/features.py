@@ -1,4 +1,4 @@
-"""`Feature`: a question that another package asks, and that integrations answer."""
+"""Let integrations supply behavior, such as pickling, to packages that must not name their libraries."""
 
 from __future__ import annotations
 

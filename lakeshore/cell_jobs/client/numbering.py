@@ -1,4 +1,8 @@
-"""Number the notebook's objects as a job did, with copies of the job's inputs for those that differ."""
+"""Match the notebook's objects to those that an earlier job got, so that its changes can be applied.
+
+A job refers to objects by number. Where the notebook's object differs, a copy of the job's input takes its
+place.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Type a value into source code."""
+"""Put a swept value into the source of a cell, without changing the numbers of its lines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What happens to clients and their files before and after a job."""
+"""Let a kernel and its job take turns with a client's files, such as a database, without losing writes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Hashers for probes whose digests are not stored."""
+"""Measure a value, or notice a change to it, faster than the hash of stored digests can."""
 
 from __future__ import annotations
 

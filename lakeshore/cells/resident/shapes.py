@@ -1,4 +1,4 @@
-"""Read the shallow states by which a mirror notices that the kernel's objects have changed."""
+"""Notice which of the kernel's objects have changed since a worker got them, by their shallow states."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Started`: an iterator that is in the middle of its items."""
+"""Continue a restored iterator without calling its ``__iter__``, which may start it again."""
 
 from __future__ import annotations
 

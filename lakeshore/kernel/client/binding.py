@@ -1,4 +1,4 @@
-"""`Binding`: a relay's hold on one kernel."""
+"""Connect a front end to one kernel, and disconnect it again when the notebook switches to another."""
 
 from __future__ import annotations
 

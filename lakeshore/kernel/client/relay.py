@@ -1,4 +1,7 @@
-"""`Relay`: choose the notebook's kernel, and pass the front end's messages on to it."""
+"""Stand in for the kernel, so that Jupyter can end this process while the real kernel keeps running.
+
+The relay chooses the notebook's kernel, and forwards the front end's messages to it.
+"""
 
 from __future__ import annotations
 

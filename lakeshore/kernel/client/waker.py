@@ -1,4 +1,4 @@
-"""`Waker`: give a kernel a job whenever it is needed and has none."""
+"""Start a kernel that is not running when a cell needs it, by submitting the kernel's job."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Attachment`: the keeper's connection to whichever relay is attached."""
+"""Send each output to the user's machine once and in order, although the connection may break."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The dock connects a relay to its keeper. Without one, it stores requests and serves the journal."""
+"""Accept cells and serve stored output while a kernel is not running, as when it waits for a GPU.
+
+Once the kernel's keeper runs, the dock only connects the relay to it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Life`: one process of a kernel, with the reasons for its start and its end."""
+"""Shut one process of a kernel down in time, and remember why it has started and ended."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Traffic`: the requests that a keeper has accepted, each of which gets exactly one reply."""
+"""Give each request exactly one reply, even if the kernel's process is replaced before it answers."""
 
 from __future__ import annotations
 

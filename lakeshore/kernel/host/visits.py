@@ -1,4 +1,4 @@
-"""What the commands read and change in the directories of kernels, on this machine or through ssh."""
+"""Let the commands inspect and stop kernels without attaching to them, on this machine or through ssh."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Image`: turn the state of a kernel's process into a parcel, and back."""
+"""Serialize the variables and the other state of a kernel, restore them, and name what is lost."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Secrets`: the texts that must not reach the disk."""
+"""Recognize the passwords and tokens that a kernel has seen, so that its saves can leave them out."""
 
 from __future__ import annotations
 

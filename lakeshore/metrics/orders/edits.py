@@ -1,4 +1,4 @@
-"""Edits of a template, and the names and values that they move."""
+"""The replacements that put the names of printed metrics before their values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the edits that a template needs, and applies them."""
+"""Rewrite a printed line with an unusual order, such as ``loss: 0.4 train 0.5 val``, for the parser."""
 
 from __future__ import annotations
 

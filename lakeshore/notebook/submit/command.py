@@ -98,6 +98,8 @@ def submit(
         The cell's execution count, for tracebacks.
     text : str
         The cell as written, including the magic line. It is recorded with the jobs.
+    seeding : Seeding
+        Tells which random generators the notebook has seeded.
     """
     __tracebackhide__ = True
     _check(shell, options, plane)

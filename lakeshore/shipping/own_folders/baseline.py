@@ -1,4 +1,4 @@
-"""`Baseline`: the project as it was when a sweep began."""
+"""Record the project's files when a sweep begins, so that all its jobs start from the same ones."""
 
 from __future__ import annotations
 

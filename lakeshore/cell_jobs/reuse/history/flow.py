@@ -1,4 +1,4 @@
-"""Follow the versions of all resources through the kernel's history, and then through Run All."""
+"""Work out which statement would produce each value in Run All, although cells have run in another order."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Remains`: the traces of the lost part that were not undone, and what happens when the cell meets them."""
+"""Notice when a resumed cell uses a file whose changes since the snapshot could not be undone."""
 
 from __future__ import annotations
 

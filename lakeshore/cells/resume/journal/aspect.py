@@ -1,4 +1,4 @@
-"""`Journal`: the series of calls in one attempt at a cell."""
+"""Connect the call journal to a running cell, so that a resumed cell can skip its finished calls."""
 
 from __future__ import annotations
 

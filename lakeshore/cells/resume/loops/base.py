@@ -1,4 +1,4 @@
-"""`Loop`: the progress of a statement through its items."""
+"""Record how many items a long statement has finished, so that it can resume with the next one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`RunningLoops`: what the code from `expressions` calls."""
+"""Track the loops within a running statement, such as a comprehension, so that a snapshot can save them.
+
+The code that `expressions` has rewritten calls this module.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Modes`: the aspect for the state that the managers of ``with`` blocks set."""
+"""Save the state that open ``with`` blocks have set in the process, so that a cell can resume in them."""
 
 from __future__ import annotations
 
