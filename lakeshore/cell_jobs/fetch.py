@@ -164,7 +164,8 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
     """Download the files of finished jobs, or those that match `patterns`. Yield lines for the user.
 
     Of the versions that the jobs stored, the newest is used: a job may store another's unfinished file.
-    A local file is only replaced if it is a version that the host has had, or with `force`.
+    A local file is only replaced if it is a version that the host has had, or with `force`, which keeps
+    it under another name.
 
     Raises
     ------
@@ -207,26 +208,28 @@ class _Version(NamedTuple):
 
 def _fetch_chosen(plane: Plane, chosen: list[_Version], returned: Returned, *, force: bool) -> Iterator[str]:
     current = []
-    kept = []
+    own = []
     wanted = []
     for job, file in chosen:
         local = job.local(file.name, file)
         if local == "current":
             current.append(file.name)
             returned.note(file.name, job.origin)
-        elif local == "own" and not force:
-            kept.append(file.name)
-        else:
+        elif local == "own":
+            own.append(file.name)
+        if local == "replaceable" or (local == "own" and force):
             wanted.append(job.host_file(file))
     returned.save()
-    problems = download(plane, wanted, is_exact=True)
+    problems = download(plane, wanted, is_exact=True, own=set(own))
     fetched = [file.name for file in wanted if file.name not in problems]
     if fetched:
         yield f"fetched {some(fetched)}"
     if current:
         yield f"already up to date: {some(current)}"
-    if kept:
-        yield f"kept your version of {some(kept)}, which differs from the job's. To replace it, add --force"
+    if renamed := sorted(set(own).intersection(fetched)):
+        yield f"your earlier version of {some(renamed)} was kept, with .changed- in front of its name"
+    if own and not force:
+        yield f"kept your version of {some(own)}, which differs from the job's. To replace it, add --force"
     for why, names in names_by_reason(problems).items():
         yield f"could not fetch {some(names)}: {why}"
 

@@ -6,6 +6,7 @@ The submitter makes a `shipment` from a job's `mentions` and the rest of the `pr
 The shipment is stored as a `manifest` and an `upload`. On a host, the `workspace` places
 `host_copies` of the files, enters `job_imports`, and stops a job that uses `unsent_files`.
 A durable kernel gets further files and modules on demand, through its `kernel_guard`.
+What jobs and kernels write comes back in `chunks`, under the rules of `conflicts`.
 The jobs of a sweep run in `own_folders`, on any machine.
 The guide's page "Code and files" states the rules.
 """

@@ -1,32 +1,14 @@
-"""Keep this machine's copies of the files that were deleted on a host."""
+"""The copies of files that were deleted on a host must not fill this disk. Measure and prune them."""
 
 from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 from pathlib import Path
 from typing import Final
 
-from lakeshore import settings
-from lakeshore.shipping.returned import free_name
-
-RECENT_SECONDS: Final = 3 * 86400.0
-"""A cluster's purge of old files looks like a deletion by a cell, but spares files that are this recent."""
 _OUTPUT_BYTES: Final = 1024**3
 _OUTPUT_FILES: Final = 5000
-
-
-def removed_folder(id: str, *, of_outputs: bool) -> Path:
-    """Return the directory for a kernel or a job. Only that of the host's recent outputs is pruned."""
-    return settings.read().home / ("removed/outputs" if of_outputs else "removed") / id
-
-
-def set_aside(project: Path, name: str, folder: Path) -> None:
-    """Move one of a project's files to a `removed_folder`."""
-    kept = folder / name.replace("../", "^/")
-    kept.parent.mkdir(parents=True, exist_ok=True)
-    shutil.move(project / name, free_name(kept) if kept.exists() else kept)
 
 
 def bytes_in(folder: Path) -> int:

@@ -35,8 +35,9 @@ SMALL_BYTES: Final = 16 * 1024 * 1024
 SMALL_TOTAL_BYTES: Final = 128 * 1024 * 1024
 """The limits for each file that is downloaded as soon as its job has finished, and for all of them."""
 
-Local = Literal["current", "replaceable", "own"]
-"""What is at a local path: a job's version, nothing or a version that the host has had, or the user's."""
+Local = Literal["current", "replaceable", "unsent", "own", "outside"]
+"""What is at a local path: the host's new version, nothing or a version that the host has had, an older
+version that it never got, the user's own work, or a place beyond the project that the user has not shared."""
 
 
 def state_of(path: str | Path) -> str:

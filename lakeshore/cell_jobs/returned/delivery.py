@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import time
-from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
@@ -18,7 +15,7 @@ from lakeshore.notebook.notes import Remark
 from lakeshore.operations.stored import Written
 from lakeshore.planes.contract import JobRow
 from lakeshore.planes.host_files import AgentFiles, OwnFiles
-from lakeshore.shipping.removed import RECENT_SECONDS, prune_outputs, removed_folder, set_aside
+from lakeshore.shipping.conflicts import LocalUpdate, Outcome, back_up
 from lakeshore.shipping.returned import (
     SMALL_BYTES,
     SMALL_TOTAL_BYTES,
@@ -26,7 +23,6 @@ from lakeshore.shipping.returned import (
     Local,
     Origin,
     Returned,
-    free_name,
     names_by_reason,
     noting_problem,
     state_of,
@@ -35,25 +31,30 @@ from lakeshore.shipping.returned import (
 from lakeshore.shipping.written_files import is_returnable
 from lakeshore.states import State
 
-_WROTE: Final = "wrote {names}"
-_PENDING: Final = (
-    "wrote {names} on the host, to be downloaded when a cell uses it. To download now: %lakeshore fetch {id}"
-)
-_REMOVED: Final = "removed {names}"
-_MOVED: Final = "removed {names}. Your copy is in {removed}"
-_OUTPUT_MOVED: Final = "removed {names}. Your copy is in {outputs} for a while"
-_SET_ASIDE: Final = (
-    "the job replaced {names}, of which it had not been sent your version. That version was kept, with "
-    ".changed- in front of its name"
-)
-_EDITED: Final = (
-    "kept your version of {names}, which changed after the job was submitted. To replace it with the job's: "
-    "%lakeshore fetch {id} --force"
-)
-_NOT_REMOVED: Final = "the job removed {names} on the host. Your version differs, so it was kept"
-_OUTSIDE: Final = (
-    "wrote {names} on the host, which is outside this directory. To download it: %lakeshore fetch {id}"
-)
+_REMARKS: Final[dict[Outcome, str]] = {
+    "written": "wrote {names}",
+    "large": (
+        "wrote {names} on the host, to be downloaded when a cell uses it. To download now: "
+        "%lakeshore fetch {id}"
+    ),
+    "unlinked": "removed {names}",
+    "moved": "removed {names}. Your copy is in {update.removed}",
+    "output moved": "removed {names}. Your copy is in {update.outputs} for a while",
+}
+_WARNINGS: Final[dict[Outcome, str]] = {
+    "renamed": (
+        "the job replaced {names}, of which it had not been sent your version. That version was kept, with "
+        ".changed- in front of its name"
+    ),
+    "kept": (
+        "kept your version of {names}, which changed after the job was submitted. To replace it with the "
+        "job's: %lakeshore fetch {id} --force"
+    ),
+    "not removed": "the job removed {names} on the host. Your version differs, so it was kept",
+    "outside": (
+        "wrote {names} on the host, which is outside this directory. To download it: %lakeshore fetch {id}"
+    ),
+}
 _FAILED: Final = "could not update {names} ({why}). To try again: %lakeshore fetch {id}"
 
 
@@ -127,10 +128,8 @@ class Delivery:
         self._job = job
         self._returned = job.returned
         self._submitted_at = submitted_at
-        self._names = defaultdict[str, list[str]](list)  # by the note that names them
+        self._update = LocalUpdate(job.returned.project, job.origin.job)
         self._problems: dict[str, str] = {}
-        self._removed = removed_folder(job.origin.job, of_outputs=False)
-        self._outputs = removed_folder(job.origin.job, of_outputs=True)
 
     def run(self) -> list[str]:
         """Update the local files, and return the notes for the user."""
@@ -156,38 +155,25 @@ class Delivery:
         self._download_small(wanted)
         return list(self._notes())
 
-    def _is_within_reach(self, name: str) -> bool:
-        """Return whether a path is in the project, or is one beyond it that the user has sent or fetched."""
-        return not _is_outside(name) or name in self._job.sent or name in self._returned.results
-
-    def _is_edited(self, path: Path) -> bool:
-        return path.lstat().st_ctime > self._submitted_at
+    def _local(self, name: str, file: Written | None) -> Local:
+        """Classify the local path of a file that the job has written, or with None, has removed."""
+        if _is_outside(name) and name not in self._job.sent and name not in self._returned.results:
+            return "outside"
+        local = self._job.local(name, file)
+        if local != "own" or file is None:
+            return local
+        is_edited = (self._returned.project / name).lstat().st_ctime > self._submitted_at
+        return "own" if is_edited else "unsent"
 
     def _remove(self, name: str) -> None:
-        path = self._returned.project / name
-        if not self._is_within_reach(name) or self._job.has_arrived(name):
+        if self._job.has_arrived(name):
             return
-        if path.is_dir():
-            with contextlib.suppress(OSError):  # it has files that the job never saw
-                path.rmdir()
-        elif self._job.local(name, None) == "own":
-            self._names[_NOT_REMOVED].append(name)
-            return
-        elif path.exists():
-            self._set_aside(name)
-        elif os.path.lexists(path):  # it was never downloaded
-            path.unlink()
-            self._names[_REMOVED].append(name)
-        self._returned.note(name, self._job.origin)
-
-    def _set_aside(self, name: str) -> None:
-        project = self._returned.project
-        is_recent = (project / name).stat().st_mtime > time.time() - RECENT_SECONDS
-        is_output = is_recent and self._returned.is_unchanged(name)
-        if is_output and not self._names[_OUTPUT_MOVED]:
-            prune_outputs(self._outputs.parent)
-        set_aside(project, name, self._outputs if is_output else self._removed)
-        self._names[_OUTPUT_MOVED if is_output else _MOVED].append(name)
+        if self._update.remove(name, self._local(name, None), is_output=self._returned.is_unchanged(name)):
+            path = self._returned.project / name
+            if path.is_symlink() and not path.exists():  # it was never downloaded
+                path.unlink()
+                self._update.names["unlinked"].append(name)
+            self._returned.note(name, self._job.origin)
 
     def _create(self, name: str) -> None:
         if not _is_outside(name) and not self._job.has_arrived(name):
@@ -200,19 +186,13 @@ class Delivery:
         path = self._returned.project / name
         if self._job.has_arrived(name):
             return False
-        if not self._is_within_reach(name):
-            self._names[_OUTSIDE].append(name)
-            return False
-        local = self._job.local(name, file)
+        local = self._local(name, file)
         if local == "current":
             self._returned.note(name, self._job.origin)
+        if not self._update.accepts(name, local):
             return False
-        if local == "own" and self._is_edited(path):
-            self._names[_EDITED].append(name)
-            return False
-        if local == "own":
-            path.rename(free_name(path))
-            self._names[_SET_ASIDE].append(name)
+        if back_up(path, local):
+            self._update.names["renamed"].append(name)
         path.unlink(missing_ok=True)
         return True
 
@@ -231,24 +211,18 @@ class Delivery:
                 small.append(file)
                 room_bytes = max(0, room_bytes - file.size_bytes)
             else:
-                self._names[_PENDING].append(file.name)
+                self._update.names["large"].append(file.name)
         try:
             self._problems |= download(self._job.stored.plane, small, is_exact=False)
         except LakeshoreError as error:
             self._problems |= {file.name: str(error) for file in small if state_of(file.path) == file.link}
-        self._names[_WROTE] += [file.name for file in small if file.name not in self._problems]
+        self._update.names["written"] = [file.name for file in small if file.name not in self._problems]
 
     def _notes(self) -> Iterator[str]:
         id = self._job.origin.job
-        for text in (_WROTE, _PENDING, _REMOVED, _MOVED, _OUTPUT_MOVED):
-            if self._names[text]:
-                yield Remark(
-                    text.format(
-                        names=some(self._names[text]), id=id, removed=self._removed, outputs=self._outputs
-                    )
-                )
-        for text in (_SET_ASIDE, _EDITED, _NOT_REMOVED, _OUTSIDE):
-            if self._names[text]:
-                yield text.format(names=some(self._names[text]), id=id)
+        for outcome, text in (_REMARKS | _WARNINGS).items():
+            if names := self._update.names[outcome]:
+                note = text.format(names=some(names), id=id, update=self._update)
+                yield Remark(note) if outcome in _REMARKS else note
         for why, names in names_by_reason(self._problems).items():
             yield _FAILED.format(names=some(names), why=why.removesuffix("."), id=id)

@@ -15,22 +15,12 @@ from typing import Any, Final
 from lakeshore.base import posix
 from lakeshore.ids import new_id
 from lakeshore.kernel.files.channel import serve
-from lakeshore.kernel.files.chunks import Drafts, Part, read_chunk
 from lakeshore.kernel.files.pruning import prune_host, read_index, without_pruning
-from lakeshore.kernel.files.records import (
-    IN_USE,
-    UNSEEN,
-    Change,
-    Chunk,
-    Demand,
-    Offer,
-    is_file,
-    size_in,
-    time_in,
-)
+from lakeshore.kernel.files.records import IN_USE, UNSEEN, Change, Demand, Offer
 from lakeshore.kernel.files.writers import Writers, main_file_of
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.planes.place import short_id
+from lakeshore.shipping.chunks import Chunk, Drafts, Part, is_file, read_chunk, size_in, time_in
 from lakeshore.shipping.cluster_sharing import STATE
 from lakeshore.shipping.host_copies import read_ledger
 from lakeshore.shipping.kernel_copies import FOLDER, UNLISTED, KernelCopies, Pair

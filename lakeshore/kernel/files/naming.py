@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from lakeshore.analysis import parsing
-from lakeshore.kernel.files.records import is_file, size_in, version_of
 from lakeshore.kernel.files.tree import Tree, parent_of
+from lakeshore.shipping.chunks import is_file, size_in, version_of
 from lakeshore.shipping.configurations import MOST_EXAMINED, paths_among_words
 from lakeshore.shipping.credentials import may_be_credential
 from lakeshore.shipping.file_choice import Choice, FileChooser

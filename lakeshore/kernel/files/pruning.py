@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore.base import posix
-from lakeshore.kernel.files.records import size_in
 from lakeshore.kernel.options import KEPT_SECONDS
+from lakeshore.shipping.chunks import size_in
 from lakeshore.shipping.cluster_sharing import STATE
 from lakeshore.shipping.host_copies import paths_of_jobs
 from lakeshore.shipping.kernel_copies import FOLDER, UNLISTED, KernelCopies

@@ -2,16 +2,9 @@
 
 from __future__ import annotations
 
-import os
-import stat
 from typing import Final, NamedTuple
 
-from lakeshore.base.file_version import FileVersion
-from lakeshore.shipping.kernel_copies import FOLDER
-from lakeshore.shipping.returned import ABSENT
-
 READY: Final = "depot"
-BATCH_FILES: Final = 2000
 UNSEEN: Final = "unseen"
 """A `Pair.far` that equals no state, so that the host's file still counts as changed."""
 IN_USE: Final = (
@@ -19,33 +12,6 @@ IN_USE: Final = (
     "host's version has changed."
 )
 """The remark about a file that must be offered again."""
-
-
-def version_of(path: str | os.PathLike[str]) -> str:
-    """Return the size, time and inode of a file as a text, or else `FOLDER` or `ABSENT`."""
-    try:
-        found = os.stat(path)  # noqa: PTH116 - strings are faster
-    except (OSError, ValueError):
-        return ABSENT
-    if stat.S_ISREG(found.st_mode):
-        version = FileVersion.of(found)
-        return f"{version.portable} {version.inode}"
-    return FOLDER if stat.S_ISDIR(found.st_mode) else ABSENT
-
-
-def is_file(version: str) -> bool:
-    """Return whether a version or a `state_of` is that of a file."""
-    return " " in version and version.partition(" ")[0].isdigit()
-
-
-def size_in(version: str) -> int:
-    """Return the size in a version or a `state_of`."""
-    return int(version.split()[0]) if is_file(version) else 0
-
-
-def time_in(version: str) -> int:
-    """Return the time in a version or a `state_of`, in nanoseconds."""
-    return int(version.split()[1]) if is_file(version) else 0
 
 
 class Offer(NamedTuple):
@@ -87,16 +53,6 @@ class Demand(NamedTuple):
     unsure: list[str]
     problems: dict[str, str]
     remarks: dict[str, str]
-
-
-class Chunk(NamedTuple):
-    """Some bytes of one version of a file."""
-
-    name: str
-    version: str
-    start: int
-    data: bytes
-    is_program: bool
 
 
 class Change(NamedTuple):

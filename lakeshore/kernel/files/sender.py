@@ -11,11 +11,11 @@ from typing import Final
 from lakeshore.base.locks import RLock
 from lakeshore.base.text import size, some
 from lakeshore.kernel.files.channel import Channel
-from lakeshore.kernel.files.chunks import batches, read_chunk
 from lakeshore.kernel.files.naming import Named, Naming
-from lakeshore.kernel.files.records import IN_USE, Demand, Offer, is_file, size_in, version_of
+from lakeshore.kernel.files.records import IN_USE, Demand, Offer
 from lakeshore.kernel.files.tree import Tree, parent_of
 from lakeshore.planes.ssh.packages import Environment, walk
+from lakeshore.shipping.chunks import batches, is_file, read_chunk, size_in, version_of
 from lakeshore.shipping.credentials import may_be_credential
 from lakeshore.shipping.file_versions import local_content
 from lakeshore.shipping.hidden import how_to_send, is_hidden

@@ -11,7 +11,7 @@ from itertools import filterfalse, islice
 from pathlib import Path
 from typing import Final
 
-from lakeshore.kernel.files.records import version_of
+from lakeshore.shipping.chunks import version_of
 from lakeshore.shipping.hidden import CLUTTER, INCLUDE_FILE, HiddenFiles, is_hidden
 from lakeshore.shipping.kernel_copies import FOLDER
 from lakeshore.shipping.kernel_guard import is_within

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 import psutil
 
 from lakeshore.base import posix
-from lakeshore.kernel.files.records import time_in
 from lakeshore.kernel.options import KernelFolder
+from lakeshore.shipping.chunks import time_in
 from lakeshore.shipping.kernel_copies import KernelCopies
 from lakeshore.shipping.returned import state_of
 from lakeshore.tracking import accesses

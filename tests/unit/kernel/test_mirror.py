@@ -13,12 +13,12 @@ import pytest
 
 from lakeshore.kernel.files import pruning
 from lakeshore.kernel.files.channel import Channel
-from lakeshore.kernel.files.chunks import Drafts
 from lakeshore.kernel.files.receiver import Receiver
 from lakeshore.kernel.files.sender import Sender
 from lakeshore.planes.ssh.address import LOCAL, SshAddress
 from lakeshore.planes.ssh.command import Ssh
 from lakeshore.shipping import removed
+from lakeshore.shipping.chunks import Drafts
 from lakeshore.shipping.host_copies import Copies
 from lakeshore.shipping.kernel_copies import UNLISTED, KernelCopies
 from lakeshore.shipping.shipment import Shipment

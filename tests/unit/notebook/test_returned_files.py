@@ -100,6 +100,7 @@ def test_an_interrupted_download_leaves_no_outdated_file_and_resumes(job, monkey
             raise PlaneUnavailable("the link is down.")
         return read(self, ranges)
 
+    monkeypatch.setattr("lakeshore.shipping.chunks.BATCH_BYTES", 4)
     monkeypatch.setattr(download, "BATCH_BYTES", 4)
     monkeypatch.setattr(AgentFiles, "read", read)
     Path("model").write_text("old")
@@ -108,6 +109,20 @@ def test_an_interrupted_download_leaves_no_outdated_file_and_resumes(job, monkey
     assert not Path("model").exists()
     assert download.download(stored.plane, list(read_pending().values()), is_exact=True) == {}
     assert (local_files(), starts, read_pending()) == ({"model": "0123456789"}, [0, 0, 4, 0, 4, 8], {})
+
+
+@pytest.mark.parametrize("batch_bytes", [4, BATCH_BYTES])
+def test_only_an_exact_download_refuses_a_later_version(job, monkeypatch, batch_bytes):
+    monkeypatch.setattr("lakeshore.shipping.chunks.BATCH_BYTES", batch_bytes)
+    monkeypatch.setattr(download, "BATCH_BYTES", batch_bytes)
+    monkeypatch.setattr("lakeshore.cell_jobs.returned.delivery.SMALL_BYTES", 0)
+    stored = job({"model": "first"})
+    bring_back(ROW, stored)
+    job({"model": "the second"})
+    pending = list(read_pending().values())
+    assert list(download.download(stored.plane, pending, is_exact=True)) == ["model"]
+    assert download.download(stored.plane, pending, is_exact=False) == {}
+    assert local_files() == {"model": "the second"}
 
 
 def test_requests_survive_lost_responses_and_bad_ones_are_refused(job, server):
