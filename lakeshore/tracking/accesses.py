@@ -72,7 +72,14 @@ COMMAND_ENDED: Final = "lakeshore.command_ended"
 GLOBS: Final = frozenset({"glob.glob", "pathlib.Path.glob"})
 """The events that precede the listings for a pattern. Their arguments are understood by `glob_of`."""
 _READS: Final = frozenset({"os.listdir", "os.scandir", "sqlite3.connect"})
-_CHANGES: Final = frozenset({"os.rename", "os.remove", "os.rmdir", "os.mkdir", "os.truncate"})
+_CHANGES: Final[dict[str, tuple[Access, ...]]] = {
+    "os.rename": ("remove", "write"),
+    "os.remove": ("remove",),
+    "os.rmdir": ("remove",),
+    "os.mkdir": ("mkdir",),
+    "os.truncate": ("write",),
+}
+"""For each event, what happens to the paths with which its arguments begin."""
 _OTHER_CHANGES: Final = ("os.link", "os.symlink", "os.utime", "os.chmod", "shutil.rmtree")
 _UNREPORTED: Final = frozenset(
     {*_OTHER_CHANGES, "socket.getaddrinfo", "http.client.send", COMMAND_ENDED, *GLOBS}
@@ -283,6 +290,12 @@ def glob_of(event: str, arguments: tuple[Any, ...]) -> tuple[str, str]:
     return os.path.abspath(folder), pattern  # noqa: PTH100 - without resolving links
 
 
+def database_of(given: Any) -> tuple[str, str]:
+    """Return the path and the options in the argument of ``sqlite3.connect``, which may be a URI."""
+    path, _, options = os.fsdecode(given).removeprefix("file:").partition("?")
+    return path, options
+
+
 def _report_command(command: Any) -> None:
     """Report the files that a command names, and the directories in which it expands a pattern."""
     texts = texts_of(command)
@@ -296,19 +309,10 @@ def _report_command(command: Any) -> None:
 
 
 def _report_change(event: str, arguments: tuple[Any, ...]) -> None:
-    changes: list[tuple[Access, Any]]
-    if event == "os.truncate":
-        changes = [("write", arguments[0])]
-    elif arguments[-1] not in (-1, None):  # the path is relative to a descriptor, as in `shutil.rmtree`
-        return
-    elif event == "os.rename":
-        changes = [("remove", arguments[0]), ("write", arguments[1])]
-    elif event == "os.mkdir":
-        changes = [("mkdir", arguments[0])]
-    else:
-        changes = [("remove", arguments[0])]
-    for access, target in changes:
-        path = os.path.abspath(os.fsdecode(target))  # noqa: PTH100 - without resolving links
+    if event != "os.truncate" and arguments[-1] not in (-1, None):
+        return  # the path is relative to a descriptor, as in `shutil.rmtree`
+    for access, target in zip(_CHANGES[event], arguments, strict=False):
+        path = absolute(target)
         if is_users_file(path):
             report(access, path)
 
@@ -322,7 +326,7 @@ def _report_file(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> 
         return
     if target is None:  # `os.listdir()` without an argument
         target = "."
-    path = _absolute(target)
+    path = absolute(target)
     if is_import:
         # An import depends only on the module's source, whether it reads that or the cached bytecode.
         if event != "open" or flags & WRITING:
@@ -338,7 +342,7 @@ def _report_file(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> 
             listener(access, path)
 
 
-def _absolute(given: Any) -> str:
+def absolute(given: Any) -> str:
     """Return what `os.path.abspath` would, several times as fast."""
     name = given if type(given) is str else os.fsdecode(given)
     if os.sep != "/" or name.startswith("/"):

@@ -94,7 +94,7 @@ def _report_look(access: Access, original: Callable[..., Any], given: Any) -> No
             return
         if access == "name":
             given = original(given)
-        path = os.path.abspath(os.fsdecode(given))  # noqa: PTH100 - without resolving links
+        path = accesses.absolute(given)
         if accesses.is_users_file(path) and not accesses.is_importing():
             accesses.report(access, path)
 

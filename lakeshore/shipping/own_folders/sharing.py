@@ -34,7 +34,7 @@ class Sharing:
 
     def _name_of(self, path: Any) -> str | None:
         """Return the name of one of the job's paths, which is empty for its directory."""
-        name = self._tree.name_of(os.path.abspath(os.fsdecode(path)) + os.sep)  # noqa: PTH100 - it keeps links
+        name = self._tree.name_of(accesses.absolute(path) + os.sep)
         return name and name.removesuffix(os.sep)
 
     def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
@@ -43,7 +43,7 @@ class Sharing:
             return
         with accesses.unobserved():
             if event == "sqlite3.connect":
-                self._connect(os.fsdecode(arguments[0]).removeprefix("file:").partition("?")[0])
+                self._connect(accesses.database_of(arguments[0])[0])
             elif event in ("os.listdir", "os.scandir"):
                 self._show_runs(self._name_of(arguments[0] or "."))
             elif event in accesses.GLOBS:

@@ -19,7 +19,7 @@ from lakeshore.shipping.own_folders.intentions import if_found
 from lakeshore.shipping.own_folders.tree import Tree
 from lakeshore.shipping.returned import state_of
 from lakeshore.tracking import accesses
-from lakeshore.tracking.accesses import Access
+from lakeshore.tracking.accesses import Access, absolute
 
 NAMED_BYTES: Final = 256 * 1024 * 1024
 """The total size of the linked files that are copied because the cell or a command names them."""
@@ -40,21 +40,21 @@ class Writes:
 
     def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         """Handle an audit event. This is the listener for `accesses.watching_events`."""
-        if event == "open" and not arguments[2] & (os.O_WRONLY | os.O_RDWR):
+        if event == "open" and not arguments[2] & accesses.WRITING:
             return
         with accesses.unobserved():
             if event == "open" and not arguments[2] & (os.O_TRUNC | os.O_APPEND):  # it would keep any rows
-                self._note("look", _absolute(os.fsdecode(arguments[0])))
+                self._note("look", absolute(arguments[0]))
             if event in accesses.COMMANDS:
                 self.expect(accesses.texts_of(arguments[accesses.COMMANDS[event]]))
             elif event in ("open", "os.truncate", "os.utime", "os.chmod"):
                 self._detach(os.fsdecode(arguments[0]))
             elif event == "sqlite3.connect":
-                path, _, options = os.fsdecode(arguments[0]).removeprefix("file:").partition("?")
+                path, options = accesses.database_of(arguments[0])
                 for suffix in () if "mode=ro" in options else ("", "-wal", "-shm"):
                     self._detach(path + suffix)
             elif event in ("os.remove", "shutil.rmtree") and arguments[-1] in (-1, None):
-                self._remove(_absolute(os.fsdecode(arguments[0])), is_tree=event == "shutil.rmtree")
+                self._remove(absolute(arguments[0]), is_tree=event == "shutil.rmtree")
 
     def on_access(self, access: Access, path: str) -> None:
         """Record a use of a file. This is the listener for `accesses.watching`."""
@@ -78,9 +78,9 @@ class Writes:
         """Prepare for a command, or for a cell with these strings."""
         texts = [self._tree.move.to_host(text) for text in texts]
         for word in _SHELL_TEST.findall(" ".join(texts)):
-            self._note("look", _absolute(word))
+            self._note("look", absolute(word))
         for word, is_appended in accesses.redirections_in(texts):
-            self._note("append" if is_appended else "write", _absolute(word))
+            self._note("append" if is_appended else "write", absolute(word))
             self._detach(word)
         for path in sorted(accesses.named_in(texts), key=os.path.getsize):
             name = self._tree.name_of(path) or ""
@@ -131,7 +131,3 @@ class Writes:
             Path(path).mkdir()  # for the call, which refuses a link
         else:
             Path(real).unlink()
-
-
-def _absolute(path: str) -> str:
-    return os.path.abspath(path)  # noqa: PTH100 - without resolving links

@@ -303,7 +303,7 @@ class Observer:
                 self._stop_counting(path)
 
     def _connect(self, database: Any) -> None:
-        name = os.fsdecode(database).removeprefix("file:").partition("?")[0]
+        name, _ = accesses.database_of(database)
         if name in ("", ":memory:"):
             return
         path = paths.target_of(name)
