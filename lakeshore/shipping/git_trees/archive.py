@@ -3,6 +3,9 @@
 The same files produce the same bytes on every machine. Anyone who can submit a job can send an archive, so an
 archive is rejected if it contains anything but regular files and directories, names that collide on some
 file system, or too much data.
+
+`tarfile` only decodes single headers here. A `TarFile` accepts truncated archives and hidden data, reads
+extended headers of any size, and writes long names differently, which would change the digests.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import tarfile
 import unicodedata
 import zlib
 from collections.abc import Iterable, Iterator
@@ -138,7 +142,9 @@ _KINDS: Final = {
     b"M": "a part of another archive",
     b"D": "a directory dump",
 }
-_OCTAL: Final = re.compile(rb" *([0-7]+)[ \0]*")
+_ENCODING: Final = ("utf-8", "surrogateescape")
+"""How names are decoded. `fault` rejects those that are not valid."""
+_OCTAL: Final = re.compile(rb" *[0-7]+[ \0]*")
 _DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
 
 
@@ -241,69 +247,51 @@ def _members(stream: _Stream) -> Iterator[Entry]:
                 raise _damaged("a tar header with a long file name is not followed by a file")
             stream.read_end()
             return
-        name, size, mode, kind = _read_header(header)
-        if kind in (b"x", b"g", b"L"):
-            if size > _EXTRA_BYTES:
-                raise _rejected(f"an extended header is too large ({size:,} bytes)")
-            extra = stream.read(size)
-            stream.skip(-size % BLOCK)
-            if kind == b"g":
+        info = _read_header(header)
+        if info.type in (tarfile.XHDTYPE, tarfile.XGLTYPE, tarfile.GNUTYPE_LONGNAME):
+            if info.size > _EXTRA_BYTES:
+                raise _rejected(f"an extended header is too large ({info.size:,} bytes)")
+            extra = stream.read(info.size)
+            stream.skip(-info.size % BLOCK)
+            if info.type == tarfile.XGLTYPE:
                 _records(extra, {b"comment"})
                 continue
             if long_name is not None:
                 raise _damaged("the tar headers specify more than one name for the same file")
-            if kind == b"L":  # GNU tar stores the name itself instead of pax records
+            if info.type == tarfile.GNUTYPE_LONGNAME:  # GNU tar stores the name itself instead of pax records
                 long_name = extra.rstrip(b"\0")
             else:
                 long_name = _records(extra, {b"path", b"mtime"}).get(b"path")
             if long_name is not None and not 0 < len(long_name) <= PATH_BYTES + 1:
                 raise _rejected("a file name is empty or too long")
             continue
-        if kind not in (b"0", b"\0", b"5"):
-            what = _KINDS.get(kind, f"an entry of type {kind!r}")
-            raise _rejected(f"{name!r:.200} is {what}, but only regular files and directories are allowed")
-        path = long_name or name
+        if info.type not in (tarfile.REGTYPE, tarfile.AREGTYPE, tarfile.DIRTYPE):
+            what = _KINDS.get(info.type, f"an entry of type {info.type!r}")
+            raise _rejected(
+                f"{info.name!r:.200} is {what}, but only regular files and directories are allowed"
+            )
+        path = long_name.decode(*_ENCODING) if long_name else info.name
         long_name = None
-        folder = kind == b"5"
-        if folder and size:
+        if info.isdir() and info.size:
             raise _damaged(f"the entry {path!r:.200} is a directory, but its size is not zero")
-        try:
-            text = path.decode()
-        except UnicodeDecodeError:
-            raise _rejected(f"the name {path!r:.200} is not valid UTF-8") from None
-        yield Entry(text, size, executable=bool(mode & 0o100), folder=folder)
+        yield Entry(path, info.size, executable=bool(info.mode & 0o100), folder=info.isdir())
 
 
-def _read_header(header: bytes) -> tuple[bytes, int, int, bytes]:
-    """Return the name, size, mode and type in a tar header."""
-    posix = header[257:263] == b"ustar\0"
-    if not posix and header[257:265] != b"ustar  \0":
+def _read_header(header: bytes) -> tarfile.TarInfo:
+    """Decode a tar header, and reject the forms that other programs might read differently."""
+    name, prefix = header[:_NAME_BYTES], header[345:500]
+    is_gnu = header[257:265] == tarfile.GNU_MAGIC and not any(prefix)  # that format has no prefix
+    if not is_gnu and header[257:263] != b"ustar\0":
         raise _damaged("a tar header is missing")
-    checksum = sum(header[:148]) + 32 * 8 + sum(header[156:])  # its own field counts as eight spaces
-    if _number(header[148:156]) != checksum:
-        raise _damaged("a tar header has an incorrect checksum")
-    path = _text(header[:100])
-    if posix:
-        prefix = _text(header[345:500])
-        if prefix:
-            path = prefix + b"/" + path
-    size = _number(header[124:136])
-    mode = _number(header[100:108])
-    return path, size, mode, header[156:157]
-
-
-def _text(field: bytes) -> bytes:
-    text, _, rest = field.partition(b"\0")
-    if any(rest):
+    if any(b"\0" in field.rstrip(b"\0") for field in (name, prefix)):
         raise _damaged("a file name in a tar header is followed by unexpected data")
-    return text
-
-
-def _number(field: bytes) -> int:
-    match = _OCTAL.fullmatch(field)
-    if match is None:
+    mode, size = header[100:108], header[124:136]
+    if not (_OCTAL.fullmatch(mode) and _OCTAL.fullmatch(size)):  # `tarfile` accepts negative numbers
         raise _damaged("a number in a tar header is invalid or too large")
-    return int(match[1], 8)
+    try:
+        return tarfile.TarInfo.frombuf(header, *_ENCODING)
+    except tarfile.HeaderError:
+        raise _damaged("a tar header has an incorrect checksum or an invalid number") from None
 
 
 def _records(extra: bytes, allowed: set[bytes]) -> dict[bytes, bytes]:

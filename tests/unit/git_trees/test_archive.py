@@ -189,7 +189,10 @@ HOSTILE = {
     "an old tar": lambda: gzip.compress(no_magic()),
     "a wrong checksum": lambda: gzip.compress(broken_header()),
     "a hidden second name": lambda: gzip.compress(rewritten(4, b"\0evil")),
+    "a hidden second directory": lambda: gzip.compress(rewritten(345, b"d\0evil")),
+    "a name that is not UTF-8": lambda: gzip.compress(rewritten(0, b"\xff")),
     "a size in base 256": lambda: gzip.compress(rewritten(124, b"\x80" + bytes(10) + b"\x01")),
+    "a negative mode": lambda: gzip.compress(rewritten(100, b"-")),
     "a negative size": lambda: gzip.compress(rewritten(124, b"-0000000001\0")),
     "data in the padding": lambda: gzip.compress(padded()),
 }
