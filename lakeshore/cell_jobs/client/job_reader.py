@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 import math
 import time
-from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Final, cast
 
 from lakeshore.errors import PlaneUnavailable, WaitTimeout
+from lakeshore.notebook.panels.frame_buffer import FrameBuffer
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import LOG_SUFFIX, PROGRESS_SUFFIX, VARIABLES_SUFFIX, JobRow, Plane, linked
 from lakeshore.planes.remote import RemotePlane
@@ -24,28 +24,16 @@ _BACKLOG_FRAMES: Final = 1000
 
 
 @dataclass(slots=True)
-class _Journal:
-    """The unread frames after `cursor`. If it `is_behind`, further frames are read from the plane itself."""
+class _Journal(FrameBuffer):
+    """The unread frames. If it `is_behind`, further frames are read from the plane itself."""
 
-    cursor: int = -1
-    frames: deque[tuple[int, bytes]] = field(default_factory=deque)
-    is_finished: bool = False
     is_behind: bool = False
-
-    @property
-    def last_seq(self) -> int:
-        return self.frames[-1][0] if self.frames else self.cursor
-
-    def add(self, frames: list[tuple[int, bytes]], *, is_finished: bool) -> None:
-        self.frames += frames
-        self.is_finished = is_finished
-        n_bytes = sum(len(frame) for _, frame in frames)
-        self.is_behind = n_bytes >= _BACKLOG_BYTES or len(frames) >= _BACKLOG_FRAMES
 
     def restart(self, cursor: int) -> None:
         self.is_behind = True
         self.is_finished = False
         self.frames.clear()
+        self.size_bytes = 0
         self.cursor = cursor
 
 
@@ -87,8 +75,7 @@ class JobReader:
             self._request(timeout)
         state = self._state()
         while journal.frames:
-            journal.cursor = journal.frames[0][0]  # first, so that an interrupt cannot lose the frame
-            seq, frame = journal.frames.popleft()
+            seq, frame = journal.pop()
             yield seq, linked(self._plane, frame)
         has_ended = state in TERMINAL
         is_incomplete = not journal.is_finished and (journal.is_behind or has_ended)
@@ -114,9 +101,7 @@ class JobReader:
     def _request(self, hold: float) -> None:
         """Wait up to `hold` seconds for any change, and record it."""
         cursors = {
-            name: (journal.last_seq, journal.is_finished)
-            for name, journal in self._journals.items()
-            if not journal.is_behind
+            name: journal.position for name, journal in self._journals.items() if not journal.is_behind
         }
         is_recent = time.monotonic() < self._row_at + _ROW_SECONDS
         try:
@@ -125,7 +110,9 @@ class JobReader:
             self._version = None  # the old row must not hide the outage
             raise
         for name, (frames, is_finished) in news.journals.items():
-            self._journals[name].add(frames, is_finished=is_finished)
+            self._journals[name].add(frames, is_finished)
+            n_bytes = sum(len(frame) for _, frame in frames)
+            self._journals[name].is_behind = n_bytes >= _BACKLOG_BYTES or len(frames) >= _BACKLOG_FRAMES
         if self._id in news.rows:
             self._take_row(*news.rows[self._id])
 

@@ -29,6 +29,7 @@ from lakeshore.errors import (
     WireError,
 )
 from lakeshore.notebook import job_refs
+from lakeshore.notebook.panels.frame_buffer import FrameBuffer
 from lakeshore.notebook.render.values import clip
 from lakeshore.operations.status import open_needs
 from lakeshore.operations.summary import name_of
@@ -246,36 +247,16 @@ class PlaneThread:
 
 
 @dataclass(slots=True)
-class _Journal:
-    """The cached frames of a journal, starting after `base`."""
+class _Journal(FrameBuffer):
+    """The cached frames of a journal. It is `live` once a response has covered it."""
 
-    base: int
-    finished: bool = False
     live: bool = False
-    frames: list[tuple[int, bytes]] = field(default_factory=list)
-    size: int = 0
     asked_at: float = field(default_factory=time.monotonic)
-
-    @property
-    def last_seq(self) -> int:
-        """The number of the last frame that was received."""
-        if not self.frames:
-            return self.base
-        seq, _ = self.frames[-1]
-        return seq
-
-    def add(self, frames: list[tuple[int, bytes]], finished: bool) -> None:
-        self.frames += frames
-        self.size += sum(len(data) for _, data in frames)
-        self.finished = finished
-        self.live = True
 
     def drop(self, since: int) -> None:
         """Drop frames that were already read until at most `CACHED_BYTES` remain."""
-        while self.size > CACHED_BYTES and self.frames and self.frames[0][0] <= since:
-            self.base = self.frames[0][0]
-            _, data = self.frames.pop(0)
-            self.size -= len(data)
+        while self.size_bytes > CACHED_BYTES and self.frames and self.frames[0][0] <= since:
+            self.pop()
 
 
 @dataclass(slots=True)
@@ -366,11 +347,11 @@ class BatchReader:
                 journal.asked_at = time.monotonic()
                 if self.fault is not None:
                     raise self.fault
-                live = journal.live and since >= journal.base
+                live = journal.live and since >= journal.cursor
                 if live:
                     journal.drop(since)
                     frames = [frame for frame in journal.frames if frame[0] > since]
-                    finished = journal.finished
+                    finished = journal.is_finished
         if live:
             yield from frames
             if finished:
@@ -434,9 +415,9 @@ class BatchReader:
             if not (self._journals or self._rows):
                 return False
             cursors = {
-                name: (journal.last_seq, journal.finished)
+                name: journal.position
                 for name, journal in self._journals.items()
-                if journal.size < UNREAD_BYTES
+                if journal.size_bytes < UNREAD_BYTES
             }
             versions = {name: entry.known_version() for name, entry in self._rows.items()}
         try:
@@ -450,7 +431,8 @@ class BatchReader:
             for name in cursors:
                 journal = self._journals.get(name)
                 if journal is not None:
-                    journal.add(*news.journals.get(name, ([], journal.finished)))
+                    journal.add(*news.journals.get(name, ([], journal.is_finished)))
+                    journal.live = True
             for name, (version, row) in news.rows.items():
                 if name in self._rows:
                     self._rows[name].version = version
