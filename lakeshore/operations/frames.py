@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from msgpack import ExtType
 
 from lakeshore import wire
-from lakeshore.errors import LakeshoreError, NotSupported
+from lakeshore.errors import LakeshoreError, NotSupported, WaitTimeout
 from lakeshore.planes.base import Newest, capabilities, newest_of_each
 from lakeshore.planes.contract import Plane
 from lakeshore.wire.codecs import plain_packb
@@ -28,6 +29,12 @@ def newest_of(
         return capabilities(plane).newest(rows, journals, most=most)
     except NotSupported:
         return newest_of_each(plane, rows, journals, most=most)
+
+
+def frames_so_far(plane: Plane, journal: str, since: int = -1) -> Iterator[tuple[int, bytes]]:
+    """Yield the sequence numbers and frames of a journal, starting after `since`."""
+    with suppress(WaitTimeout):  # the journal of a running job has no end
+        yield from plane.journal_read(journal, since=since, timeout=0)
 
 
 def frame_in(data: bytes) -> wire.Frame:

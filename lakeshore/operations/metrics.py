@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
 import time
 from collections.abc import Iterator
 from typing import Any, Final
 
 from lakeshore import wire
-from lakeshore.errors import WaitTimeout
 from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import MAX_POINTS, Metric, Progress, add_numbers, yielded_progress
 from lakeshore.metrics.reports import Reported
 from lakeshore.metrics.usage import Usage
-from lakeshore.operations.frames import BEGIN, VALUE, newest_of, starts_attempt, value_in
+from lakeshore.operations.frames import BEGIN, VALUE, frames_so_far, newest_of, starts_attempt, value_in
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
 
 _LAST_FRAMES: Final = 8
@@ -114,16 +112,15 @@ class JobMetrics:
 
     def _frames(self, suffix: str, deadline: float) -> Iterator[bytes]:
         began = time.monotonic()
-        frames = self._plane.journal_read(self._id + suffix, since=self._cursors[suffix], timeout=0)
-        with contextlib.suppress(WaitTimeout):  # raised after the last frame of a running job
-            for n, (seq, frame) in enumerate(frames, 1):
-                if n == 1:  # the round trip to a control plane does not count
-                    deadline += time.monotonic() - began
-                self._cursors[suffix] = seq
-                yield frame
-                if n % 1024 == 0 and time.monotonic() >= deadline:
-                    self.is_behind = True
-                    return
+        frames = frames_so_far(self._plane, self._id + suffix, self._cursors[suffix])
+        for n, (seq, frame) in enumerate(frames, 1):
+            if n == 1:  # the round trip to a control plane does not count
+                deadline += time.monotonic() - began
+            self._cursors[suffix] = seq
+            yield frame
+            if n % 1024 == 0 and time.monotonic() >= deadline:
+                self.is_behind = True
+                return
 
     def _take_value(self, value: Any) -> None:
         if type(value) in (wire.Pickled, wire.Stored):

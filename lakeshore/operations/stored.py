@@ -20,14 +20,13 @@ key              content
 
 from __future__ import annotations
 
-import contextlib
 import os
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, NotRequired, Required, Self, TypedDict
 
 from lakeshore import wire
-from lakeshore.errors import WaitTimeout
+from lakeshore.operations.frames import frames_so_far
 from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
 from lakeshore.tracking.stamps import FileUse
 from lakeshore.wire.held_records import HeldCode, HeldGroup
@@ -433,10 +432,8 @@ class StoredFacts:
         self.is_uploaded = report["is_uploaded"]
 
     def _events(self) -> Iterator[wire.Event]:
-        journal = self.id + VARIABLES_SUFFIX
-        with contextlib.suppress(WaitTimeout):  # no more frames now
-            for seq, frame in self.plane.journal_read(journal, since=self._cursor, timeout=0):
-                self._cursor = seq
-                event = self._assembler.feed(bytes(frame))
-                if event is not None:
-                    yield event
+        for seq, frame in frames_so_far(self.plane, self.id + VARIABLES_SUFFIX, self._cursor):
+            self._cursor = seq
+            event = self._assembler.feed(bytes(frame))
+            if event is not None:
+                yield event

@@ -383,12 +383,9 @@ class AsyncTopic:
         If `with_seq` is true, yield ``(seq, value)`` pairs.
         """
         stream = self.stream(since, timeout)
-        while True:
-            try:
-                value = await anext(stream)
-            except (StopAsyncIteration, WaitTimeout):
-                return
-            yield (stream.cursor, value) if with_seq else value
+        with contextlib.suppress(WaitTimeout):
+            async for value in stream:
+                yield (stream.cursor, value) if with_seq else value
 
 
 async def awake(waiting: Awaitable[T]) -> T:

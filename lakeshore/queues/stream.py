@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -288,12 +289,9 @@ class Topic:
         If `with_seq` is true, yield ``(seq, value)`` pairs.
         """
         stream = self.stream(since, timeout)
-        while True:
-            try:
-                value = next(stream)
-            except (StopIteration, WaitTimeout):
-                return
-            yield (stream.cursor, value) if with_seq else value
+        with contextlib.suppress(WaitTimeout):
+            for value in stream:
+                yield (stream.cursor, value) if with_seq else value
 
 
 def decode(result: bytes, plane: Plane, id: str) -> Any:

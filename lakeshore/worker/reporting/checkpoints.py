@@ -10,8 +10,9 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from lakeshore import wire
-from lakeshore.errors import UnpackError, WaitTimeout
+from lakeshore.errors import UnpackError
 from lakeshore.functions.yields import Yields
+from lakeshore.operations.frames import frames_so_far
 from lakeshore.planes.contract import CHECKPOINT_SUFFIX, Claimed, Plane
 from lakeshore.wire.codecs import CONTENT_MARK
 from lakeshore.wire.content import Opener
@@ -66,12 +67,6 @@ def _parts(frames: Iterable[bytes]) -> Iterator[Any]:
         event = assembler.feed(frame)
         if event is not None and event.kind == "value":  # skip the marker frame that the store appends
             yield event.value
-
-
-def frames_so_far(plane: Plane, journal: str, since: int = -1) -> Iterator[tuple[int, bytes]]:
-    """Yield the sequence numbers and frames of a journal, starting after `since`."""
-    with suppress(WaitTimeout):  # the journal of a running job has no end
-        yield from plane.journal_read(journal, since=since, timeout=0)
 
 
 def stored(plane: Plane, id: str, since: int = -1) -> Iterator[tuple[int, bytes]]:

@@ -9,15 +9,14 @@ from typing import Any
 from lakeshore.errors import DispatchError, WaitTimeout
 from lakeshore.metrics.reports import Reported
 from lakeshore.metrics.usage import Usage
-from lakeshore.operations.frames import starts_attempt, value_in
+from lakeshore.operations.frames import frames_so_far, starts_attempt, value_in
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
 
 
 def earlier_reports(plane: Plane, id: str, since: int = 0) -> Iterator[Any]:
     """Yield the values after the frame `since`, of all attempts, with None at the start of each attempt."""
-    with suppress(WaitTimeout):  # the job is running, so its journal has no end
-        for _, frame in plane.journal_read(id + PROGRESS_SUFFIX, since=since, timeout=0):
-            yield None if starts_attempt(frame) else value_in(frame) or {}
+    for _, frame in frames_so_far(plane, id + PROGRESS_SUFFIX, since):
+        yield None if starts_attempt(frame) else value_in(frame) or {}
 
 
 def previous_usage(plane: Plane, id: str) -> Usage | None:

@@ -23,6 +23,7 @@ from lakeshore import wire
 from lakeshore.base.locks import Lock
 from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.metrics.numbers import Progress
+from lakeshore.operations.frames import frames_so_far
 from lakeshore.operations.rewinds import rewind_item
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import (
@@ -331,7 +332,7 @@ class Journals:
         return Position(seq=seq, buffer=buffer, tag=tag, recorder=recorder.state(), seconds=seconds)
 
     def _read_last_logged(self) -> int:
-        frames = checkpoints.frames_so_far(self._plane, self._job.claimed.id + LOG_SUFFIX)
+        frames = frames_so_far(self._plane, self._job.claimed.id + LOG_SUFFIX)
         return max((seq for seq, _ in frames), default=-1)
 
     def _save(self, frames: list[bytes], *, more: bool = False) -> bool:

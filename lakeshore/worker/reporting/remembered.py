@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.operations.frames import frames_so_far
 from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
-from lakeshore.worker.reporting.checkpoints import frames_so_far
 
 
 def frames_of(value: Any, *, is_first: bool) -> list[bytes]:
