@@ -25,6 +25,7 @@ from typing import Any, NamedTuple
 from lakeshore import settings
 from lakeshore.base import posix
 from lakeshore.base.locks import Lock
+from lakeshore.base.retry import poll_until
 from lakeshore.base.text import age, duration, timestamp
 from lakeshore.errors import DispatchError
 from lakeshore.notebook import detached_workers
@@ -354,8 +355,7 @@ def start(plane: Plane, queue: str, **options: Any) -> KernelWorker:
             _stopping.append(existing)
         _workers[id(plane), queue] = worker
     deadline = time.monotonic() + START_SECONDS
-    while worker.starting and time.monotonic() < deadline:
-        time.sleep(_LOOK_SECONDS)
+    poll_until(lambda: not worker.starting, deadline, _LOOK_SECONDS)
     return worker
 
 

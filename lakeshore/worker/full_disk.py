@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from lakeshore.base.retry import Backoff
+from lakeshore.base.retry import Backoff, poll_until
 from lakeshore.base.text import duration, size, timestamp
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.planes.contract import Plane
@@ -88,8 +88,7 @@ class SpaceWait:
             self._report(text)
         seconds = max(self._backoff.next_pause(), _PAUSE_FACTOR * (time.monotonic() - self._tried_at))
         self._tried_at = time.monotonic() + min(seconds, self._backoff.seconds_left)
-        while time.monotonic() < self._tried_at and not self._job.stopped_at:
-            time.sleep(_CHECK_SECONDS)
+        poll_until(lambda: bool(self._job.stopped_at), self._tried_at, _CHECK_SECONDS)
         return not self._job.stopped_at
 
     def end(self) -> None:

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from lakeshore.base.retry import Backoff
+from lakeshore.base.retry import poll_until
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.planes.postgres import connection, schema, statements
 from lakeshore.planes.postgres.connection import Database, Session, named_rows, unavailable
@@ -100,12 +100,7 @@ class PostgresEndpoint(Endpoint):
 
     def _lock_transfer(self) -> bool:
         """Take the transfer lock. Retry briefly, because the server releases a closed session's lock late."""
-        backoff = Backoff(0.05, 0.2, seconds=2.0)
-        while not self._value("lock_transfer"):
-            if backoff.seconds_left <= 0:
-                return False
-            time.sleep(backoff.next_pause())
-        return True
+        return poll_until(lambda: self._value("lock_transfer"), time.monotonic() + 2.0, pause=0.1)
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:

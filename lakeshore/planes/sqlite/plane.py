@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import apsw
 
 from lakeshore import settings
+from lakeshore.base.retry import Backoff, retry
 from lakeshore.errors import CaptureError, DispatchError, PlaneUnavailable
 from lakeshore.planes import notifier
 from lakeshore.planes.blobs import free_bytes
@@ -538,14 +539,11 @@ class Dispatch(Store, HostedPlane):
 
     def _retry(self, step: Callable[[], None]) -> None:
         """Run `step`, retrying while another process is setting up the same file."""
-        end = time.monotonic() + BUSY_SECONDS
-        while True:
-            try:
-                return step()
-            except (apsw.BusyError, apsw.LockedError):
-                if time.monotonic() > end:
-                    raise
-                time.sleep(0.005)
+        retry(
+            step,
+            errors=(apsw.BusyError, apsw.LockedError),
+            backoff=Backoff(0.005, 0.005, seconds=BUSY_SECONDS),
+        )
 
     def _close_writers(self, *, checkpoint: bool = True) -> None:
         """Close the writing connections. Requires the write lock."""
