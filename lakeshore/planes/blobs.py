@@ -151,6 +151,21 @@ def free_bytes(folder: Path) -> int:
     return disk.total - disk.used if is_root else disk.free  # root may use the reserved blocks
 
 
+def try_lock(descriptor: int, *, if_unsupported: bool) -> bool:
+    """Try to lock a file without waiting. Return `if_unsupported` if its file system has no locks."""
+    if sys.platform == "win32":
+        return if_unsupported
+    import fcntl
+
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    except OSError:
+        return if_unsupported
+    return True
+
+
 def sync(path: Path) -> None:
     """Flush a file, or the entries of a directory, to disk."""
     if sys.platform == "win32" and path.is_dir():  # Windows cannot open a directory

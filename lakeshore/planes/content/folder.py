@@ -26,7 +26,7 @@ from typing import Any, BinaryIO, Final
 from lakeshore.base import posix
 from lakeshore.base.text import size
 from lakeshore.errors import ContentError
-from lakeshore.planes.blobs import FULL, SCRATCH, FolderStore, file_bytes, free_bytes, sync
+from lakeshore.planes.blobs import FULL, SCRATCH, FolderStore, file_bytes, free_bytes, sync, try_lock
 from lakeshore.planes.content import cache
 from lakeshore.planes.content.seal import is_sealed, seal
 from lakeshore.wire.content import NAME, name_of, new_hash, size_of
@@ -209,7 +209,8 @@ class ContentFolder:
             flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | getattr(os, "O_BINARY", 0)
             self._blobs  # noqa: B018 - creates the directory
             with os.fdopen(os.open(part, flags, 0o600), "r+b") as file:
-                while not _lock(file):
+                # Without locks, two writers may damage the file, which verification detects.
+                while not try_lock(file.fileno(), if_unsupported=True):
                     progress(self.received(name))
                     time.sleep(_LOCK_PAUSE)
                 if not _is_at(file, part):  # it was completed or removed meanwhile
@@ -321,7 +322,7 @@ def _hash_windows(digest: Any, file: BinaryIO, start: int, end: int) -> int:
 def _evict(path: Path) -> bool:
     """Delete a cached file unless it is being downloaded. Jobs that have mapped it keep their view."""
     with contextlib.suppress(OSError), path.open("rb") as file:
-        if _lock(file):
+        if try_lock(file.fileno(), if_unsupported=True):
             path.unlink()
             return True
     return False
@@ -332,21 +333,6 @@ def _is_at(file: BinaryIO, path: Path) -> bool:
         return os.path.samestat(os.fstat(file.fileno()), path.stat())
     except FileNotFoundError:
         return False
-
-
-def _lock(file: BinaryIO) -> bool:
-    """Try to lock a file. Without lock support, two writers may damage it, which verification detects."""
-    if sys.platform == "win32":
-        return True
-    import fcntl
-
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    except OSError:  # a network file system without locks
-        pass
-    return True
 
 
 def _unlock(file: BinaryIO) -> None:

@@ -26,6 +26,7 @@ from psycopg import conninfo, errors
 from psycopg.pq import TransactionStatus
 from psycopg.types.numeric import Int8Dumper
 
+from lakeshore.base import posix
 from lakeshore.base.locks import Lock
 from lakeshore.errors import DispatchError, PlaneUnavailable, store_closed
 from lakeshore.planes.postgres import statements
@@ -654,8 +655,7 @@ def _in_child() -> None:
 
 
 atexit.register(_at_exit)
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_in_child)
+posix.after_fork(_in_child)
 
 
 # The address of a database, as given and without secrets.

@@ -10,10 +10,11 @@ import contextlib
 import os
 import re
 import secrets
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
+
+from lakeshore.planes.blobs import try_lock
 
 _DRAFT: Final = re.compile(r"\..+\.[0-9a-f]{8}\.part")
 _LOCK: Final = "-lock"
@@ -26,29 +27,16 @@ def draft_of(target: Path) -> Iterator[Path]:
         if _DRAFT.fullmatch(other.name):
             # An error means that the file is not a draft, or belongs to another user.
             with contextlib.suppress(OSError), Path(f"{other}{_LOCK}").open("r+b") as file:
-                if _lock(file.fileno()):
+                if try_lock(file.fileno(), if_unsupported=False):
                     _remove(other)
     draft = target.with_name(f".{target.name[:100]}.{secrets.token_hex(4)}.part")
     descriptor = os.open(f"{draft}{_LOCK}", os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600)
     try:
-        _lock(descriptor)
+        try_lock(descriptor, if_unsupported=False)
         yield draft
     finally:
         os.close(descriptor)
         _remove(draft)
-
-
-def _lock(descriptor: int) -> bool:
-    """Try to lock a file. Return False if it is locked, or if its file system has no locks."""
-    if sys.platform == "win32":
-        return False
-    import fcntl
-
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError:
-        return False
-    return True
 
 
 def _remove(draft: Path) -> None:

@@ -38,6 +38,7 @@ from lakeshore.planes.sqlite.connection import (
     Reader,
     advice_for,
     check_sqlite_version,
+    enable_wal,
     may_be_full,
     unavailable,
 )
@@ -64,8 +65,6 @@ if TYPE_CHECKING:
 COMPACT_BYTES = 1024 * 1024
 """`compact` does not rewrite a file that has less free space than this."""
 MOST_COMPACTED = 256 * 1024 * 1024
-PAGE_BYTES = 4096
-"""With half this page size, storing 1 MiB takes 50% longer, and storing a small row only 4% less time."""
 _READERS_KEPT = 8
 _RESERVE_PAGES = 64
 """The reserve is refilled each time the WAL has grown by this many pages."""
@@ -517,12 +516,7 @@ class Dispatch(Store, HostedPlane):
         if self._frames is None:
             self._frames = self._connect("NORMAL")
         raw = self._frames.raw
-        if not schema.is_plane(raw, self._path):
-            raw.pragma("page_size", PAGE_BYTES)
-        if raw.pragma("journal_mode", "wal") != "wal":
-            raise PlaneUnavailable(
-                f"cannot enable SQLite's WAL mode for {str(self._path)!r}. Use a local directory."
-            )
+        enable_wal(raw, self._path, is_new=not schema.is_plane(raw, self._path))
         raw.execute("BEGIN IMMEDIATE")
         try:
             assert self._path is not None

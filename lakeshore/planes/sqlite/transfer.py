@@ -21,10 +21,14 @@ from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.planes.content.folder import PIECE_BYTES
 from lakeshore.planes.content.store import folder_name
 from lakeshore.planes.sqlite import schema
-from lakeshore.planes.sqlite.connection import Connection, check_sqlite_version, unavailable
+from lakeshore.planes.sqlite.connection import (
+    Connection,
+    check_sqlite_version,
+    enable_wal,
+    unavailable,
+)
 from lakeshore.planes.sqlite.content_rows import are_sound, has_sound_file, pieces_of
 from lakeshore.planes.sqlite.files import content_folder, make_private, refuse_foreign, refuse_network
-from lakeshore.planes.sqlite.plane import PAGE_BYTES
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import CLOSED, RESERVED, without_note
 from lakeshore.planes.store.transfer import TABLES, ClosedNote, Counters, Endpoint, Row, Selection, Table
@@ -186,14 +190,8 @@ class SqliteEndpoint(Endpoint):
         with self._errors():
             if not self._path.exists():
                 make_private(self._path)
-            raw = self._connection().raw
             if not self._locked:
-                if not self._has_tables():
-                    raw.pragma("page_size", PAGE_BYTES)
-                if raw.pragma("journal_mode", "wal") != "wal":
-                    raise PlaneUnavailable(
-                        f"cannot enable SQLite's WAL mode for {str(self._path)!r}. Use a local directory."
-                    )
+                enable_wal(self._connection().raw, self._path, is_new=not self._has_tables())
             super().close_for(note)
         self._is_filled = note.kind == "from"
 

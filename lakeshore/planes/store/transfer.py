@@ -343,7 +343,6 @@ class Checksums:
         self._digests: dict[tuple[str, str], hashlib.blake2b] = {}
         self.counts: Counter[tuple[str, str]] = Counter()
         self.rows = 0
-        self.body_bytes = 0
 
     def add(self, table: Table, row: Row) -> None:
         """Add a row to the digest, using a lossless encoding that is the same for every engine."""
@@ -355,7 +354,6 @@ class Checksums:
         self._digests[place].update(packed)
         self.counts[place] += 1
         self.rows += 1
-        self.body_bytes += len(packed)
 
     def result(self) -> dict[tuple[str, str], tuple[int, str]]:
         """Return ``{(namespace, table): (rows, digest)}``."""
@@ -374,8 +372,6 @@ class Transferred:
         ``{(namespace, table): (rows, digest)}``, which is the same for the source and the target.
     copied, removed : int
         The numbers of rows that were written to the target and deleted from it.
-    payload_bytes : int
-        The total size of the rows.
     seconds : float
         The duration of the move.
     closed : bool
@@ -391,7 +387,6 @@ class Transferred:
     rows: dict[tuple[str, str], tuple[int, str]] = field(default_factory=dict)
     copied: int = 0
     removed: int = 0
-    payload_bytes: int = 0
     seconds: float = 0.0
     closed: bool = False
     keeps_files: bool = False
@@ -646,7 +641,7 @@ def _move(
             source.close_for(ClosedNote("to", target.shown, ns, now))
         if not is_copy:
             target.finish(high)
-    moved.rows, moved.payload_bytes = ours.result(), ours.body_bytes
+    moved.rows = ours.result()
     moved.closed = source_note is not None or not keep
     moved.keeps_files = (RESERVED, "invocation") in moved.rows
     return moved
