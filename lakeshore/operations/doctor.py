@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from lakeshore.base.text import duration, plural, size
+from lakeshore.base.text import duration, plural, size, some
 from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.inventory import current_inventory
 from lakeshore.operations.mismatch import described_workers, destination_of, mismatch
@@ -102,8 +102,7 @@ def _served_content(plane: BasePlane) -> Iterator[Finding]:
                 if job is not None and not has_lost_variables(job):
                     affected.append(row["id"])
     if affected:
-        more = f" and {len(affected) - 1} more" if len(affected) > 1 else ""
-        found = f"stored data is missing or damaged: the arguments of job {affected[0]}{more}"
+        found = f"stored data is missing or damaged: the arguments of job {some(affected, 1)}"
         yield Finding("content", "fault", found, REPAIR)
     elif total := sum(size_of(name) for name in is_sound if is_sound[name]):
         yield Finding("content", "ok", f"{size(total)} of the newest jobs' arguments read and checked")

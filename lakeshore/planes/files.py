@@ -177,13 +177,10 @@ def _opened(path: Path, full: str) -> Iterator[tuple[BinaryIO, str]]:
             yield file, FILE
         return
     with tempfile.TemporaryFile(prefix="lakeshore-folder-") as archive:
-        problem = ""
         try:
             pack(_entries(path, full), archive, level=1)
         except ValueError as exc:
-            problem = str(exc)
-        if problem:
-            raise DispatchError(f"cannot upload the directory for key {full!r}: {problem}")
+            raise DispatchError(f"cannot upload the directory for key {full!r}: {exc}") from None
         yield cast(BinaryIO, archive), FOLDER
 
 

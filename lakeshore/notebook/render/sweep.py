@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 import shlex
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from html import escape
 from itertools import islice, zip_longest
+from os.path import commonprefix
 from typing import Any, Final, NamedTuple
 
 from lakeshore.base.text import one_line, precise_duration, size, timestamp
@@ -377,18 +378,12 @@ def _common_words(values: Sequence[Any]) -> tuple[str, str] | None:
     texts = {short_text(value) for value in values if value is not None and not is_number(value)}
     if len(set(map(cell_text, texts))) == len(texts):
         return None
-    start = min(texts)[: _shared(texts)]
+    start = commonprefix(list(texts))  # noqa: RUF071 - these are not paths
     start = start[: max(map(start.rfind, " (,")) + 1]  # back to the last whole word
     backwards = [text.removeprefix(start)[::-1] for text in texts]
-    end = backwards[0][: _shared(backwards)][::-1]
+    end = commonprefix(backwards)[::-1]  # noqa: RUF071 - as above
     word_ends = [at for at in map(end.find, " ),") if at >= 0]
     return start, end[min(word_ends, default=len(end)) :]
-
-
-def _shared(texts: Iterable[str]) -> int:
-    """Return the length of the common prefix of the strings."""
-    low, high = min(texts), max(texts)  # a prefix of both extremes is a prefix of all
-    return next((n for n, (a, b) in enumerate(zip(low, high, strict=False)) if a != b), len(low))
 
 
 def _peak(job: SweepJob) -> int | None:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from lakeshore.base.retry import JITTER
-from lakeshore.base.text import plural, size
+from lakeshore.base.text import plural, size, some
 from lakeshore.errors import ContentError, DispatchError
 from lakeshore.planes.content.folder import shown
 from lakeshore.planes.health import Finding
@@ -74,9 +74,8 @@ def describe(query: Query, ns: str, name: str) -> str:
         f"schedule {user.owner!r}" if user.kind == "schedule" else f"job {user.owner}"
         for user in query("users", {"ns": ns, "name": name})
     )
-    more = f" and {len(users) - _NAMED:,} more" if len(users) > _NAMED else ""
     where = "" if ns == "default" else f" in namespace {ns!r}"
-    return f"{shown(name)} used by {', '.join(list(users)[:_NAMED]) or 'no job'}{more}{where}"
+    return f"{shown(name)} used by {some(list(users), _NAMED) or 'no job'}{where}"
 
 
 def incomplete_copy(command: str, lost: Sequence[str], outcome: str) -> ContentError:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
-from lakeshore.base.text import size
+from lakeshore.base.text import size, some
 from lakeshore.functions.pickler import ByteCounter, size_of
 
 _MOST_ITEMS: Final = 1000
@@ -28,8 +28,7 @@ class Rest(NamedTuple):
 
     def named(self) -> str:
         """Return the missing parts as a phrase."""
-        more = len(self.missing) - _MOST_NAMED
-        return ", ".join(self.missing[:_MOST_NAMED]) + (f" and {more} more" if more > 0 else "")
+        return some(self.missing, _MOST_NAMED)
 
 
 class _Node:
