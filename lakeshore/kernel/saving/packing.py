@@ -85,8 +85,8 @@ class Crashes:
         """Return whether a value must not be pickled again."""
         return self._keys.count(_key_of(name, value)) >= _MOST_CRASHES
 
-    def acquit(self, values: Mapping[str, object]) -> None:
-        """Forget the deaths of values that have now been pickled."""
+    def reset(self, values: Mapping[str, object]) -> None:
+        """Reset the crash counts of values that have been pickled successfully."""
         if self._keys:
             sound = {_key_of(name, value) for name, value in values.items()}
             self._keys = [key for key in self._keys if key not in sound]
@@ -94,7 +94,7 @@ class Crashes:
 
     @contextlib.contextmanager
     def suspecting(self, name: str, value: object) -> Iterator[None]:
-        """Blame a value if the process dies in the block."""
+        """Count a crash for a value if the process dies in the block."""
         self._write(_key_of(name, value))
         try:
             yield
@@ -149,7 +149,7 @@ class WholePacker(Packer):
                 or self._would_lack_credential(each.name)
             ]
             if not private:
-                self._crashes.acquit(self.shared_values())
+                self._crashes.reset(self.shared_values())
                 return parcel
             for name in private:
                 self.drop(name)

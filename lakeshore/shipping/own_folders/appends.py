@@ -69,13 +69,16 @@ class Appends:
         """Return whether the job has removed a path or its directory, or would have."""
         return any("remove" in self.uses_of(str(each)) for each in (name, *PurePosixPath(name).parents))
 
-    def forget(self) -> None:
-        """Delete what only a further attempt would need."""
+    def clean_up(self) -> None:
+        """Delete the log of uses and the copies of merged rows, which only a retry needs."""
         self._log.unlink(missing_ok=True)
         discard(self._job.merged)
 
-    def includes(self, name: str, original: Path | None, first_bytes: int) -> bool:
-        """Return whether the job would have kept the rows that other jobs have added to a file."""
+    def is_append_only(self, name: str, original: Path | None, first_bytes: int) -> bool:
+        """Return whether the job has only appended to a file, so that its rows can be merged with others'.
+
+        The job started with the `first_bytes` of `original`, which is None for a new file.
+        """
         uses = self.uses_of(name)
         if self.was_removed(name):
             return False
@@ -113,7 +116,7 @@ class Appends:
             # Other jobs may rely on the header.
             first = merged.splitlines(keepends=True)[0]
             kept = first if is_new and self._is_header(name, first) else b""
-            _withdraw(shared, merged.removeprefix(kept))
+            _remove_rows(shared, merged.removeprefix(kept))
             merged = kept if added.startswith(kept) else b""
         rows = added.removeprefix(merged)
         with shared.open("a+b") as file:
@@ -141,7 +144,7 @@ def _starts_with(path: Path, start: Path, size_bytes: int) -> bool:
     return True
 
 
-def _withdraw(path: Path, rows: bytes) -> None:
+def _remove_rows(path: Path, rows: bytes) -> None:
     """Remove the last occurrence of each row from a file."""
     if not rows or not path.exists():
         return

@@ -278,7 +278,7 @@ def _finish(swept: SweptJob, tree: Tree, failure: Path, *, has_succeeded: bool) 
     for why, names in names_by_reason(publish(tree)).items():
         swept.note(f"could not put {some(names)} into {tree.job.project} ({why}). It is in {tree.job.kept}")
     if has_succeeded:
-        tree.appends.forget()
+        tree.appends.clean_up()
     for note in tree.job.record.notes:
         swept.note(note)
 

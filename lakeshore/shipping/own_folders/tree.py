@@ -174,7 +174,7 @@ class Tree:
         if entry is not None and entry.kind == "link" and self._is_original(name, entry):
             return None
         original = Path(source) if entry is not None and entry.is_file else None
-        is_appended = now.is_file and self.appends.includes(name, original, self.first_size(name))
+        is_appended = now.is_file and self.appends.is_append_only(name, original, self.first_size(name))
         return Change("appended" if is_appended else "written", before, after)
 
     def _is_lookalike(self, path: str, entry: Entry | None) -> bool:
@@ -268,7 +268,7 @@ class Tree:
             real.mkdir(exist_ok=True)
             for entry in own.iterdir():
                 self._put_outside(entry, real / entry.name)
-        elif not own.is_symlink() and self.appends.includes(name, None, 0):
+        elif not own.is_symlink() and self.appends.is_append_only(name, None, 0):
             with self.job.area.placing():
                 self.appends.merge(name, own.read_bytes(), is_new=True)
         else:

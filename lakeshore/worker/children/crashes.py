@@ -21,8 +21,8 @@ FINISHED_CALLS: Final = "has finished calls"
 _KEY: Final = "crash"
 
 
-def forgive(journals: Journals, how: str) -> bool:
-    """Remember how the process has ended, and return True, unless the job must fail instead."""
+def allow_retry(journals: Journals, how: str) -> bool:
+    """Record how the process has crashed, and return whether the job may be retried."""
     try:
         earlier = crashes_in(journals.remembered())
         if len(earlier) >= MOST_CRASHES:

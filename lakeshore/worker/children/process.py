@@ -615,7 +615,7 @@ class _Conversation:
         how = how_ended(code, child.memory_kills, self._journals.usage)
         if lived:
             how = "closed its connection to the worker (did it close all file descriptors?) and was killed"
-        elif code < 0 and self._may_resume() and crashes.forgive(self._journals, how):
+        elif code < 0 and self._may_resume() and crashes.allow_retry(self._journals, how):
             return Stopped("release", None, self._frames)
         advice = ""
         if self._has_new_snapshot or self._has_resumed_snapshot:

@@ -311,6 +311,6 @@ def test_a_job_that_raised_resumes_its_logged_curve_and_its_run_time(q, plane, i
 def test_a_job_resumes_from_a_limited_number_of_crashes(plane):
     plane.submit("gpu", b"e", id="job")
     for _ in range(crashes.MOST_CRASHES):
-        assert crashes.forgive(attempt(plane), "was killed")
+        assert crashes.allow_retry(attempt(plane), "was killed")
         plane.release("job", "w")
-    assert not crashes.forgive(attempt(plane), "was killed")
+    assert not crashes.allow_retry(attempt(plane), "was killed")
