@@ -22,6 +22,7 @@ from lakeshore.shipping.git_trees.git import ignored_among
 from lakeshore.shipping.hidden import CLUTTER, HiddenFiles, is_hidden
 from lakeshore.shipping.manifest import MOST_FILES, ListedFile
 from lakeshore.shipping.named_paths import as_pattern, leads_upward
+from lakeshore.tracking.places import ENVIRONMENTS
 
 _MOST_ENTRIES: Final = 2000
 """The limit for the listing. Each entry costs every job some time on the host."""
@@ -31,7 +32,6 @@ _TOTAL_BYTES: Final = 32 * 1024 * 1024
 _MOST_SINGLE: Final = 2
 """A job that has lacked more files of one kind is going through all of them."""
 _OF_TOOLS: Final = frozenset({"node_modules", *CLUTTER})
-_IN_ENVIRONMENTS: Final = ("pyvenv.cfg", "conda-meta")
 _PERSONAL: Final = ("Desktop", "Documents", "Downloads", "Dropbox", "OneDrive")
 _SHARED: Final = ("/tmp", "/private/tmp", "/content/drive/MyDrive")  # noqa: S108 - they are only compared
 
@@ -172,7 +172,7 @@ class Rest:
 
     def _list(self, name: str) -> list[str]:
         """Add the entries of one directory, and return the directories among them."""
-        if name != "." and any(os.path.lexists(self._folder / name / each) for each in _IN_ENVIRONMENTS):
+        if name != "." and any(os.path.lexists(self._folder / name / each) for each in ENVIRONMENTS):
             return []
         self.folders.add(name)
         is_full = f"{name}/".startswith(self._in_full)
@@ -213,7 +213,7 @@ def small_files(sizes: Mapping[str, int]) -> list[str]:
 
 def is_of_tool(folder: Path) -> bool:
     """Return whether a directory has installed packages, rather than the user's work."""
-    return folder.name in _OF_TOOLS or any(os.path.lexists(folder / each) for each in _IN_ENVIRONMENTS)
+    return folder.name in _OF_TOOLS or any(os.path.lexists(folder / each) for each in ENVIRONMENTS)
 
 
 def _entries(

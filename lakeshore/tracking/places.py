@@ -57,19 +57,16 @@ class Places:
 
     def add(self, texts: Iterable[str]) -> None:
         """Add what these strings name, as a whole or in one of their words."""
-        words = dict.fromkeys(word for text in texts for word in (text, *_SEPARATORS.split(text)))
-        paths = (word for word in words if word and len(word) < accesses.LONGEST_PATH and word.isprintable())
-        for word in islice(paths, _MOST_WORDS):
+        for word in islice(possible_paths(texts), _MOST_WORDS):
             self._add(word)
 
     def add_folders(self, texts: Iterable[str]) -> None:
         """Add only the directories that these strings name, or in which they name a file."""
         folders: dict[str, None] = {}
-        for text in texts:
-            for word in (text, *_SEPARATORS.split(text)):
-                start = _COMPUTED.split(word)[0]
-                if start and start.isprintable() and "://" not in start:
-                    folders |= dict.fromkeys((start, os.path.dirname(start)))
+        for word in _words_in(texts):
+            start = _COMPUTED.split(word)[0]
+            if start and start.isprintable() and "://" not in start:
+                folders |= dict.fromkeys((start, os.path.dirname(start)))
         # A relative path that is not a file in the project needs no system call, and most strings are words.
         entries = {"..", "~", "", *os.listdir(self.project)}  # noqa: PTH208 - a list of strings
         candidates = (
@@ -103,6 +100,15 @@ class Places:
     def includes(self, path: str) -> bool:
         """Return whether a path may be the user's data or code."""
         return not path.startswith(self.ignored) and accesses.is_users_file(path)
+
+
+def _words_in(texts: Iterable[str]) -> Iterable[str]:
+    return dict.fromkeys(word for text in texts for word in (text, *_SEPARATORS.split(text)))
+
+
+def possible_paths(texts: Iterable[str]) -> Iterable[str]:
+    """Return the strings and their words that could be paths. A string may be a command or a query."""
+    return (word for word in _words_in(texts) if 0 < len(word) < accesses.LONGEST_PATH and word.isprintable())
 
 
 def is_shared(folder: str) -> bool:

@@ -19,11 +19,10 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis import bytecode, effects, modules, parsing
 from lakeshore.analysis.object_graph import is_text
 from lakeshore.shipping.returned import real_place
-from lakeshore.tracking.accesses import LONGEST_PATH
+from lakeshore.tracking.places import possible_paths
 
 _MOST_VALUES: Final = 2000
 _MOST_FOLDERS: Final = 20
-_SEPARATORS: Final = re.compile(r"""[\s='"<>|;,()]+""")
 _FIELD: Final = re.compile(r"\{[^{}/]*\}|%\d*[sd]|\$\w+")
 _READS_NOTHING: Final = re.compile(r"\s*(ls|rm)\s[^;&|`$]*")
 """A shell command that should not cause a download."""
@@ -132,11 +131,10 @@ def _matching(pattern: str, files: Collection[str]) -> list[str]:
 def _words(texts: Iterable[str]) -> set[str]:
     """Return the possible paths in strings, which may be commands or queries. A field becomes a wildcard."""
     words = set()
-    for text in texts:
-        for word in (text, *_SEPARATORS.split(text)):
-            if len(word) < LONGEST_PATH and word.isprintable() and any(map(str.isalnum, word)):
-                path = os.path.expanduser(_FIELD.sub("*", word))
-                words |= {path, path.lstrip("/")}  # as in f"{folder}/train.csv"
+    for word in possible_paths(texts):
+        if any(map(str.isalnum, word)):
+            path = os.path.expanduser(_FIELD.sub("*", word))
+            words |= {path, path.lstrip("/")}  # as in f"{folder}/train.csv"
     return {word for word in words if word.strip("*?/")}
 
 
