@@ -272,14 +272,11 @@ def row(**fields: Field) -> Field:
         "minItems": len(fields),
         "maxItems": len(fields),
     }
-    values_by_name = Fields(**fields)
+    as_map = nested(Fields(**fields))
 
     def check(values: list[Any], name: str) -> tuple[Any, ...]:
         if len(values) != len(fields):
             raise ValueError(f"{name}: expected a list [{', '.join(fields)}], got length {len(values):,}")
-        try:
-            return tuple(values_by_name.read(dict(zip(fields, values, strict=True))).values())
-        except ValueError as exc:
-            raise ValueError(f"{name}.{exc}") from None
+        return tuple(as_map.check(dict(zip(fields, values, strict=True)), name).values())
 
     return Field((list,), schema, check)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager
 from typing import Any, Final
 
 from lakeshore.errors import DispatchError
@@ -92,23 +93,19 @@ class Waiters:
             for waiter in list(waiters):
                 waiter.wake()
 
-    @contextlib.contextmanager
-    def register(self, topic: str, peek: Callable[[], bool], *, one: bool = False) -> Iterator[Waiter]:
+    def register(
+        self, topic: str, peek: Callable[[], bool], *, one: bool = False
+    ) -> AbstractContextManager[Waiter]:
         """Register a waiter for the block."""
-        waiter = Waiter(topic, peek, one=one)
-        self._waiters.setdefault(topic, {})[waiter] = None
-        self._subscribe_soon(topic)
-        try:
-            yield waiter
-        finally:
-            self._remove(topic, waiter)
-            if one and waiter.is_woken() and not self.draining:
-                self.wake_next(topic)
+        return self._registered(Waiter(topic, peek, one=one), [topic], topic)
+
+    def register_many(self, topics: list[str], subscribed: str | None) -> AbstractContextManager[Waiter]:
+        """Register one waiter for many topics. Other processes wake it only for the topic `subscribed`."""
+        return self._registered(Waiter("", lambda: False, one=False), topics, subscribed)
 
     @contextlib.contextmanager
-    def register_many(self, topics: list[str], subscribed: str | None) -> Iterator[Waiter]:
-        """Register one waiter for many topics. Other processes wake it only for the topic `subscribed`."""
-        waiter = Waiter("", lambda: False, one=False)
+    def _registered(self, waiter: Waiter, topics: list[str], subscribed: str | None) -> Iterator[Waiter]:
+        one = waiter.one  # the block may change it
         for topic in topics:
             self._waiters.setdefault(topic, {})[waiter] = None
         if subscribed is not None:
@@ -117,7 +114,12 @@ class Waiters:
             yield waiter
         finally:
             for topic in dict.fromkeys(topics):
-                self._remove(topic, waiter)
+                del self._waiters[topic][waiter]
+                if not self._waiters[topic]:
+                    del self._waiters[topic]
+                    self._unsubscribe(topic)
+            if one and waiter.is_woken() and not self.draining:
+                self.wake_next(waiter.topic)
 
     def wake_next(self, topic: str) -> None:
         """Wake the next waiter of a topic whose commits wake one at a time."""
@@ -131,13 +133,6 @@ class Waiters:
         for other in self._waiters.get(waiter.topic, ()):
             if other is not waiter:
                 other.wake()
-
-    def _remove(self, topic: str, waiter: Waiter) -> None:
-        waiters = self._waiters[topic]
-        del waiters[waiter]
-        if not waiters:
-            del self._waiters[topic]
-            self._unsubscribe(topic)
 
     def _on_commit(self, topics: list[str]) -> None:
         """Forward a commit to the event loop. This is called in the thread that committed."""

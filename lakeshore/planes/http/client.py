@@ -23,6 +23,7 @@ from lakeshore.planes.http.connection import (
     Response,
     ResponseHead,
     Transport,
+    exchange,
     media_type,
     run,
 )
@@ -203,8 +204,14 @@ class HttpClient:
             seconds = max(backoff.seconds_left + self.timeout / 10, 1.0)
             if hold:
                 seconds = max(seconds, hold + RESPONSE_SECONDS)
-            response = await transport.send(
-                route.method, path, content=content, accept=MSGPACK, read_timeout=seconds, **options
+            response = await exchange(
+                transport,
+                route.method,
+                path,
+                content=content,
+                accept=MSGPACK,
+                read_timeout=seconds,
+                **options,
             )
             size = len(content or b"")
             return self.read(verb, route, response, expect=expect, maybe_applied=maybe_applied, size=size)
@@ -246,7 +253,8 @@ class HttpClient:
         DispatchError
             For the same reasons as `request`.
         """
-        response = await transport.send(
+        response = await exchange(
+            transport,
             route.method,
             self.path(route),
             content=protocol.pack(body),

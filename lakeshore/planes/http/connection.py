@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import os
 import re
 import socket
@@ -111,11 +112,13 @@ class HttpxConnection:
     """The connection pool of this process."""
 
     def __init__(self, address: Address, secret: Secret, tunnel: Tunnel | None = None) -> None:
+        import httpx
+
         self._address, self._secret, self.tunnel = address, secret, tunnel
         self._closed = False
         self._verify: ssl.SSLContext | bool | None = None
         self._proxy: str | None = None
-        self._urls: dict[str, httpx.URL] = {}
+        self._parsed = functools.lru_cache(_CACHED_URLS)(httpx.URL)  # parsing is slow
         self._deadline = HeadersDeadline()
         self._transport = self._connect()
         self._pid = os.getpid()
@@ -213,23 +216,6 @@ class HttpxConnection:
             for each in self._tokenless.values():
                 each.close()
 
-    def send(
-        self, method: str, path: str, *, read_timeout: float, payloads: int = 1, **options: Any
-    ) -> Response | ConnectionFailure:
-        """Send one request and read its whole response.
-
-        `payloads` is the maximum number of payloads in the response, which determines its size limit.
-        The other parameters are those of `open`.
-        """
-        opened = self.open(method, path, read_timeout=read_timeout, **options)
-        if isinstance(opened, ConnectionFailure):
-            return opened
-        with opened:
-            body = BoundedBody(opened, payloads, read_timeout)
-            while body.incomplete:
-                body.add(opened.read())
-            return body.outcome
-
     def open(
         self,
         method: str,
@@ -301,17 +287,6 @@ class HttpxConnection:
         self._own_transport()  # raises, because another thread has closed the connection
         raise AssertionError("internal error: the request was abandoned, but the connection is still open")
 
-    def _parsed(self, url: str) -> httpx.URL:
-        """Return a URL parsed by httpx. Results are cached because parsing is slow."""
-        import httpx
-
-        parsed = self._urls.get(url)
-        if parsed is None:
-            if len(self._urls) >= _CACHED_URLS:
-                self._urls.clear()
-            parsed = self._urls[url] = httpx.URL(url)
-        return parsed
-
     def failure(self, exc: Exception) -> ConnectionFailure:
         """Convert an httpx exception to a `ConnectionFailure`, dropping its reference to the request."""
         import httpx
@@ -379,10 +354,6 @@ class BlockingTransport:
     def __init__(self, connection: HttpxConnection) -> None:
         self._connection = connection
 
-    async def send(self, method: str, path: str, **options: Any) -> Response | ConnectionFailure:
-        """Send one request and read its whole response."""
-        return self._connection.send(method, path, **options)
-
     async def open(self, method: str, path: str, **options: Any) -> HttpxStream | ConnectionFailure:
         """Send one request and return the response as a stream."""
         return self._connection.open(method, path, **options)
@@ -419,21 +390,6 @@ class AsyncTransport:
 
     def __init__(self, connection: HttpxConnection) -> None:
         self._connection = connection
-
-    async def send(
-        self, method: str, path: str, *, read_timeout: float, payloads: int = 1, **options: Any
-    ) -> Response | ConnectionFailure:
-        """Send one request and read its whole response."""
-        opened = await self.open(method, path, read_timeout=read_timeout, **options)
-        if isinstance(opened, ConnectionFailure):
-            return opened
-        try:
-            body = BoundedBody(opened, payloads, read_timeout)
-            while body.incomplete:
-                body.add(await self.read(opened))
-            return body.outcome
-        finally:
-            await self.close(opened)
 
     async def open(
         self, method: str, path: str, *, content: bytes | None, accept: str, read_timeout: float
@@ -509,6 +465,26 @@ class AsyncStream:
 
 
 Transport = BlockingTransport | AsyncTransport
+
+
+async def exchange(
+    transport: Transport, method: str, path: str, *, read_timeout: float, payloads: int = 1, **options: Any
+) -> Response | ConnectionFailure:
+    """Send one request and read its whole response.
+
+    `payloads` is the maximum number of payloads in the response, which determines its size limit.
+    The other parameters are those of `HttpxConnection.open`.
+    """
+    opened = await transport.open(method, path, read_timeout=read_timeout, **options)
+    if isinstance(opened, ConnectionFailure):
+        return opened
+    try:
+        body = BoundedBody(opened, payloads, read_timeout)
+        while body.incomplete:
+            body.add(await transport.read(opened))
+        return body.outcome
+    finally:
+        await transport.close(opened)
 
 
 def _read_headers(response: httpx.Response) -> dict[str, str]:

@@ -24,7 +24,14 @@ from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.http.client import HttpClient, RetryableError
-from lakeshore.planes.http.connection import ConnectionFailure, HttpxStream, Response, media_type, run
+from lakeshore.planes.http.connection import (
+    ConnectionFailure,
+    HttpxStream,
+    Response,
+    exchange,
+    media_type,
+    run,
+)
 from lakeshore.planes.protocol import (
     FILE,
     HEADER,
@@ -376,8 +383,16 @@ class FileTransfers:
         seconds = max(client.timeout, 1.0) + (_FINISH_SECONDS if method == "PUT" else 0.0)
 
         def send() -> Response:
-            response = client.connection.send(
-                method, path, content=content, accept=JSON, read_timeout=seconds, headers=headers
+            response = run(
+                exchange(
+                    client.blocking,
+                    method,
+                    path,
+                    content=content,
+                    accept=JSON,
+                    read_timeout=seconds,
+                    headers=headers,
+                )
             )
             client.check_answered(verb, PRESIGN, response)
             assert isinstance(response, Response)
