@@ -159,10 +159,8 @@ def _end_elsewhere(owner: Owner, action: str) -> None:
     """Stop an agent on another machine. Raise `PlaneUnavailable` unless it releases the store."""
     gate, deadline = GateAddress.of(owner), time.monotonic() + _STOP_SECONDS
     is_asked = gate is not None and gate.ask(action)
-    while owner.state != "gone":
-        if not is_asked or time.monotonic() > deadline:
-            raise PlaneUnavailable(_refusal(owner, gate))
-        time.sleep(_STEP_SECONDS)
+    if not poll_until(lambda: owner.state == "gone", deadline if is_asked else 0.0, _STEP_SECONDS):
+        raise PlaneUnavailable(_refusal(owner, gate))
 
 
 def relay(layout: Layout, *, take_over: bool) -> None:
@@ -180,9 +178,7 @@ async def _forward_elsewhere(layout: Layout, multiplexer: Multiplexer) -> None:
     """Forward to an agent on another machine until that fails. The next relay looks for it again."""
     path = layout.local / f"bridge-{os.getpid()}"
     path.unlink(missing_ok=True)
-    with socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(str(path))
-        listener.listen()
+    with socket.create_server(str(path), family=socket.AF_UNIX) as listener:
         forwarding = asyncio.create_task(multiplexer.forward(str(path)))
         bridging = asyncio.create_task(Bridge(layout, on_failure=forwarding.cancel).serve(listener))
         await asyncio.wait([forwarding])

@@ -25,7 +25,7 @@ from typing import Final, Literal
 
 import psutil
 
-from lakeshore.agent.layout import Layout, open_private
+from lakeshore.agent.layout import Layout, open_private, save_json
 from lakeshore.agent.slurm.commands import own_allocation
 from lakeshore.base import posix
 from lakeshore.base.text import timestamp
@@ -173,9 +173,7 @@ def acquire(layout: Layout, *, depose: int | None = None) -> Owner | None:
     owners = layout.folder("owners")
     draft = Path(tempfile.mkdtemp(prefix=".draft-", dir=owners))
     try:
-        with (draft / "owner.json").open("w") as file:
-            json.dump(record, file)
-            posix.flush_to_disk(file)
+        save_json(draft / "owner.json", record)
         # This fails if the directory exists. NFS may also report a failure after it has succeeded, so the
         # record decides: see BUGS in https://man7.org/linux/man-pages/man2/rename.2.html.
         with contextlib.suppress(OSError):

@@ -107,9 +107,7 @@ class Agent:
         signal.signal(STOP_ALL, lambda *_: setattr(self, "_stops_workers", True))
         watchers = [threading.Thread(target=each, daemon=True) for each in (self._guard, self._supervise)]
         self._layout.socket.unlink(missing_ok=True)
-        with socket.socket(socket.AF_UNIX) as listener:
-            listener.bind(str(self._layout.socket))
-            listener.listen()
+        with socket.create_server(str(self._layout.socket), family=socket.AF_UNIX) as listener:
             if self._allocations.options:
                 self._open_gate()
             for thread in watchers:

@@ -31,6 +31,7 @@ from lakeshore.base import posix
 from lakeshore.base.gpus import Assignment, with_assignment
 from lakeshore.base.gpus.load import Load
 from lakeshore.base.locks import Lock
+from lakeshore.base.retry import poll_until
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.place import share_machine_id, short_id
 from lakeshore.worker import launch, record, time_limit
@@ -368,9 +369,7 @@ class Workers:
             self._is_stopped = True
             for found in self._running().values():
                 _release(found)
-            deadline = time.monotonic() + _STOP_SECONDS
-            while self._running() and time.monotonic() < deadline:
-                time.sleep(0.05)
+            poll_until(lambda: not self._running(), time.monotonic() + _STOP_SECONDS, 0.05)
             self._note_exits(self._running())
 
 

@@ -23,6 +23,7 @@ from lakeshore.agent.slurm.commands import SlurmFailed, SlurmJob
 from lakeshore.agent.slurm.messages import Orders, Report
 from lakeshore.agent.workers import Demand
 from lakeshore.base.locks import Lock
+from lakeshore.base.retry import poll_until
 from lakeshore.base.text import duration, one_line
 from lakeshore.planes.kernel_queues import is_group, kernel_of
 from lakeshore.planes.sqlite import Dispatch
@@ -203,10 +204,7 @@ class Allocations:
     def _wait_for(self, condition: Callable[[Report], bool]) -> None:
         """Wait for a limited time until the latest report of each allocation meets a condition."""
         deadline = time.monotonic() + _OBEY_SECONDS
-        while time.monotonic() < deadline and not all(
-            condition(each) for _, each in self._reports.copy().values()
-        ):
-            time.sleep(0.05)
+        poll_until(lambda: all(condition(each) for _, each in self._reports.copy().values()), deadline, 0.05)
 
     def _request(self, namespace: str, queue: str, options: SlurmOptions) -> tuple[list[str], str]:
         """Return the options and the script for sbatch. Later options override earlier ones."""

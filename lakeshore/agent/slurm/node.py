@@ -98,9 +98,7 @@ def run(layout: Layout, namespace: str, queue: str, request: str) -> int:
 
 def _start_bridge(layout: Layout) -> None:
     layout.socket.unlink(missing_ok=True)
-    listener = socket.socket(socket.AF_UNIX)
-    listener.bind(str(layout.socket))
-    listener.listen(socket.SOMAXCONN)
+    listener = socket.create_server(str(layout.socket), family=socket.AF_UNIX, backlog=socket.SOMAXCONN)
     threading.Thread(target=asyncio.run, args=(Bridge(layout).serve(listener),), daemon=True).start()
 
 

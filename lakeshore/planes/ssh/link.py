@@ -180,10 +180,9 @@ class Link:
         _remove_abandoned(path.parent)
         with contextlib.ExitStack() as stack:
             stack.callback(session.close)
-            listener = stack.enter_context(socket.socket(socket.AF_UNIX))
-            listener.bind(str(path))
+            listener = socket.create_server(str(path), family=socket.AF_UNIX, backlog=socket.SOMAXCONN)
+            stack.enter_context(listener)
             stack.callback(path.unlink, missing_ok=True)
-            listener.listen(socket.SOMAXCONN)
             loop = stack.enter_context(contextlib.closing(asyncio.new_event_loop()))
             files = stack.pop_all()
         context = contextvars.Context()  # without the context of the cell that opened the link

@@ -8,7 +8,7 @@ import re
 import shlex
 from collections.abc import Mapping, MutableMapping
 from dataclasses import asdict, dataclass, field
-from typing import Final
+from typing import Final, Self
 
 from lakeshore.planes.ssh.command import Ssh
 from lakeshore.planes.ssh.protocol import known_fields
@@ -34,7 +34,21 @@ def undo_launcher(variables: MutableMapping[str, str]) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class _Variables:
+    """A record with environment variables, which is sent to an agent."""
+
+    def to_text(self) -> str:
+        """Return the record as JSON, which unlike msgpack can hold values that are not valid UTF-8."""
+        return json.dumps(asdict(self))
+
+    @classmethod
+    def read(cls, text: str) -> Self:
+        """Convert the result of `to_text` back."""
+        return known_fields(cls, json.loads(text))
+
+
+@dataclass(frozen=True, slots=True)
+class Login(_Variables):
     """The environment of a login. `passing` names the variables that differ from one login to the next."""
 
     variables: dict[str, str] = field(repr=False)  # they may contain credentials
@@ -62,18 +76,9 @@ class Login:
             if name not in self.passing and not _OF_THE_CONNECTION.fullmatch(name)
         }
 
-    def to_text(self) -> str:
-        """Return the login as JSON, which unlike msgpack can hold values that are not valid UTF-8."""
-        return json.dumps(asdict(self))
-
-    @classmethod
-    def read(cls, text: str) -> Login:
-        """Convert the result of `to_text` back."""
-        return known_fields(cls, json.loads(text))
-
 
 @dataclass(frozen=True, slots=True)
-class KernelVariables:
+class KernelVariables(_Variables):
     """The environment variables that follow a durable kernel from its Jupyter. They are never stored.
 
     Attributes
@@ -86,12 +91,3 @@ class KernelVariables:
 
     named: dict[str, str | None] = field(default_factory=dict, repr=False)
     login: dict[str, str] = field(default_factory=dict, repr=False)
-
-    def to_text(self) -> str:
-        """Return the variables as JSON."""
-        return json.dumps(asdict(self))
-
-    @classmethod
-    def read(cls, text: str) -> KernelVariables:
-        """Convert the result of `to_text` back."""
-        return known_fields(cls, json.loads(text))

@@ -57,10 +57,8 @@ class Prompts:
     def __init__(self) -> None:
         with contextlib.ExitStack() as stack:
             path = posix.private_folder("ssh") / f"prompts-{os.getpid()}-{os.urandom(4).hex()}"
-            self._listener = stack.enter_context(socket.socket(socket.AF_UNIX))
-            self._listener.bind(str(path))
+            self._listener = stack.enter_context(socket.create_server(str(path), family=socket.AF_UNIX))
             stack.callback(path.unlink, missing_ok=True)
-            self._listener.listen()
             home = settings.read().home  # /tmp may forbid running programs
             home.mkdir(mode=0o700, parents=True, exist_ok=True)
             descriptor, name = tempfile.mkstemp(prefix=".askpass-", dir=home)

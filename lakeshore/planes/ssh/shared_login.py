@@ -18,6 +18,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.retry import poll_until
+
 LASTING: Final = ("lasting-1", "lasting-2", "lasting-3")
 BRIEF: Final = ("brief-1", "brief-2", "brief-3", "brief-4")
 """The locks for sessions. One notebook needs no hub, and open notebooks cannot hold up a command."""
@@ -81,10 +83,7 @@ class SharedLogin:
 
 def wait_until(condition: Callable[[], bool], seconds: float = math.inf) -> bool:
     """Return whether a condition becomes true in time."""
-    deadline = time.monotonic() + seconds
-    while not (is_met := condition()) and time.monotonic() < deadline:
-        time.sleep(0.05)
-    return is_met
+    return poll_until(condition, time.monotonic() + seconds, 0.05)
 
 
 def call_hub(path: Path, request: str) -> socket.socket:
