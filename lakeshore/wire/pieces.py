@@ -9,10 +9,11 @@ from __future__ import annotations
 import bisect
 import contextlib
 import io
+import math
 import pickle
 import struct
 import zlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate, pairwise
 from typing import Any, Final
 
@@ -108,16 +109,34 @@ def cut(source: Source) -> list[Source]:
     # Each piece costs a file and a row for each job, so larger data gets larger pieces.
     wanted = max(_LEAST_TARGET, min(source.size // _USUAL_PIECES, _USUAL_TARGET), source.size // _MOST_PIECES)
     target = 1 << (wanted.bit_length() - 1)  # a power of two, so that it rarely differs between versions
-    runs: list[list[Source]] = [[]]
-    for segment in source.segments:
-        if segment.size >= target:
-            runs += [[segment], []]
-            continue
-        runs[-1].append(segment)
-        # The segment alone decides whether a run ends, so adding or changing one affects only its own run.
-        if _checksum(segment) % target < segment.size:
-            runs.append([])
-    return [joined(run) for run in runs if run]
+    return list(pieces_of(source.segments, target, _checksum))
+
+
+def pieces_of(
+    segments: Iterable[Source],
+    target_bytes: int,
+    checksum: Callable[[Source], int],
+    limit_bytes: float = math.inf,
+) -> Iterator[Source]:
+    """Join small segments into pieces of about `target_bytes`. A larger segment is a piece by itself.
+
+    This is content-defined chunking: the `checksum` of a segment decides whether it ends its piece, so adding
+    or changing a segment leaves the other pieces alone. A piece also ends once it has `limit_bytes`.
+    """
+    run: list[Source] = []
+    run_bytes = 0
+    for segment in segments:
+        is_large = segment.size >= target_bytes
+        if run and is_large:
+            yield joined(run)
+            run, run_bytes = [], 0
+        run.append(segment)
+        run_bytes += segment.size
+        if is_large or run_bytes >= limit_bytes or checksum(segment) % target_bytes < segment.size:
+            yield joined(run)
+            run, run_bytes = [], 0
+    if run:
+        yield joined(run)
 
 
 def _checksum(segment: Source) -> int:

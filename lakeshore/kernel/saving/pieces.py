@@ -22,7 +22,7 @@ from lakeshore.planes.content.folder import ContentFolder
 from lakeshore.tracking import accesses
 from lakeshore.wire.content import size_of
 from lakeshore.wire.large import Source
-from lakeshore.wire.pieces import joined, source_of
+from lakeshore.wire.pieces import pieces_of, source_of
 
 _PIECE_BYTES: Final = 8 << 20
 _RUN_BYTES: Final = 1 << 20
@@ -68,7 +68,7 @@ def index_for(parcel: Parcel, put: Callable[[Source | Deferred], str]) -> Index:
 def _put_parts(parts: list[Any], put: Callable[[Source | Deferred], str]) -> Iterator[str]:
     for has_tokens, group in groupby(parts, lambda part: token_of(part) is not None):
         if not has_tokens:
-            yield from map(put, _pieces_of(group))
+            yield from map(put, pieces_of(_segments_of(group), _RUN_BYTES, _checksum, _PIECE_BYTES))
             continue
         for part in group:
             name = put(part.obj)
@@ -76,30 +76,18 @@ def _put_parts(parts: list[Any], put: Callable[[Source | Deferred], str]) -> Ite
             yield name
 
 
-def _pieces_of(parts: Iterable[Any]) -> Iterator[Source]:
-    """Cut as `lakeshore.wire.pieces.cut` does, but also within arrays, so that no step takes long."""
-    run: list[Source] = []
-    run_bytes = 0
-    for view in _segments_of(parts):
-        is_last = zlib.crc32(view[:4096], len(view)) % _RUN_BYTES < len(view)
-        if run and (len(view) >= _RUN_BYTES or run_bytes >= _PIECE_BYTES):
-            yield joined(run)
-            run, run_bytes = [], 0
-        run.append(Source.of(view))
-        run_bytes += len(view)
-        if is_last:
-            yield joined(run)
-            run, run_bytes = [], 0
-    if run:
-        yield joined(run)
+def _checksum(segment: Source) -> int:
+    """With any other checksum, a new save would share fewer pieces with the stored ones."""
+    return zlib.crc32(next(iter(segment))[:4096], segment.size)
 
 
-def _segments_of(parts: Iterable[Any]) -> Iterator[memoryview]:
+def _segments_of(parts: Iterable[Any]) -> Iterator[Source]:
+    """Yield the segments of some parts. Arrays are cut too, so that no step of a save takes long."""
     for part in chain.from_iterable(map(chunks_of, parts)):
         passes.step()
         for view in source_of(part) if part.nbytes else ():
             for start in range(0, len(view), _PIECE_BYTES):
-                yield view[start : start + _PIECE_BYTES]
+                yield Source.of(view[start : start + _PIECE_BYTES])
 
 
 class Reader:
