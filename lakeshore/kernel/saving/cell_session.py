@@ -35,7 +35,7 @@ from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving import background, programs
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import chosen_interval
-from lakeshore.kernel.saving.features import DEFAULT_DATABASES, GRADIENT_MODES
+from lakeshore.kernel.saving.features import DEFAULT_DATABASES, GRADIENT_MODES, default_databases
 from lakeshore.kernel.saving.head import CHECKPOINT, SUFFIX, Save, heads
 from lakeshore.kernel.saving.image import Image, Losses, facts_of, subject_of
 from lakeshore.kernel.saving.index import Damaged, index_of
@@ -398,7 +398,7 @@ class CellSession(Session):
 def _is_needed(name: str, needed: set[str]) -> bool:
     if Kind.VARIABLE.includes(name) or name.startswith(RESULT):
         return label_of(name) in needed
-    return all(kind.__name__ != label_of(name) for kind in DEFAULT_DATABASES.declared())
+    return name not in default_databases()
 
 
 def _refuse(losses: Losses, needed: set[str], at: position.Position) -> None:

@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.base.integrations.features import Feature
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.aspects import Aspect
+from lakeshore.wire.parcel_records import Kind
 
 
 class GradientMode(NamedTuple):
@@ -32,3 +33,8 @@ DISPLAY_CLASSES: Final = Feature[Callable[[], type]]("saving")
 """Returns a class whose display methods its library replaces. A save has those of only the first class."""
 DEFAULT_DATABASES: Final = Feature[type[Aspect]]("saving")
 """The data that a library holds outside of all variables. If it cannot be saved, a cell still resumes."""
+
+
+def default_databases() -> dict[str, str]:
+    """Return what messages call each of the `DEFAULT_DATABASES`, by the name of its value in a save."""
+    return {Kind.CELL.name_for(kind.__name__): str(kind.SUBJECT) for kind in DEFAULT_DATABASES.declared()}

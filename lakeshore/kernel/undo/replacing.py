@@ -20,7 +20,7 @@ from lakeshore.cells.resume.session import described
 from lakeshore.cells.resume.variables import name_of
 from lakeshore.cells.shell import apply_settings
 from lakeshore.kernel.saving.attempt import Interrupts, keeping_random_states, silenced, transient_pass
-from lakeshore.kernel.saving.features import DEFAULT_DATABASES
+from lakeshore.kernel.saving.features import default_databases
 from lakeshore.kernel.saving.head import Head
 from lakeshore.kernel.saving.image import FACTS, GRAPH, PART, Facts, Image, Losses, facts_of, subject_of
 from lakeshore.kernel.saving.index import index_of
@@ -117,11 +117,7 @@ class Replacement:
             self._image.note(f"{subject} could not be restored: {why}.")
         self.restored = [name for name in self.restored if name in values]
         self._image.assignments.restore(self._facts.assignments, self.restored)
-        self.restored += [
-            str(kind.SUBJECT)
-            for kind in DEFAULT_DATABASES.declared()
-            if Kind.CELL.name_for(kind.__name__) in values
-        ]
+        self.restored += [subject for name, subject in default_databases().items() if name in values]
         return {}
 
     @functools.cached_property
