@@ -13,9 +13,11 @@ import importlib
 import io
 import math
 import pickle
+import pickletools
 import warnings
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import pairwise
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -466,6 +468,15 @@ def _reason(name: str, value: object, culprit: object, error: Exception) -> str:
     if isinstance(error, Culprit):
         return str(error)
     return first_line(f"{type(error).__name__}: {error}", 200)
+
+
+def references_in(data: bytes | bytearray | memoryview) -> Iterator[int]:
+    """Yield the numbers by which a pickle refers to the objects of its table, without loading it."""
+    instructions = (each for each in pickletools.genops(io.BytesIO(data)) if each[0].name != "FRAME")
+    for (source, argument, _), (opcode, _, _) in pairwise(instructions):
+        # The argument of another instruction may be an index into the pickle's memo.
+        if opcode.name == "BINPERSID" and source.name.startswith("BININT") and argument:  # 0 is the namespace
+            yield argument
 
 
 class _Loader(Unpickler):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable
+from itertools import accumulate, pairwise
 from typing import Any, Final, NamedTuple
 
 StoredRecords = list[list[Any]]
@@ -87,6 +88,12 @@ class Record(NamedTuple):
     def n_objects(self) -> int:
         """The number of objects that it adds to the table."""
         return sum(max(1, -slot) for slot in self.slots)
+
+
+def numbers_of(records: Iterable[Record], first: int = 1) -> list[range]:
+    """Return the numbers of each record's objects. In a new table, only the namespace comes before them."""
+    edges = accumulate((record.n_objects for record in records), initial=first)
+    return [range(start, stop) for start, stop in pairwise(edges)]
 
 
 def records_to_stored(records: Iterable[Record]) -> StoredRecords:

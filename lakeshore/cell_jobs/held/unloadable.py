@@ -6,8 +6,6 @@ a result join the new group, since the base of a group consists of objects that 
 
 from __future__ import annotations
 
-import pickletools
-from collections.abc import Iterator
 from typing import Final
 
 from lakeshore.base.integrations import registry
@@ -15,14 +13,14 @@ from lakeshore.base.integrations.facts import Role
 from lakeshore.base.text import first_line
 from lakeshore.cell_jobs.held.job_results import JobResults
 from lakeshore.cells.ending import Applied
-from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.parcel import Parcel, references_in
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.resident.group_parcels import Member, join, split_off
 from lakeshore.errors import DispatchError
 from lakeshore.operations.stored import Ending
 from lakeshore.wire.content import Split
 from lakeshore.wire.held_records import HeldCode, HeldGroup, HeldVariable, unloadable_version
-from lakeshore.wire.parcel_records import UPDATES
+from lakeshore.wire.parcel_records import UPDATES, numbers_of
 
 _CHANGES: Final = ("outdated", "rebuilt", "unkept", "lost")
 
@@ -68,22 +66,10 @@ def _numbers_of(failed: Parcel, whole: Parcel, table: Table) -> list[int]:
     """Return the numbers of the objects of some records. The table ends with those of the `whole` parcel."""
     numbers: list[int] = []
     start = len(table.objects) - sum(record.n_objects for record in whole.records)
-    for record in whole.records:
+    for record, own in zip(whole.records, numbers_of(whole.records, start), strict=True):
         if record in failed.records:
-            numbers += range(start, start + record.n_objects)
-        start += record.n_objects
+            numbers += own
     return numbers
-
-
-def _references(parcel: Parcel) -> Iterator[int]:
-    """Yield the numbers by which the pickles of a parcel refer to other objects, without loading them."""
-    for _, parts in parcel.by_record():
-        number = None
-        for opcode, argument, _ in pickletools.genops(bytes(parts[0])):
-            if opcode.name == "BINPERSID" and number:  # 0 is the namespace
-                yield number
-            if opcode.name != "FRAME":
-                number = argument if opcode.name.startswith("BININT") else None
 
 
 def _describe(results: JobResults, ending: Ending, failed: Parcel) -> HeldGroup:
@@ -96,7 +82,7 @@ def _describe(results: JobResults, ending: Ending, failed: Parcel) -> HeldGroup:
         if name != UPDATES:
             description = ending["descriptions"].get(name, "value")
             variables[name] = HeldVariable(description=description, cell=count, why_not_stored=None)
-    base = sorted(set(_references(failed)))
+    base = sorted({number for _, parts in failed.by_record() for number in references_in(parts[0])})
     changed = set(ending["changed"] if UPDATES in names else ())
     rebuilt = changed.intersection(resided["rebuilt"])
     code = _all_of([resided["code"][name] for name in names])

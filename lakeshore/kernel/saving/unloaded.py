@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import io
-import itertools
 import pickle
-import pickletools
-from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from lakeshore.cells.parcel import Parcel
-from lakeshore.wire.parcel_records import Kind, Record
+from lakeshore.cells.parcel import Parcel, references_in
+from lakeshore.wire.parcel_records import Kind, Record, numbers_of
 
 UNLOADED: Final = Kind.CELL.name_for("unloaded")
 """The name of the list of `Unloaded` in a save."""
@@ -27,26 +23,17 @@ def extracted(parcel: Parcel, names: set[str]) -> Unloaded:
     """Return the part of a parcel that some values need. The other records stay, to keep the numbering."""
     found = Unloaded(set(), Parcel(renumbered=parcel.renumbered))
     numbers: set[int] = set()
-    end = 1 + sum(record.n_objects for record in parcel.records)  # the namespace has the first number
+    own_numbers = numbers_of(parcel.records)
     for place, (record, parts) in reversed(list(enumerate(parcel.by_record()))):
-        start = end - record.n_objects
-        is_needed = record.name in names or not numbers.isdisjoint(range(start, end))
+        is_needed = record.name in names or not numbers.isdisjoint(own_numbers[place])
         if is_needed and parts[0]:  # a damaged pickle is empty
             found.names.update({record.name} & names)
-            numbers.update(parcel.renumbered.get(place, {}).values() or _references_in(parts[0]))
+            numbers.update(parcel.renumbered.get(place, {}).values() or references_in(parts[0]))
         else:
             parts = [b""]
         found.parcel.records.insert(0, record._replace(sizes=list(map(len, parts))))
         found.parcel.parts[:0] = parts
-        end = start
     return found
-
-
-def _references_in(data: Any) -> Iterator[int]:
-    instructions = (each for each in pickletools.genops(io.BytesIO(data)) if each[0].name != "FRAME")
-    for (_, argument, _), (opcode, _, _) in itertools.pairwise(instructions):
-        if opcode.name == "BINPERSID" and type(argument) is int:
-            yield argument
 
 
 def packed(unloaded: list[Unloaded]) -> Parcel:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from itertools import accumulate
 from typing import NamedTuple
 
 from lakeshore.kernel.saving.index import Index
-from lakeshore.wire.parcel_records import Record
+from lakeshore.wire.parcel_records import Record, numbers_of
 
 
 class Link(NamedTuple):
@@ -25,14 +24,9 @@ class Value(NamedTuple):
     links: list[Link]
 
 
-def first_numbers(records: list[Record]) -> list[int]:
-    """Return the number of the first object of each record. The namespace has the number 0."""
-    return list(accumulate((record.n_objects for record in records), initial=1))
-
-
 def values_of(index: Index) -> dict[str, Value]:
     """Return the values of a save by their names, in their order."""
-    starts = [0, *first_numbers(index.records)]
+    starts = [0, *(numbers.start for numbers in numbers_of(index.records))]
     names = ["", *(record.name for record in index.records)]
 
     def link_to(number: int) -> Link:

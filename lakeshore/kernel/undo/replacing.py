@@ -26,9 +26,9 @@ from lakeshore.kernel.saving.image import FACTS, GRAPH, PART, Facts, Image, Loss
 from lakeshore.kernel.saving.index import index_of
 from lakeshore.kernel.saving.shell_state import RESULT
 from lakeshore.kernel.saving.unloaded import UNLOADED
-from lakeshore.kernel.undo.difference import Link, Value, changed, first_numbers, values_of, without_unused
+from lakeshore.kernel.undo.difference import Link, Value, changed, values_of, without_unused
 from lakeshore.metrics.memory import free_memory
-from lakeshore.wire.parcel_records import Kind, Record, label_of
+from lakeshore.wire.parcel_records import Kind, Record, label_of, numbers_of
 
 
 class Replacement:
@@ -66,13 +66,15 @@ class Replacement:
         with transient_pass(), silenced(), keeping_random_states():
             parcel, packer, _, _ = self._image.pack(self._image.aspects, {})
             layouts = {record.name: _layout(record) for record in parcel.records}
-            starts = dict(zip(layouts, first_numbers(parcel.records), strict=False))
+            numbers = dict(zip(layouts, numbers_of(parcel.records), strict=False))
             unfit = {name for name, value in known.items() if layouts.get(name) != _layout(value.record)}
             while True:
                 known = {name: value for name, value in known.items() if name not in unfit}
                 self._changed = changed(values, known)
                 links = self._links_to_live_objects()
-                self._shared = {link: packer.numbered(starts[link.owner] + link.place) for link in links}
+                self._shared = {
+                    link: packer.numbered(numbers[link.owner].start + link.place) for link in links
+                }
                 # An array within a value may be only a copy, as of the memory of a GPU.
                 inner = (link for link in links if id(self._shared[link]) not in variables)
                 unfit = {link.owner for link in inner if arrays.is_array(self._shared[link])}
