@@ -7,7 +7,7 @@ import re
 from collections.abc import Container, Sequence
 from typing import Final
 
-from lakeshore.analysis.syntax import called_name
+from lakeshore.analysis.syntax import called_name, root_name
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import OF_PYTHON
 from lakeshore.base.integrations.registry import facts_of
@@ -52,11 +52,4 @@ def changed_by(statements: Sequence[ast.stmt]) -> set[str]:
             case ast.Call(func=ast.Attribute(attr=method)):
                 if _CHANGING_METHOD.fullmatch(method) or any(each.arg == "inplace" for each in node.keywords):
                     targets.append(node.func)
-    names = set()
-    for target in targets:
-        root = target
-        while isinstance(root, (ast.Attribute, ast.Subscript)):
-            root = root.value
-        if isinstance(root, ast.Name):
-            names.add(root.id)
-    return names
+    return set(map(root_name, targets)) - {""}

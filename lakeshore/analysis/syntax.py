@@ -77,3 +77,10 @@ def last_name(node: ast.AST | None) -> str:
 def called_name(node: ast.AST | None) -> str:
     """Return the `last_name` of the function in a call, or "" for any other node."""
     return last_name(node.func) if isinstance(node, ast.Call) else ""
+
+
+def root_name(node: ast.expr, *, through_calls: bool = False) -> str:
+    """Return the variable with which an expression such as ``a.b[0].c`` starts, or else an empty string."""
+    while isinstance(node, (ast.Attribute, ast.Subscript)) or (through_calls and isinstance(node, ast.Call)):
+        node = node.func if isinstance(node, ast.Call) else node.value
+    return node.id if isinstance(node, ast.Name) else ""

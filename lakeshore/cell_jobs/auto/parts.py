@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from lakeshore.analysis.bytecode import last_line
 from lakeshore.analysis.imports import modules_named_by
 from lakeshore.analysis.scopes import as_module
+from lakeshore.analysis.syntax import first_line_of
 from lakeshore.cell_jobs.auto.needs import Names
 from lakeshore.cell_jobs.auto.setup import Setup, switches_auto_on
 from lakeshore.cell_jobs.client.status import show_remark
@@ -125,8 +126,7 @@ class CellParts:
 def _units_of(tree: ast.Module) -> list[_Unit]:
     units: list[_Unit] = []
     for statement in tree.body:
-        decorators = getattr(statement, "decorator_list", [])
-        first_line = min(node.lineno for node in (statement, *decorators))
+        first_line = first_line_of(statement)
         statements = [statement]
         if units and units[-1].last_line == first_line:
             previous = units.pop()

@@ -138,6 +138,6 @@ def _is_known_function(function: Any, name: str) -> bool:
         return home_of(function.__func__) == "random" and function.__name__ == name
     if kind is BuiltinFunctionType and function.__name__ != name:
         return False
-    home = home_of(function if issubclass(kind, CODE) else kind)
+    home = home_of(function)
     is_standard = issubclass(kind, CODE) and home.partition(".")[0] in sys.stdlib_module_names
     return is_standard or registry.package_of(home) == "IPython" or _is_read_only(home, name)

@@ -12,6 +12,8 @@ from collections.abc import Mapping
 from types import FunctionType, ModuleType
 from typing import Any, Final, Literal
 
+from lakeshore.analysis.scopes import names_bound_by
+from lakeshore.analysis.syntax import root_name
 from lakeshore.cells import generators
 from lakeshore.cells.parcel import PROGRESS_BAR
 from lakeshore.cells.settings import process_settings
@@ -42,25 +44,17 @@ def _may_set_up(tree: ast.Module, namespace: Mapping[str, Any]) -> bool:
     defined = set()
     for statement in tree.body:
         targets: list[ast.expr] = []
-        if isinstance(statement, (ast.Import, ast.ImportFrom)):
-            defined |= {(each.asname or each.name).partition(".")[0] for each in statement.names}
-        elif isinstance(statement, (ast.FunctionDef, ast.ClassDef)):
-            defined.add(statement.name)
+        if isinstance(statement, _DEFINITIONS):
+            defined.update(names_bound_by(statement))
         elif isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Call):
             targets = [statement.value]
         elif isinstance(statement, ast.Assign):
             targets = [target for target in statement.targets if not isinstance(target, ast.Name)]
-        for name in filter(None, map(_root_of, targets)):
+        for name in (root_name(target, through_calls=True) for target in targets):
             is_code = name in defined or issubclass(type(namespace.get(name)), _CODE)
             if is_code and not hasattr(builtins, name):
                 return True
     return False
-
-
-def _root_of(node: ast.expr) -> str | None:
-    while isinstance(node, (ast.Call, ast.Attribute, ast.Subscript)):
-        node = node.func if isinstance(node, ast.Call) else node.value
-    return node.id if isinstance(node, ast.Name) else None
 
 
 def unstored_by(ending: Ending) -> list[str]:

@@ -69,14 +69,14 @@ class Survey:
         return self.cost <= _BUDGET
 
 
-def home_of(definition: Any) -> str:
-    """Return the name of the module of a function or a class, or the name of a module."""
-    kind = type(definition)
+def home_of(value: Any) -> str:
+    """Return the name of a module, or of the one that defines a function, a class or an instance's class."""
+    kind = type(value)
     if kind is FunctionType:  # `functools.wraps` gives a library's wrapper the ``__module__`` of the user's
-        return str(definition.__globals__.get("__name__"))
+        return str(value.__globals__.get("__name__"))
     if issubclass(kind, ModuleType):
-        return str(modules.namespace_of(definition).get("__name__"))
-    return str(definition.__module__)
+        return str(modules.namespace_of(value).get("__name__"))
+    return str(value.__module__ if issubclass(kind, CODE) else kind.__module__)
 
 
 def is_users(definition: Any) -> bool:

@@ -14,7 +14,7 @@ from typing import Any, Final
 from lakeshore.analysis.cell_names import magic_of
 from lakeshore.analysis.mutations import Intent
 from lakeshore.analysis.object_graph import is_text
-from lakeshore.analysis.syntax import called_name, last_name
+from lakeshore.analysis.syntax import called_name, last_name, root_name
 from lakeshore.analysis.top_values import path_of
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.integrations.registry import has_trait, package_of
@@ -55,7 +55,7 @@ def growing_dicts(intent: Intent, values: Mapping[str, Any]) -> set[str]:
 
 def may_log(record: Executed, values: Mapping[str, Any]) -> bool:
     """Return whether a statement uses `logging`, whose files are already open and raise no event."""
-    return any(_home(values.get(name)) == "logging" for name in record.reads)
+    return any(home_of(values.get(name)) == "logging" for name in record.reads)
 
 
 def add_written(record: Executed, intent: Intent, values: Mapping[str, Any], states: Collection[str]) -> None:
@@ -90,37 +90,29 @@ def add_written(record: Executed, intent: Intent, values: Mapping[str, Any], sta
             ):
                 record.reads.add(ENVIRONMENT + name)
             case ast.Attribute(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store()):
-                owner = _owner_of(node, values, through_calls=True)  # as in `getcontext().prec = 3`
+                owner = values.get(root_name(node, through_calls=True))  # as in `getcontext().prec = 3`
                 # A helper that sets a seed also sets flags, which do not depend on that seed.
                 if not intent.seeds:
                     record.changes.update(filter(None, [module_of(owner)]))
             case ast.Expr(value=ast.Call(func=function)):
-                module = module_of(_owner_of(function, values))
+                module = module_of(values.get(root_name(function)))
                 is_setter = module == OWN_MODULES or TRAITS["configures"].search(last_name(function))
                 if module and is_setter and not intent.seeds:
                     record.changes.add(module)
             case ast.Attribute():  # such as `config.LR`
-                record.reads.update(filter(None, [module_of(_owner_of(node, values))]))
-
-
-def _owner_of(node: ast.expr, values: Mapping[str, Any], *, through_calls: bool = False) -> object:
-    while isinstance(node, (ast.Attribute, ast.Subscript)):
-        node = node.value
-    if through_calls and isinstance(node, ast.Call):
-        return _owner_of(node.func, values, through_calls=True)
-    return values.get(node.id) if isinstance(node, ast.Name) else None
+                record.reads.update(filter(None, [module_of(values.get(root_name(node)))]))
 
 
 def written_effect(intent: Intent, values: Mapping[str, Any], *, is_observed: bool) -> str | None:
     """Return an outside effect that code spells out. If it `is_observed`, only those without an event."""
     for name in (node.id for node in intent.nodes if isinstance(node, ast.Name)):
-        if has_trait(_home(values.get(name)), Trait.TRACKS_RUNS):
-            return f"reports to {package_of(_home(values[name]))}"
+        if has_trait(home_of(values.get(name)), Trait.TRACKS_RUNS):
+            return f"reports to {package_of(home_of(values[name]))}"
     for call in (node for node in intent.nodes if isinstance(node, ast.Call)):
         magic = magic_of(call)
         if magic is not None and magic.name in _PROGRAM_MAGICS and not is_harmless(magic.arguments):
             return RUNS_PROGRAM
-        owner = _owner_of(call.func, values)
+        owner = values.get(root_name(call.func))
         if called_name(call) == "to_sql":
             return "changes a database"
         if called_name(call).startswith("execute"):
@@ -128,16 +120,12 @@ def written_effect(intent: Intent, values: Mapping[str, Any], *, is_observed: bo
             if any(_CHANGING_SQL.match(str(text)) for text in texts):
                 return "changes a database"
         # A client may still have a connection, and then raises no event.
-        is_clients = _home(owner) != "__main__" and not issubclass(type(owner), ModuleType)
+        is_clients = home_of(owner) != "__main__" and not issubclass(type(owner), ModuleType)
         if _SENDS.fullmatch(called_name(call)) and (is_clients or not is_observed):
             return SENDS
         if not is_observed and (effect := _audited_effect(call, values)):
             return effect
     return None
-
-
-def _home(value: object) -> str:
-    return home_of(value if issubclass(type(value), CODE) else type(value))
 
 
 def _audited_effect(call: ast.Call, values: Mapping[str, Any]) -> str | None:
