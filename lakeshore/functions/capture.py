@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.dynamic import may_use_undefined_names
 from lakeshore.analysis.modules import is_installed, names_installed_module
+from lakeshore.analysis.parts import closure_of
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.reference import reference_of
 from lakeshore.functions.source import block_of, extra_globals, inner_function, label_of, shown_file
@@ -63,11 +64,8 @@ def names_of(function: FunctionType) -> Iterator[Captured]:
     used = {name: available[name] for name in bytecode.globals_captured(code) if name in available}
     for name, value in (used | extra_globals(function)).items():
         yield Captured(name, "global", value, function)
-    for name, cell in zip(bytecode.closure_variables(code), function.__closure__ or (), strict=False):
-        try:
-            yield Captured(name, "closure variable", cell.cell_contents, function)
-        except ValueError:  # an empty cell
-            continue
+    for index, value in closure_of(function).items():
+        yield Captured(bytecode.closure_variables(code)[index], "closure variable", value, function)
     positional = bytecode.positional_parameters(code)
     defaults = function.__defaults__ or ()
     for name, value in zip(positional[len(positional) - len(defaults) :], defaults, strict=True):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import io
-from collections.abc import Iterator
 from typing import Final
 
 import msgpack
@@ -11,7 +9,7 @@ import msgpack
 from lakeshore.errors import UnpackError
 from lakeshore.wire.codecs import Pickled
 from lakeshore.wire.envelope import Envelope
-from lakeshore.wire.values import pack
+from lakeshore.wire.values import pack, packed_items
 
 SHOWN_BYTES: Final = 1024
 """The maximum size of an argument in an `outline`."""
@@ -21,12 +19,13 @@ def packed_argument(envelope: Envelope, name: str) -> bytes | None:
     """Return the packed bytes of an argument, or None if the call has no argument with this name."""
     try:
         args, kwargs = envelope.shown
-        named = dict(_items(kwargs, has_keys=True))
+        named = dict(packed_items(kwargs, has_keys=True))
         if name in named:
-            return named[name]
+            return bytes(named[name])
         positional = envelope.cfg.get("params") or []
-        values = dict(_items(args, has_keys=False)) if name in positional else {}
-        return values.get(positional.index(name)) if values else None
+        values = dict(packed_items(args, has_keys=False)) if name in positional else {}
+        value = values.get(positional.index(name)) if values else None
+        return None if value is None else bytes(value)
     except (ValueError, TypeError, msgpack.exceptions.UnpackException):  # invalid data from another program
         return None
 
@@ -50,7 +49,7 @@ def _small(data: bytes, *, has_keys: bool) -> bytes:
     """Return a packed list or dict in which each large value is replaced with an empty placeholder."""
     items = [
         (key, value if len(value) <= SHOWN_BYTES else _LEFT_OUT)
-        for key, value in _items(data, has_keys=has_keys)
+        for key, value in packed_items(data, has_keys=has_keys)
     ]
     packer = msgpack.Packer()
     if not has_keys:
@@ -59,13 +58,3 @@ def _small(data: bytes, *, has_keys: bool) -> bytes:
 
 
 _LEFT_OUT: Final = pack(Pickled("", "", b""))
-
-
-def _items(data: bytes, *, has_keys: bool) -> Iterator[tuple[object, bytes]]:
-    """Yield each key of a packed dict, or each index of a packed list, with the bytes of its value."""
-    unpacker = msgpack.Unpacker(io.BytesIO(data), max_buffer_size=len(data))
-    for number in range(unpacker.read_map_header() if has_keys else unpacker.read_array_header()):
-        key = unpacker.unpack() if has_keys else number
-        start = unpacker.tell()
-        unpacker.skip()
-        yield key, data[start : unpacker.tell()]

@@ -237,8 +237,7 @@ def _decode_pattern(body: bytes) -> re.Pattern[Any]:
         )
     if len(pattern) > MAX_PATTERN:
         raise ValueError(f"the regular expression exceeds the maximum of {MAX_PATTERN} characters")
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # the sender already saw them when it compiled the pattern
+    with warnings.catch_warnings(action="ignore"):  # the sender saw them when it compiled the pattern
         return re.compile(pattern, flags)
 
 

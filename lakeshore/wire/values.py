@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import io
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextvars import ContextVar
 from functools import partial
 from itertools import chain, compress
@@ -691,15 +692,18 @@ def load_items(data: bytes, most: int) -> Any:
     """
     if data[0] == EXT32 and data[5] == _PICKLED:
         return load_small(data)
-    reader = msgpack.Unpacker(max_buffer_size=len(data))
-    reader.feed(data)
-    items = {}
-    for _ in range(reader.read_map_header()):
-        key, start = reader.unpack(), reader.tell()
-        reader.skip()
-        if reader.tell() - start <= most:
-            items[key] = load_small(data[start : reader.tell()])
-    return items
+    items = packed_items(data, has_keys=True)
+    return {key: load_small(bytes(value)) for key, value in items if len(value) <= most}
+
+
+def packed_items(data: bytes, *, has_keys: bool) -> Iterator[tuple[object, memoryview]]:
+    """Yield each key of a packed dict, or each index of a packed list, with the bytes of its value."""
+    unpacker = msgpack.Unpacker(io.BytesIO(data), max_buffer_size=len(data))
+    for number in range(unpacker.read_map_header() if has_keys else unpacker.read_array_header()):
+        key = unpacker.unpack() if has_keys else number
+        start = unpacker.tell()
+        unpacker.skip()
+        yield key, memoryview(data)[start : unpacker.tell()]
 
 
 _hooks: list[Callable[[int, bytes], Any]] = [_make_hook(level) for level in range(_FAST_EXTS + 1)]

@@ -73,11 +73,11 @@ def if_transient(forget: Callable[..., object], *arguments: object) -> bool:
 
 
 @contextlib.contextmanager
-def one_pass() -> Iterator[None]:
+def one_pass() -> Iterator[Pass]:
     """Treat the block as one pass, or as a part of the enclosing one."""
-    if current() is not None:
-        yield
+    if (enclosing := current()) is not None:
+        yield enclosing
         return
     new = Pass()
     with Assigned(_current, new), new.at_end:
-        yield
+        yield new

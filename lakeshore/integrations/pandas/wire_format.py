@@ -58,8 +58,7 @@ def encode_pandas(value: Any) -> bytes:
         raise Refused("serializing a pandas value requires pyarrow; run: pip install pyarrow") from None
     what = f"this pandas {type(value).__name__}"
     try:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # the comparison finds all losses
+        with warnings.catch_warnings(action="ignore"):  # the comparison finds all losses
             body = _encode(value)
             difference = _difference(value, decode_pandas(body))
     except (MemoryError, RecursionError, Refused):
@@ -150,8 +149,7 @@ def decode_pandas(body: Any) -> Any:
         table = decode_arrow(body)
         _check_types(table.schema)
         packed = (table.schema.metadata or {}).get(_KEY)
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")
+        with warnings.catch_warnings(action="ignore"):
             if packed is None:
                 return table.to_pandas(use_threads=False).copy()
             return _decode(table, unpack(packed))

@@ -63,8 +63,7 @@ def _save(value: Image.Image, name: str) -> bytes | None:
     """Encode the image in this format, or return None if it would not round-trip exactly."""
     file = io.BytesIO()
     try:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # the comparison below finds all losses
+        with warnings.catch_warnings(action="ignore"):  # the comparison below finds all losses
             value.save(file, format=name)
         data = file.getvalue()
         if value.mode in _EXACT_IN_PNG and name == "png" and "transparency" not in value.info:

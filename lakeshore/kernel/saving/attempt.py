@@ -144,9 +144,7 @@ def keeping_random_states() -> Iterator[None]:
 @contextlib.contextmanager
 def transient_pass() -> Iterator[passes.Pass]:
     """Read or load variables in the block, and keep no reference to them afterwards."""
-    with accesses.unobserved(), without_collections():
-        this_pass = passes.current()
-        assert this_pass is not None
+    with accesses.unobserved(), without_collections(), passes.one_pass() as this_pass:
         this_pass.is_transient = True
         try:
             yield this_pass

@@ -305,9 +305,7 @@ def transient_pass(deadline: float = float("inf")) -> Iterator[None]:
         if time.monotonic() + needed_bytes / _BYTES_A_SECOND > deadline:
             raise TooLarge
 
-    with passes.one_pass():
-        this_pass = passes.current()
-        assert this_pass is not None
+    with passes.one_pass() as this_pass:
         this_pass.is_transient = True
         this_pass.on_step = check
         yield
