@@ -9,7 +9,7 @@ from typing import Final
 
 from lakeshore.analysis.syntax import called_name, root_name
 from lakeshore.base.integrations import registry
-from lakeshore.base.integrations.facts import OF_PYTHON
+from lakeshore.base.integrations.facts import BASIC_CALLS
 from lakeshore.base.integrations.registry import facts_of
 
 _IN_PLACE: Final = ("inplace", "out", "copy", "overwrite_input", None)
@@ -21,7 +21,7 @@ _CHANGING: Final = (ast.AugAssign, ast.With, ast.AsyncWith, ast.Await, ast.Class
 def may_be_read_only(name: str | None) -> bool:
     """Return whether any read-only function has this name. `reuse.callees` checks whose it is."""
     tables = (facts_of(package).read_only for package in registry.imported())
-    return name in OF_PYTHON or any(name in names for table in tables for names in table.values())
+    return name in BASIC_CALLS or any(name in names for table in tables for names in table.values())
 
 
 def only_reads(statements: Sequence[ast.stmt], defined: Container[str]) -> bool:

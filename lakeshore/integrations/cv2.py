@@ -1,4 +1,4 @@
-"""The integration of OpenCV."""
+"""OpenCV points Qt at its own folders when it is imported. Those paths must not reach another machine."""
 
 from lakeshore.base.integrations.facts import Integration
 

@@ -1,4 +1,4 @@
-"""The integration of the Hugging Face Hub."""
+"""Logging in to the Hugging Face Hub may ask for a token, which only the notebook's kernel can do."""
 
 from lakeshore.base.integrations.facts import Integration
 

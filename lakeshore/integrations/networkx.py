@@ -1,4 +1,4 @@
-"""The integration of NetworkX."""
+"""The calls of NetworkX must not be mistaken for set-up that a job would have to repeat."""
 
 from lakeshore.base.integrations.facts import Integration
 

@@ -1,4 +1,4 @@
-"""The integration of NLTK."""
+"""The downloads of NLTK only write files, so a resumed cell need not repeat them."""
 
 from lakeshore.base.integrations.facts import Integration
 

@@ -1,5 +1,5 @@
-"""The integration of Plotly."""
+"""Drawing with Plotly leaves the data unchanged, so it must not prevent the reuse of a job."""
 
-from lakeshore.base.integrations.facts import EVERYWHERE, OF_PLOTS, Integration
+from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, PLOT_CALLS, Integration
 
-INTEGRATION = Integration(read_only={EVERYWHERE: OF_PLOTS | {"size"}})
+INTEGRATION = Integration(read_only={FUNCTIONS_AND_METHODS: PLOT_CALLS | {"size"}})

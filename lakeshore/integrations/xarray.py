@@ -1,5 +1,5 @@
-"""The integration of xarray."""
+"""Calls such as ``data.mean()`` leave xarray's data unchanged, so they must not prevent reuse."""
 
-from lakeshore.base.integrations.facts import EVERYWHERE, OF_TABLES, Integration
+from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, TABLE_CALLS, Integration
 
-INTEGRATION = Integration(read_only={EVERYWHERE: OF_TABLES})
+INTEGRATION = Integration(read_only={FUNCTIONS_AND_METHODS: TABLE_CALLS})

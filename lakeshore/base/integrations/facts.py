@@ -14,27 +14,28 @@ from lakeshore.base.integrations.libraries import version_of
 
 _NOTHING: Final = "(?!)"
 
-# For `Integration.read_only`: the usual owners, and the names that libraries usually give to such functions.
-EVERYWHERE: Final = ".*"
-FUNCTIONS: Final = "[^:]*"
+# The keys of `Integration.read_only`. They match ``"module"``, and the first also ``"module:Class"``.
+FUNCTIONS_AND_METHODS: Final = ".*"
+FUNCTIONS_ONLY: Final = "[^:]*"
 
-OF_PYTHON: Final = frozenset(
+# Its values: the names that libraries usually give to calls which leave their arguments unchanged.
+BASIC_CALLS: Final = frozenset(
     """
     print pprint display repr str len type id float int bool round abs format isinstance range enumerate zip
     list tuple dict set sorted iter next min max sum any all Counter items keys values get join
     count title info summary sample mean median groupby filter
     """.split()
 )
-OF_ARRAYS: Final = OF_PYTHON.union(
+ARRAY_CALLS: Final = BASIC_CALLS.union(
     "std var quantile unique bincount select astype size item tolist reshape squeeze".split()
 )
-OF_PLOTS: Final = OF_PYTHON.union(
+PLOT_CALLS: Final = BASIC_CALLS.union(
     """
     plot hist bar barh box boxplot line scatter imshow matshow heatmap figure subplot subplots set_title
     xlabel ylabel legend axis show
     """.split()
 )
-OF_TABLES: Final = (OF_ARRAYS | OF_PLOTS).union(
+TABLE_CALLS: Final = (ARRAY_CALLS | PLOT_CALLS).union(
     """
     head tail describe glimpse value_counts nunique n_unique isna isnull notna null_count duplicated corr agg
     memory_usage group_by sort_values sort_index nlargest to_string to_frame to_pandas

@@ -1,4 +1,4 @@
-"""The integration of Accelerate."""
+"""The objects of Accelerate are tied to the devices of one process, but jobs and snapshots need copies."""
 
 from lakeshore.base.integrations.facts import Integration
 

@@ -1,1 +1,1 @@
-"""The integration of boto3."""
+"""The clients of boto3 cannot be pickled, so another process repeats the calls that created them."""

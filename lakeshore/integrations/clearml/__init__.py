@@ -1,4 +1,4 @@
-"""The integration of ClearML."""
+"""A task of ClearML reports to a service, so snapshots cannot save it and sweeps must not repeat it."""
 
 from lakeshore.base.integrations.facts import Integration, Trait
 

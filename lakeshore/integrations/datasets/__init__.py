@@ -1,5 +1,5 @@
-"""The integration of Datasets."""
+"""A resumed cell must not lose its progress in a loop, `map` or `filter` over a Hugging Face dataset."""
 
-from lakeshore.base.integrations.facts import EVERYWHERE, OF_TABLES, Integration
+from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, TABLE_CALLS, Integration
 
-INTEGRATION = Integration(resumable_calls=r".*", read_only={EVERYWHERE: OF_TABLES})
+INTEGRATION = Integration(resumable_calls=r".*", read_only={FUNCTIONS_AND_METHODS: TABLE_CALLS})

@@ -1,4 +1,4 @@
-"""Show the journal the calls of `Dataset.map` and `Dataset.filter`.
+"""Record the finished calls of `Dataset.map` and `Dataset.filter`, so that a resumed cell skips them.
 
 The function is wrapped in ``_map_single``, after Datasets has computed the fingerprint that names its cache.
 """

@@ -1,4 +1,4 @@
-"""The integration of DuckDB."""
+"""The connections of DuckDB cannot be pickled, and their data may exist only in memory."""
 
 from lakeshore.base.integrations.facts import Integration, Trait
 

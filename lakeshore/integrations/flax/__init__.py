@@ -1,1 +1,1 @@
-"""The integration of Flax."""
+"""Flax keeps a registry of serializable classes, which the pickle of a class does not include."""

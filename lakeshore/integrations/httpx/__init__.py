@@ -1,1 +1,1 @@
-"""The integration of HTTPX, on which the clients of most model providers are built."""
+"""The clients of HTTPX, and so those of most model providers, have connections that cannot be pickled."""

@@ -1,9 +1,9 @@
-"""The integration of JAX."""
+"""A job needs JAX's options and registered pytrees, which no variable holds, and a host needs its plugin."""
 
-from lakeshore.base.integrations.facts import EVERYWHERE, OF_ARRAYS, Integration, Trait
+from lakeshore.base.integrations.facts import ARRAY_CALLS, FUNCTIONS_AND_METHODS, Integration, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.USES_GPUS},
     carried_calls=r"jax\.(_src\.)?config\.",
-    read_only={EVERYWHERE: OF_ARRAYS},
+    read_only={FUNCTIONS_AND_METHODS: ARRAY_CALLS},
 )

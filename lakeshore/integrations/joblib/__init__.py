@@ -1,4 +1,4 @@
-"""The integration of joblib."""
+"""The pools of joblib outlive a job, and a resumed cell must not repeat their finished tasks."""
 
 from lakeshore.base.integrations.facts import Integration
 

@@ -1,4 +1,4 @@
-"""Show the journal the tasks of a `Parallel`, in whichever thread or process they run."""
+"""Record the finished tasks of a `Parallel`, in any thread or process, so that a resumed cell skips them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The integration of LightGBM."""
+"""LightGBM prints no metrics by default, and the pickle of a booster lacks its random state."""
 
 from lakeshore.base.integrations.facts import Integration, Role
 

@@ -1,4 +1,4 @@
-"""The integration of Lightning."""
+"""Lightning runs the training loop itself, so metrics and snapshots need hooks in its `Trainer`."""
 
 from lakeshore.base.integrations.facts import Integration
 

@@ -1,4 +1,4 @@
-"""The integration of MLflow."""
+"""A resumed cell must continue its run of MLflow, and the jobs of a sweep must log to one store."""
 
 from lakeshore.base.integrations.facts import Integration, Trait
 

@@ -1,4 +1,4 @@
-"""The integration of mpmath."""
+"""The precision of mpmath is global, and a job must compute with that of the notebook."""
 
 from lakeshore.base.integrations.facts import Integration
 

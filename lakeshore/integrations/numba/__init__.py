@@ -1,1 +1,1 @@
-"""The integration of Numba."""
+"""Numba's compiled code has its own copies of globals and its own random generators."""

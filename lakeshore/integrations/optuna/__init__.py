@@ -1,1 +1,1 @@
-"""The integration of Optuna."""
+"""Optuna runs the loop over trials itself, and may record them in a database that no snapshot restores."""

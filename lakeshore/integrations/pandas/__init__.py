@@ -1,6 +1,6 @@
-"""The integration of pandas."""
+"""The tables of pandas must travel exactly and without needless copies, along with its options."""
 
-from lakeshore.base.integrations.facts import EVERYWHERE, OF_TABLES, Integration, Role, Trait
+from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, TABLE_CALLS, Integration, Role, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS, Trait.INDEXES_CHEAPLY},
@@ -8,5 +8,5 @@ INTEGRATION = Integration(
     untracked=r"pandas\.options",
     carried_calls=r".*set_option",
     resumable_calls=r".*",
-    read_only={EVERYWHERE: OF_TABLES},
+    read_only={FUNCTIONS_AND_METHODS: TABLE_CALLS},
 )

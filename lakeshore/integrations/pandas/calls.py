@@ -1,4 +1,4 @@
-"""Show the journal the calls that `apply` and `map` make."""
+"""Record the finished calls of `apply` and `map`, so that a resumed cell skips them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The integration of Pillow."""
+"""Pillow's images must travel without loss, although they may be animated or not yet read from a file."""
 
 from lakeshore.base.integrations.facts import Integration
 

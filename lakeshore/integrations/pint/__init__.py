@@ -1,1 +1,1 @@
-"""The integration of Pint."""
+"""The pickles of Pint's quantities lose their unit registry."""

@@ -1,1 +1,1 @@
-"""The integration of Requests, and of urllib3 beneath it."""
+"""The connection pools of urllib3, on which Requests is built, cannot be pickled."""

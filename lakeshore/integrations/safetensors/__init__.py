@@ -1,4 +1,4 @@
-"""The integration of safetensors."""
+"""The open files of safetensors cannot be pickled, and its compiled code writes without an audit event."""
 
 from lakeshore.base.integrations.facts import Integration
 

@@ -1,7 +1,8 @@
-"""The integration of SciPy."""
+"""SciPy's objects are safe to inspect and to pickle, so they need none of the usual precautions."""
 
-from lakeshore.base.integrations.facts import EVERYWHERE, OF_TABLES, Integration, Trait
+from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, TABLE_CALLS, Integration, Trait
 
 INTEGRATION = Integration(
-    traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS}, read_only={EVERYWHERE: OF_TABLES}
+    traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS},
+    read_only={FUNCTIONS_AND_METHODS: TABLE_CALLS},
 )

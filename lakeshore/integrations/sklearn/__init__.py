@@ -1,4 +1,4 @@
-"""The integration of scikit-learn."""
+"""Equal estimators of scikit-learn must have equal digests, and a resumed search must keep its fits."""
 
 from lakeshore.base.integrations.facts import Integration, Trait
 

@@ -1,4 +1,4 @@
-"""What differs between equal estimators of two processes."""
+"""Equal estimators differ in a few details between processes, which must not affect their digests."""
 
 from __future__ import annotations
 

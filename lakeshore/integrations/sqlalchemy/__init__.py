@@ -1,1 +1,1 @@
-"""The integration of SQLAlchemy."""
+"""The engines of SQLAlchemy cannot be pickled, so another process repeats the calls that created them."""

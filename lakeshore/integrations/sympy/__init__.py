@@ -1,4 +1,4 @@
-"""The integration of SymPy."""
+"""SymPy keeps its printing options outside all variables, but jobs and recovered kernels need them."""
 
 from lakeshore.base.integrations.facts import Integration
 

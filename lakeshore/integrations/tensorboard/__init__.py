@@ -1,4 +1,4 @@
-"""TensorBoard."""
+"""TensorBoard's server runs beside the kernel, so it may be on another machine or die with that kernel."""
 
 from lakeshore.base.integrations.facts import Integration
 

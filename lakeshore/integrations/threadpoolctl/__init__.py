@@ -1,1 +1,1 @@
-"""The integration of threadpoolctl."""
+"""A cell that resumes within a block of threadpoolctl must get the same limits on native threads."""

@@ -1,6 +1,13 @@
-"""The integration of PyTorch."""
+"""PyTorch ties tensors, models and loaders to a process and its devices, but jobs and saves need copies."""
 
-from lakeshore.base.integrations.facts import EVERYWHERE, FUNCTIONS, OF_ARRAYS, Integration, Role, Trait
+from lakeshore.base.integrations.facts import (
+    ARRAY_CALLS,
+    FUNCTIONS_AND_METHODS,
+    FUNCTIONS_ONLY,
+    Integration,
+    Role,
+    Trait,
+)
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS, Trait.USES_GPUS},
@@ -20,10 +27,10 @@ INTEGRATION = Integration(
     unrepeatable_calls=r"torch\.distributed",
     read_only={
         # Modules are left out, because their `float` and `cpu` convert them.
-        rf"{FUNCTIONS}|torch:(Tensor|Size)|torch\._C\b.*": (
-            OF_ARRAYS | {"dim", "numel", "cpu", "detach", "permute", "scatter"}
+        rf"{FUNCTIONS_ONLY}|torch:(Tensor|Size)|torch\._C\b.*": (
+            ARRAY_CALLS | {"dim", "numel", "cpu", "detach", "permute", "scatter"}
         ),
-        EVERYWHERE: {"parameters", "named_parameters", "numpy"},
+        FUNCTIONS_AND_METHODS: {"parameters", "named_parameters", "numpy"},
     },
     tensor_getters=("parameters", "named_parameters", "detach"),
     attribute_tables=("_parameters", "_buffers", "_modules"),

@@ -1,4 +1,4 @@
-"""The integration of tqdm."""
+"""A job cannot draw the widgets of tqdm, and its bars must continue in a resumed cell."""
 
 from lakeshore.base.integrations.facts import Integration, Role, Trait
 

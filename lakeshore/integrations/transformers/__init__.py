@@ -1,4 +1,4 @@
-"""The integration of Transformers."""
+"""The `Trainer` of Transformers is tied to one device, and runs its own loop, which snapshots must enter."""
 
 from lakeshore.base.integrations.facts import Integration
 

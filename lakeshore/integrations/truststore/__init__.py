@@ -1,1 +1,1 @@
-"""The integration of truststore, whose TLS contexts use the certificates of the system."""
+"""The TLS contexts of truststore cannot be pickled, and use the certificates of each machine."""

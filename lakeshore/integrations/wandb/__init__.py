@@ -1,4 +1,4 @@
-"""The integration of Weights & Biases."""
+"""A resumed cell must continue its run of Weights & Biases, whose service ends with its process."""
 
 from lakeshore.base.integrations.facts import Integration, Trait
 

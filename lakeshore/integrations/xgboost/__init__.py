@@ -1,4 +1,4 @@
-"""The integration of XGBoost."""
+"""The data sets of XGBoost cannot be pickled, and the pickle of a booster lacks its random state."""
 
 from lakeshore.base.integrations.facts import Integration, Role
 
