@@ -22,7 +22,7 @@ from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
 from lakeshore.cell_jobs.sweeps import places
 from lakeshore.cell_jobs.sweeps.edits import Edit, adding_keyword, edited, end_of, replacing
 from lakeshore.cell_jobs.sweeps.effects import Effect
-from lakeshore.cell_jobs.sweeps.reach import Reach
+from lakeshore.cell_jobs.sweeps.reach import ReachedVariables
 from lakeshore.cell_jobs.sweeps.replay import replay_of
 from lakeshore.cell_jobs.sweeps.upstream import Upstream
 from lakeshore.cells.parameters import NOT_SMALL, is_credential, small_value
@@ -116,7 +116,7 @@ class Grid:
         _check_distinct(paths)
         for path in paths:
             _fetch_owner(shell.user_ns, path)
-        self._reach = Reach(shell, cell_code.names_in(shell, self._tree).reads)
+        self._reach = ReachedVariables(shell, cell_code.names_in(shell, self._tree).reads)
         self.axes = [self._axis(path, *option) for path, option in zip(paths, options, strict=True)]
         outer = (axis for axis in self.axes if axis.is_in_notebook)
         values = {axis.path: [each.value for each in axis.values] for axis in outer}

@@ -19,7 +19,7 @@ from lakeshore.base.integrations.features import Feature
 from lakeshore.base.text import nearest
 from lakeshore.cell_jobs.client.code import names_in
 from lakeshore.cell_jobs.sweeps import places
-from lakeshore.cell_jobs.sweeps.reach import Reach
+from lakeshore.cell_jobs.sweeps.reach import ReachedVariables
 from lakeshore.cell_jobs.sweeps.sites import only_stores
 from lakeshore.cell_jobs.sweeps.uses import Kind, Use, UseFinder
 from lakeshore.notebook.notes import listed
@@ -38,7 +38,9 @@ class Effect:
         The assignment at the top of the cell that gets the value. Otherwise the notebook's variable gets it.
     """
 
-    def __init__(self, shell: Any, tree: ast.Module, reach: Reach, path: Path, top: TopValue | None) -> None:
+    def __init__(
+        self, shell: Any, tree: ast.Module, reach: ReachedVariables, path: Path, top: TopValue | None
+    ) -> None:
         self._shell = shell
         self._tree = tree
         self._reach = reach

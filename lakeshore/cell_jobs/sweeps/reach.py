@@ -1,4 +1,8 @@
-"""The variables, functions and objects of the notebook that a cell can get at."""
+"""A swept variable may affect a cell that never names it, through a function or a shared object.
+
+Unlike `lakeshore.cell_jobs.reuse.reach`, which every plain statement waits for, this search has no limit.
+A function that it missed could make a sweep refuse a variable, or give all jobs the same inputs.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
 from lakeshore.cells.reachable import notebook_code, parts_of
 
 
-class Reach:
+class ReachedVariables:
     """What some variables lead to, directly and through the notebook's functions.
 
     Attributes

@@ -19,7 +19,6 @@ from lakeshore.analysis.top_values import Path, name_of
 from lakeshore.cell_jobs.client.code import Code, names_in
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
-from lakeshore.cell_jobs.reuse import reach as statement_reach
 from lakeshore.cell_jobs.reuse.history.flow import Flow, Node, Source, Sweep
 from lakeshore.cell_jobs.reuse.history.inferred import Completed
 from lakeshore.cell_jobs.reuse.history.leftovers import changed_by, undoable
@@ -37,9 +36,10 @@ from lakeshore.cell_jobs.reuse.history.records import (
     packed_states,
 )
 from lakeshore.cell_jobs.reuse.history.written import READS_FILES
+from lakeshore.cell_jobs.reuse.reach import Reach
 from lakeshore.cell_jobs.reuse.survey import CODE, survey
 from lakeshore.cell_jobs.sweeps import places
-from lakeshore.cell_jobs.sweeps.reach import Reach
+from lakeshore.cell_jobs.sweeps.reach import ReachedVariables
 from lakeshore.cell_jobs.sweeps.refusals import RUN_ALL, refusal, stale_cache, title_of
 from lakeshore.cell_jobs.sweeps.sites import Sites
 from lakeshore.cell_jobs.sweeps.uses import Kind, UseFinder
@@ -72,7 +72,7 @@ class Upstream:
         self,
         shell: Any,
         code: Code,
-        reach: Reach,
+        reach: ReachedVariables,
         values: Mapping[Path, list[Any]],
         *,
         repeats_effects: bool,
@@ -85,7 +85,7 @@ class Upstream:
         self._history = Completed(shell, history)
         self._states = packed_states(labelled(generators.states()))
         self._unsent = {name for name, value in self._namespace.items() if _is_only_in_worker(value)}
-        found = statement_reach.Reach(self._namespace)
+        found = Reach(self._namespace)
         found.literals.update(code.texts)
         found.add(reach.reads)
         found.add_evaluated()
@@ -142,7 +142,7 @@ class Upstream:
         if is_redefined or record.obstacle or "get_ipython" in record.reads:
             return True
         if root in record.indirect:
-            found = statement_reach.Reach(self._namespace)
+            found = Reach(self._namespace)
             found.add(record.reads - {root})
             trees += found.trees()
             if root not in found.variables:  # it is the class of an instance, or a string names it

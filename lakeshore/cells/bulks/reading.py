@@ -1,4 +1,8 @@
-"""Recognize a bulk, and compute a digest that does not depend on which of its immutable values are shared."""
+"""Hashing a large container object by object is slow, so this module reads it a column at a time.
+
+The digest does not depend on which of its immutable values are shared. `lakeshore.cells.bulks` defines the
+terms *bulk*, *part* and *foreign*.
+"""
 
 from __future__ import annotations
 
@@ -55,8 +59,9 @@ class Slice(NamedTuple):
 
     Attributes
     ----------
-    data : bytes or list
-        The serialized items, or a list of one foreign item. In a cut, their digest once it is known.
+    data : bytes, list or None
+        The serialized items, or a list of one foreign item. A slice that is only kept to detect changes has
+        None instead, which `slices.reread` replaces with a digest.
     depth : int or None
         The number of levels of containers in its items, or None for a foreign item.
     classes : tuple of type

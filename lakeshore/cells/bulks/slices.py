@@ -260,17 +260,17 @@ class _Digest:
         self.hash.update(data)
 
 
-def cuts_of(bulk: Bulk) -> list[Slice]:
+def without_data(bulk: Bulk) -> list[Slice]:
     """Return the slices of a bulk without their data."""
     return [each._replace(data=None) for each in bulk.slices]
 
 
-def reread(root: Any, cuts: list[Slice], shared: list[int]) -> Bulk | None:
-    """Return the digest and the outside of a container that had these `cuts`, or None if they do not fit.
+def reread(root: Any, slices: list[Slice], shared: list[int]) -> Bulk | None:
+    """Return a container's digest and foreign objects, or None if its earlier `slices` no longer fit.
 
-    Unlike the slices, the digest does not depend on reference counts. Instead, `shared` gets the `id` of each
+    Unlike their data, the digest does not depend on reference counts. Instead, `shared` gets the `id` of each
     object that is no longer private, once for each path that leads to it. The first call must directly
-    follow `read`. It adds digests to the cuts, so that later calls stop at the first change.
+    follow `read`. It adds digests to the slices, so that later calls stop at the first change.
     """
     if not _is_suitable(root):
         return None
@@ -278,36 +278,36 @@ def reread(root: Any, cuts: list[Slice], shared: list[int]) -> Bulk | None:
     digest = _Digest()
     digest.add((type(root), len(root)))
     items = _items_of(root)
-    for index, cut in enumerate(cuts):
-        some = list(islice(items, cut.n_items))
-        if cut.depth is None:
+    for index, known in enumerate(slices):
+        some = list(islice(items, known.n_items))
+        if known.depth is None:
             bulk.foreign[-index] = some  # by position, since an item may be repeated
             continue
-        is_first = cut.data is None
-        found = [] if is_first else _shared_within(some, cut)
+        is_first = known.data is None
+        found = [] if is_first else _shared_within(some, known)
         if found is None or len(shared) > _MOST_OBJECTS:
             return None
         shared += found
-        bulk.kinds |= dict.fromkeys(cut.classes, 0)
-        digest.add(some, cut.classes)
+        bulk.kinds |= dict.fromkeys(known.classes, 0)
+        digest.add(some, known.classes)
         if is_first:
-            cuts[index] = cut._replace(data=digest.hash.digest())
-        elif cut.data != digest.hash.digest():
+            slices[index] = known._replace(data=digest.hash.digest())
+        elif known.data != digest.hash.digest():
             return None
     bulk.digest = digest.hash.digest()
     return None if list(islice(items, 1)) else bulk
 
 
-def _shared_within(items: list[Any], cut: Slice) -> list[int] | None:
+def _shared_within(items: list[Any], known: Slice) -> list[int] | None:
     """Return the ids of a slice's shared objects and of all that they contain, or None if it has changed."""
     found: list[int] = []
     below: set[int] = set()
     objects: list[Any] | None = items
-    for remaining in reversed(range(cut.depth or 0)):
+    for remaining in reversed(range(known.depth or 0)):
         if objects is None:
             return None
         level = _Level(objects)
-        if not (level.kinds - _ATOMS - FOR_MARSHAL).issubset(cut.classes):
+        if not (level.kinds - _ATOMS - FOR_MARSHAL).issubset(known.classes):
             return None
         keys = below.union(map(id, level.shared()))
         if keys:

@@ -31,25 +31,25 @@ class _Fingerprint(NamedTuple):
 
 
 class _Rereader(Probe):
-    """Reads the containers with known `cuts` in the same slices, and notes what is `shared` in each."""
+    """Reads the containers in their `known` slices again, and notes what is `shared` in each."""
 
     def __init__(
         self,
         table: Table,
         anchors: arrays.Anchors,
-        cuts: Mapping[int, list[Slice]],
+        known: Mapping[int, list[Slice]],
         shared: dict[int, list[int]],
     ) -> None:
         super().__init__(table, anchors, hasher=fast_hash())
-        self._cuts = cuts
+        self._slices = known
         self._shared = shared
 
     def _read_slices(self, container: Any) -> Bulk | None:
         key = id(container)
-        if key not in self._cuts:
+        if key not in self._slices:
             return None
         self._shared[key] = []
-        bulk = slices.reread(container, self._cuts[key], self._shared[key])
+        bulk = slices.reread(container, self._slices[key], self._shared[key])
         if bulk is None:
             raise ValueError("the container has changed")
         return bulk
@@ -127,7 +127,9 @@ class LiveGroup:
 
         first = 1 + len(base)
         objects = [table.objects[n] for n in table.without_parts() if n >= first]
-        self._cuts = {key: slices.cuts_of(bulk) for key, (_, bulk) in (table.sliced or {}).items() if bulk}
+        self._slices = {
+            key: slices.without_data(bulk) for key, (_, bulk) in (table.sliced or {}).items() if bulk
+        }
         self._shared: dict[int, list[int]] = {}
         self._storages = set(filter(None, map(storage_of, tensors_among(objects))))
         self._memory = sorted(arrays.bounds(obj) for obj in objects if arrays.is_array(obj))
@@ -139,7 +141,7 @@ class LiveGroup:
         # The other objects of the table were temporary, so their ids will be reused.
         known = filter(None, [*self._fingerprints.values(), self._of_outdated])
         self._ids = frozenset[int]().union(*(fingerprint.ids for fingerprint in known))
-        self._cuts = {key: cuts for key, cuts in self._cuts.items() if key in self._ids}
+        self._slices = {key: known for key, known in self._slices.items() if key in self._ids}
 
     def drop(self, name: str) -> None:
         """Free a variable that the notebook no longer has."""
@@ -219,7 +221,7 @@ class LiveGroup:
         return any(end > low for _, end in reversed(starting_before))
 
     def _fingerprint(self, value: object, table: Table, anchors: arrays.Anchors) -> _Fingerprint | None:
-        reader = _Rereader(table, anchors, self._cuts, self._shared)
+        reader = _Rereader(table, anchors, self._slices, self._shared)
         if not try_to_read(reader, value):
             return None
         ids = self._ids.intersection(reader.seen)

@@ -1,4 +1,8 @@
-"""Tell in bounded time which objects a statement has changed in place, and which variables hold them."""
+"""Tell in bounded time which objects a statement has changed in place, and which variables hold them.
+
+A `Survey` cannot tell this, because it follows what a pickle would contain. An outline follows shared memory:
+it includes the base of a view and the target of a weak reference, but not the caches of a table.
+"""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ from lakeshore.cells.resume.features import CLASSES, SUPPORT, Usage
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process import own_modules
 from lakeshore.cells.resume.process.addresses import ABSENT, Address, address_of
-from lakeshore.cells.resume.process.survey import Finding, Survey, signature_of
+from lakeshore.cells.resume.process.survey import Finding, PatchFinder, signature_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users
 from lakeshore.cells.settings import environment
 from lakeshore.cells.updates import set_items
@@ -60,7 +60,7 @@ class Attributes(Aspect):
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
-        self._survey = Survey()
+        self._patch_finder = PatchFinder()
         self._suspects: dict[int, tuple[object, _Suspect]] = {}  # by the `id` of the value
 
     def objects(self) -> _Saved:
@@ -75,7 +75,7 @@ class Attributes(Aspect):
                     f"`{address}` contains an object that cannot be pickled, and the cell may have changed "
                     "it. Keep that object in another global of the module"
                 )
-        for finding in self._survey.findings(code.attribute_names):
+        for finding in self._patch_finder.findings(code.attribute_names):
             self._add_finding(saved, finding)
         for support in SUPPORT.active():
             for module, name in support.changed_globals():

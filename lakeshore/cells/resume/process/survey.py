@@ -57,7 +57,7 @@ class _Owner:
             return False
 
 
-class Survey:
+class PatchFinder:
     """Finds foreign attributes. It examines only the modules and classes that changed since the last time."""
 
     def __init__(self) -> None:
