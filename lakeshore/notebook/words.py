@@ -14,6 +14,11 @@ _SOURCE_FLAGS = ("-a", "--arg", "--grid")
 """The flags whose value is Python source."""
 _DOLLAR = re.compile(r"\$([^\W\d]\w*(?:\.[^\W\d]\w*)*)")
 _OPEN, _CLOSE = "([{", ")]}"
+_STRING = re.compile(r"""(['"])(?:\\.|(?!\1).)*(?P<closing>\1)?""", re.DOTALL)
+"""A quoted text with backslash escapes. Without a closing quote, it extends to the end."""
+_RAW_STRING = re.compile("'[^']*(?P<closing>')?")
+"""A text in a shell's single quotes, which has no escapes."""
+_STRING_OR_CHARACTER = re.compile(f"{_STRING.pattern}|.", re.DOTALL)
 
 
 def split(line: str) -> list[str]:
@@ -44,17 +49,15 @@ def _split(line: str, *, brackets: bool) -> list[str]:
             break
         if char in "'\"":
             in_source = depth > 0 or _in_source(words, word)
-            end = at + 1
-            while end < len(line) and line[end] != char:
-                end += 2 if line[end] == "\\" and (char == '"' or in_source) else 1
-            if end >= len(line):
+            string = (_STRING if char == '"' or in_source else _RAW_STRING).match(line, at)
+            if string is None or not string["closing"]:
                 raise _Unclosed(f"the quote {char}")
-            inner = line[at + 1 : end]
+            inner = string[0][1:-1]
             if in_source:
-                inner = char + inner + char
+                inner = string[0]
             elif char == '"':
                 inner = re.sub(r'\\(["\\])', r"\1", inner)
-            word, at = (word or "") + inner, end + 1
+            word, at = (word or "") + inner, string.end()
             continue
         if char == "\\" and not depth and line[at + 1 : at + 2] in tuple(" '\"\\"):
             word, at = (word or "") + line[at + 1], at + 2
@@ -112,12 +115,9 @@ def _pieces(word: str, evaluate: Callable[[str], Any], code: bool) -> Iterator[s
 
     at = 0
     while at < len(word):
-        if code and word[at] in "'\"":  # skip string literals, since an f-string has its own braces
-            start, at = at, at + 1
-            while at < len(word) and word[at] != word[start]:
-                at += 2 if word[at] == "\\" else 1
-            at += 1
-            yield word[start:at]
+        if code and (string := _STRING.match(word, at)):  # an f-string has its own braces
+            yield string[0]
+            at = string.end()
         elif word.startswith("$$", at):
             yield "$"
             at += 2
@@ -148,24 +148,14 @@ def _pieces(word: str, evaluate: Callable[[str], Any], code: bool) -> Iterator[s
 
 
 def _closing(text: str, start: int) -> int | None:
-    depth, quote = 0, ""
-    at = start
-    while at < len(text):
-        char = text[at]
-        if quote:
-            if char == "\\":
-                at += 1
-            elif char == quote:
-                quote = ""
-        elif char in "'\"":
-            quote = char
-        elif char in _OPEN:
+    depth = 0
+    for token in _STRING_OR_CHARACTER.finditer(text, start):
+        if token[0] in _OPEN:
             depth += 1
-        elif char in _CLOSE:
+        elif token[0] in _CLOSE:
             depth -= 1
             if depth == 0:
-                return at
-        at += 1
+                return token.start()
     return None
 
 

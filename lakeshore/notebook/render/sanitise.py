@@ -58,10 +58,10 @@ _ENDED_BY: dict[str, Set[str]] = {
 
 _TOKEN = re.compile(
     r"(?P<text>[^<]+)"
-    r"|<!--(?P<comment>)"
+    r"|<!--(?s:.*?)(?:-->|\Z)"  # a comment
     r"|</(?P<end>[a-zA-Z][^\s/>]*)[^>]*>"
     r"|<(?P<start>[a-zA-Z][^\s/>]*)(?P<attributes>(?:[^>=]|=\s*(?:\"[^\"]*\"|'[^']*')?)*+)>"
-    r"|<(?P<cut>[a-zA-Z/!?])"
+    r"|<[a-zA-Z/!?][^>]*>?"  # a declaration, or an unterminated tag
     r"|(?P<sign><)"
 )
 _ATTRIBUTE = re.compile(r"([^\s\"'<>/=]+)(?:\s*=\s*(?:\"([^\"]*)\"|'([^']*)'|([^\s\"'>]+)))?")
@@ -114,13 +114,9 @@ def balanced(html: str) -> str:
             out.append(token[0])
         elif kind == "sign":
             out.append("&lt;")
-        elif kind == "comment":
-            at = _after(html, "-->", at)
-        elif kind == "cut":  # a declaration, or an unterminated tag
-            at = _after(html, ">", at)
         elif kind == "end":
             _close(token["end"].lower(), opened, out)
-        else:
+        elif token["start"]:
             name = token["start"].lower()
             if name in _DROPPED_WITH_CONTENT:
                 ending = re.compile(f"</{re.escape(name)}[^>]*>", re.IGNORECASE).search(html, at)
@@ -129,11 +125,6 @@ def balanced(html: str) -> str:
                 _open(name, token["attributes"], opened, out)
     out.extend(f"</{name}>" for name in reversed(opened))
     return "".join(out)
-
-
-def _after(html: str, sign: str, start: int) -> int:
-    at = html.find(sign, start)
-    return at + len(sign) if at >= 0 else len(html)
 
 
 def _open(name: str, attributes: str, opened: list[str], out: list[str]) -> None:

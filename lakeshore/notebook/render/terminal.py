@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import re
 from collections import deque
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from html import escape
-from itertools import groupby
+from itertools import groupby, islice
 from typing import Any, Final
 
 from lakeshore.base.text import visible
@@ -179,20 +180,17 @@ _SWITCHES: dict[int, dict[str, Any]] = {
 
 
 def _sgr(pen: Pen, args: str) -> Pen:
-    codes = [
+    codes = (
         int(part) if part.isascii() and part.isdigit() and len(part) < 4 else 0
         for part in args[:200].split(";")
-    ]
-    at = 0
-    while at < len(codes):
-        code = codes[at]
-        at += 1
+    )
+    for code in codes:
         if code == 0:
             pen = PLAIN
         elif code in _SWITCHES:
             pen = replace(pen, **_SWITCHES[code])
         elif code in (38, 48):
-            colour, at = _extended(codes, at)
+            colour = _extended(codes)
             pen = replace(pen, fg=colour) if code == 38 else replace(pen, bg=colour)
         elif 30 <= code <= 37 or 90 <= code <= 97:
             pen = replace(pen, fg=str(code - 30 if code < 40 else code - 82))
@@ -201,14 +199,15 @@ def _sgr(pen: Pen, args: str) -> Pen:
     return pen
 
 
-def _extended(codes: list[int], at: int) -> tuple[str, int]:
-    mode = codes[at] if at < len(codes) else 0
-    if mode == 5 and at + 1 < len(codes):
-        return _indexed(min(codes[at + 1], 255)), at + 2
-    if mode == 2 and at + 3 < len(codes):
-        red, green, blue = (min(c, 255) for c in codes[at + 1 : at + 4])
-        return f"#{red:02x}{green:02x}{blue:02x}", at + 4
-    return "", len(codes)
+def _extended(codes: Iterator[int]) -> str:
+    """Consume an indexed or an RGB colour. An unknown mode consumes all remaining codes."""
+    mode = next(codes, 0)
+    values = bytes(min(code, 255) for code in islice(codes, {5: 1, 2: 3}.get(mode)))
+    if mode == 5 and values:
+        return _indexed(values[0])
+    if mode == 2 and len(values) == 3:
+        return f"#{values.hex()}"
+    return ""
 
 
 def _indexed(n: int) -> str:
