@@ -9,12 +9,13 @@ import __future__
 
 import ast
 import builtins
+import copy
 import functools
 import importlib
 import importlib.util
 import re
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
@@ -177,14 +178,19 @@ class _Planner:
                 targets = (target,)
             case _:
                 return None
+        elements = list(_elements(value))
         calls: list[_JobCall] = []
-        collected = self.elements(value, frozenset(), calls)
-        if collected is None:
+        for node, shadowed in elements:
+            if isinstance(node, ast.Call):
+                callee = self.callees.of(node.func, shadowed)
+                if callee is not None:
+                    calls.append(_JobCall(node, callee, shadowed))
+        if len(calls) < len(elements):
             return None
         for call in calls:
             self.refuse_nested(call.node, call.callee, call.shadowed)
         arguments = ast.arguments([], [ast.arg(COLLECT)], None, [], [], None, [])
-        expression = ast.Expression(ast.copy_location(ast.Lambda(arguments, collected), value))
+        expression = ast.Expression(ast.copy_location(ast.Lambda(arguments, _collected(value)), value))
         plan = self.make(
             "call",
             calls[0].callee.text.rpartition(".")[2],
@@ -196,43 +202,6 @@ class _Planner:
         )
         self.source.check_used([call.node for call in calls])
         return plan
-
-    def each_element(
-        self, nodes: Iterable[ast.expr], shadowed: frozenset[str], calls: list[_JobCall]
-    ) -> list[ast.expr] | None:
-        """Apply `elements` to each node. Return None if there are no nodes, or if one is not a job."""
-        replaced = [self.elements(node, shadowed, calls) for node in nodes]
-        if not replaced or None in replaced:
-            return None
-        return [node for node in replaced if node is not None]
-
-    def elements(self, node: ast.expr, shadowed: frozenset[str], calls: list[_JobCall]) -> ast.expr | None:
-        """Return `node` with each callee replaced by the collector, or None if an element is not a job."""
-        match node:
-            case ast.Call():
-                callee = self.callees.of(node.func, shadowed)
-                if callee is None:
-                    return None
-                calls.append(_JobCall(node, callee, shadowed))
-                collect = ast.Name(COLLECT, ast.Load())
-                return ast.copy_location(ast.Call(collect, [node.func, *node.args], node.keywords), node)
-            case ast.List() | ast.Tuple():
-                items = self.each_element(node.elts, shadowed, calls)
-                if items is not None:
-                    return ast.copy_location(type(node)(items, ast.Load()), node)
-            case ast.Dict() if None not in node.keys:  # a key of None stands for `**mapping`
-                values = self.each_element(node.values, shadowed, calls)
-                if values is not None:
-                    return ast.copy_location(ast.Dict(node.keys, values), node)
-            case ast.ListComp():
-                item = self.elements(node.elt, shadowed | _loop_variables(node.generators), calls)
-                if item is not None:
-                    return ast.copy_location(ast.ListComp(item, node.generators), node)
-            case ast.DictComp():
-                value = self.elements(node.value, shadowed | _loop_variables(node.generators), calls)
-                if value is not None:
-                    return ast.copy_location(ast.DictComp(node.key, value, node.generators), node)
-        return None
 
     def refuse_nested(self, call: ast.Call, outer: _Callee, shadowed: frozenset[str]) -> None:
         for inner in _calls_below([*call.args, *call.keywords]):
@@ -380,6 +349,33 @@ def _import_hints(nodes: Iterable[ast.stmt]) -> Iterable[str]:
                 f"line {node.lineno} imports {name} on the worker, which works only if the worker runs in "
                 f"{folder}. To send the module with the job, import {name} in an earlier cell instead"
             )
+
+
+def _elements(
+    node: ast.expr, shadowed: frozenset[str] = frozenset()
+) -> Iterator[tuple[ast.expr, frozenset[str]]]:
+    """Yield the leaves of nested lists, tuples, dicts and comprehensions, with their loop variables."""
+    match node:
+        case ast.List() | ast.Tuple() if node.elts:
+            for item in node.elts:
+                yield from _elements(item, shadowed)
+        case ast.Dict() if node.keys and None not in node.keys:  # a key of None stands for `**mapping`
+            for item in node.values:
+                yield from _elements(item, shadowed)
+        case ast.ListComp(elt=item) | ast.DictComp(value=item):
+            yield from _elements(item, shadowed | _loop_variables(node.generators))
+        case _:
+            yield node, shadowed
+
+
+def _collected(calls: ast.expr) -> ast.expr:
+    """Return a copy of a structure of calls, in which each passes its function to the collector instead."""
+    calls = copy.deepcopy(calls)
+    for call, _ in _elements(calls):
+        assert isinstance(call, ast.Call)
+        call.args.insert(0, call.func)
+        call.func = ast.Name(COLLECT, ast.Load())
+    return calls
 
 
 def _loop_variables(generators: Iterable[ast.comprehension]) -> set[str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import copy
 import sys
 from types import CodeType
 from typing import Any
@@ -77,35 +76,29 @@ class _ModuleToFunction(ast.NodeTransformer):
     def visit_ImportFrom(self, node: ast.ImportFrom) -> Any:
         if not has_star_import(node):
             return node
-        call = ast.parse(f"exec({ast.unparse(node)!r}, globals())").body[0]
-        for inner in ast.walk(call):
-            ast.copy_location(inner, node)
-        return call
+        return _statement_at(f"exec({ast.unparse(node)!r}, globals())", node)
+
+
+def _statement_at(source: str, place: ast.AST) -> ast.stmt:
+    """Parse a generated statement, and give all its parts the location of `place`."""
+    statement = ast.parse(source).body[0]
+    for node in ast.walk(statement):
+        ast.copy_location(node, place)
+    return statement
 
 
 def _with_value(tree: ast.Module) -> ast.Module:
     """Return the cell with the value of its final assignment appended as an expression."""
     last = tree.body[-1]
-    match last:
-        case ast.Assign(targets=[target, *_]) if _has_names_alone(target):
-            value = copy.deepcopy(target)
-        case ast.Assign(targets=targets):
-            last = ast.copy_location(
-                ast.Assign([ast.Name(_ASSIGNED, ast.Store()), *targets], last.value), last
-            )
-            value = ast.Name(_ASSIGNED)
-        case (
-            ast.AugAssign(target=ast.Name(id=name))
-            | ast.AnnAssign(target=ast.Name(id=name), value=ast.expr())
-        ):
-            value = ast.Name(name)
-        case _:
+    variables = variables_assigned_last(tree)
+    if not variables:
+        if not isinstance(last, ast.Assign):
             return tree
-    for node in ast.walk(value):
-        if isinstance(node, (ast.Name, ast.Tuple, ast.List, ast.Starred)):
-            node.ctx = ast.Load()
-        ast.copy_location(node, last)
-    end = ast.copy_location(ast.Expr(value), last)
+        variables = _ASSIGNED
+        last = ast.copy_location(
+            ast.Assign([ast.Name(_ASSIGNED, ast.Store()), *last.targets], last.value), last
+        )
+    end = _statement_at(variables, last)
     return ast.fix_missing_locations(ast.Module([*tree.body[:-1], last, end], tree.type_ignores))
 
 
@@ -122,11 +115,5 @@ def variables_assigned_last(tree: ast.Module) -> str:
 
 
 def _has_names_alone(target: ast.expr) -> bool:
-    match target:
-        case ast.Name():
-            return True
-        case ast.Tuple(elts=parts) | ast.List(elts=parts):
-            return all(_has_names_alone(part) for part in parts)
-        case ast.Starred(value=inner):
-            return _has_names_alone(inner)
-    return False
+    allowed = (ast.Name, ast.Tuple, ast.List, ast.Starred, ast.Store)
+    return all(isinstance(node, allowed) for node in ast.walk(target))
