@@ -217,7 +217,7 @@ class LineCommands:
         if options.wait:
             with job_refs.interruptible(plane, ids):
                 panel.wait()
-        return DisplayedPanel(panel)
+        return panel
 
     def _wait(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
         plane, ids = on_one_plane("wait", [find_sweep(self.shell, ref, names) for ref in options.refs])
@@ -424,22 +424,6 @@ class LineCommands:
             return
         commands.check(options.command)
         sys.stdout.write(commands.parser(options.command).format_help())
-
-
-class DisplayedPanel:
-    """A `Panel` that is already displayed, and is not displayed again as the value of a cell."""
-
-    def __init__(self, panel: Any) -> None:
-        self.panel = panel
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.panel, name)
-
-    def __repr__(self) -> str:
-        return repr(self.panel)
-
-    def _ipython_display_(self) -> None:
-        pass
 
 
 class _RecentJobs(Record):

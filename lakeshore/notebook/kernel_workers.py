@@ -17,7 +17,6 @@ import subprocess
 import threading
 import time
 import weakref
-from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -61,7 +60,6 @@ LAG_SECONDS = 1.0
 _COLUMNS = ("queue", "kind", "state", "executed", "current", "error")
 _LOOK_SECONDS = 0.05
 _LAG_TICK = 0.25
-_TAIL_LINES = 200
 _JOB_LINE = re.compile(r"[\d:]+ (\w+) (\w+)")
 """Matches the daemon's log line for a job: the time, `start` or the outcome, and the job id."""
 _STYLE = (
@@ -236,7 +234,7 @@ class _Process:
         )
         self.pid = self._process.pid
         self._stop_called = False
-        self._tail: deque[str] = deque(maxlen=_TAIL_LINES)
+        self._last_line = "no output"
         self.executed = 0
         self.current: str | None = None
         threading.Thread(target=self._read, name=f"lakeshore-process-{queue}", daemon=True).start()
@@ -249,7 +247,7 @@ class _Process:
         self._process.wait()
 
     def _take(self, line: str) -> None:
-        self._tail.append(line)
+        self._last_line = line
         match = _JOB_LINE.match(line)
         if match is None:
             return
@@ -272,10 +270,9 @@ class _Process:
         code = self._process.poll()
         if not code:
             return None
-        last_line = self._tail[-1] if self._tail else "no output"
         if code < 0:  # this is how `subprocess` reports a signal
-            return f"signal {-code}: {last_line}"
-        return f"exit code {code}: {last_line}"
+            return f"signal {-code}: {self._last_line}"
+        return f"exit code {code}: {self._last_line}"
 
     def stop(self, drain: bool, timeout: float) -> None:
         """Ask the process to drain, without waiting."""
@@ -384,14 +381,12 @@ def _stop(workers: list[KernelWorker], *, drain: bool) -> list[KernelWorker]:
 def _wait_for_exit(workers: list[KernelWorker], timeout: float) -> None:
     """Wait up to `timeout` seconds for the workers to exit, but only `STOP_SECONDS` for those with a job."""
     started = time.monotonic()
-    while True:
-        running = [worker for worker in workers if worker.running]
-        waited = time.monotonic() - started
-        if not running or waited > timeout:
-            return
-        if waited > STOP_SECONDS and all(worker.current for worker in running):
-            return
-        time.sleep(_LOOK_SECONDS)
+
+    def is_over() -> bool:
+        spares_busy = time.monotonic() - started > STOP_SECONDS
+        return all(not worker.running or (spares_busy and worker.current) for worker in workers)
+
+    poll_until(is_over, started + timeout, _LOOK_SECONDS)
 
 
 def stop_all() -> list[str]:

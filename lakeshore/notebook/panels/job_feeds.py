@@ -48,7 +48,7 @@ from lakeshore.notebook.render.values import (
 from lakeshore.operations.best_values import ExtremesReader
 from lakeshore.operations.rewinds import Redraws
 from lakeshore.operations.saving import Saving, is_cell, may_have_snapshots
-from lakeshore.operations.status import is_present, limits_of, limits_text, origin_of
+from lakeshore.operations.status import is_present, limits_text, origin_of, queue_limits
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.operations.sweep import Sweep
@@ -56,7 +56,6 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.hosted import host_of
-from lakeshore.planes.limits import Limits
 from lakeshore.planes.renaming import given_name
 from lakeshore.planes.workers import absence, is_gone
 from lakeshore.queues.notice import text_of_ending
@@ -165,8 +164,7 @@ class JobFeed:
         self._rich: Any = None
         self._figure_at = 0.0
         self._displays: dict[str | int, dict[str, Any]] = {}  # by id, or by number where it has none
-        self._n_displays = 0
-        self._display_ids: set[str] = set()
+        self._display_keys: set[str | int] = set()
         self._yielded: dict[str, Metric] = {}
         self._yielded_progress: Progress | None = None
         self._reported = Reported()
@@ -436,11 +434,10 @@ class JobFeed:
         self._counts.clear()
 
     def _forget_displays(self) -> None:
-        self._n_displays = 0
         self.panel.displays_before = 0
         self.panel.displays = []
         self._displays.clear()
-        self._display_ids.clear()
+        self._display_keys.clear()
 
     def _take_values(self, deadline: float) -> bool:
         newest: deque[Any] = deque(maxlen=RECORD_ROWS)
@@ -517,17 +514,14 @@ class JobFeed:
         if isinstance(text, str):
             self._terminal.feed(text)
         elif isinstance(display, dict) and isinstance(id, str):
-            if id not in self._display_ids:
-                self._n_displays += 1
-            self._display_ids.add(id)
             self._keep_display(id, display)
         elif isinstance(display, dict) and is_rich_bundle(display):
-            self._n_displays += 1
-            self._keep_display(self._n_displays, display)
+            self._keep_display(len(self._display_keys), display)
         elif isinstance(display, dict):
             self._terminal.feed(f"{bundle_text(display)}\n")
 
     def _keep_display(self, key: str | int, display: dict[str, Any]) -> None:
+        self._display_keys.add(key)
         self._displays[key] = display
         if len(self._displays) > DISPLAYS_SHOWN:
             del self._displays[next(iter(self._displays))]
@@ -560,11 +554,10 @@ class JobFeed:
         displays = list(self.panel.displays)
         for key, bundle in self._displays.items():
             id = key if isinstance(key, str) else None
-            shown = replace(bundle_figure(bundle) or text_figure(bundle), id=id)
-            _add_or_replace(displays, shown)
+            displays.append(replace(bundle_figure(bundle) or text_figure(bundle), id=id))
         self._displays.clear()
         self.panel.displays = _fitting(displays)
-        self.panel.displays_before = self._n_displays - len(self.panel.displays)
+        self.panel.displays_before = len(self._display_keys) - len(self.panel.displays)
         return newest is not None or changed
 
     def _take_rate(self) -> None:
@@ -599,19 +592,11 @@ class JobFeed:
         return self._has_worker
 
 
-def _add_or_replace(displays: list[Figure], display: Figure) -> None:
-    """Put a display in the place of the one with the same id, or else at the end."""
-    if display.id:
-        for index, other in enumerate(displays):
-            if other.id == display.id:
-                displays[index] = display
-                return
-    displays.append(display)
-
-
 def _fitting(displays: list[Figure]) -> list[Figure]:
     """Return the newest displays that fit within `DISPLAYS_SHOWN` and `DISPLAY_BYTES`."""
-    displays = displays[-DISPLAYS_SHOWN:]
+    # An update takes the place of the display with its id. Displays without an id are all distinct.
+    latest = {display.id or n: display for n, display in enumerate(displays)}
+    displays = list(latest.values())[-DISPLAYS_SHOWN:]
     while len(displays) > 1 and sum(len(display.html) for display in displays) > DISPLAY_BYTES:
         del displays[0]
     return displays
@@ -826,7 +811,7 @@ def queue_state(plane: Plane, name: str, now: float) -> QueueState:
     notes = []
     if not has_worker:
         notes.append(no_worker_note(name, plane))
-    limits = limits_text(limits_of(plane, name).get(name, Limits()))
+    limits = limits_text(queue_limits(plane, name))
     if limits:
         notes.append(f"limits: {limits}")
     workers = [worker for worker in plane.workers(name) if not is_gone(worker)]

@@ -108,6 +108,9 @@ class Panel:
     def __repr__(self) -> str:
         return f"<Panel {self.id} {self.state}>"
 
+    def _ipython_display_(self) -> None:
+        """Display nothing as the value of a cell, because `show` has already displayed the panel."""
+
     @property
     def id(self) -> str:
         """The id of the job, or of the first job of a fan-out."""

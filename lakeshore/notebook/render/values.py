@@ -281,18 +281,11 @@ def call_shown(data: bytes | None) -> str:
     try:
         if len(data or b"") > CALL_BYTES:
             data = outline(data or b"")
-        return call_in(wire.Envelope.from_bytes(data or b""))
-    except LakeshoreError:
-        return ""
-
-
-def call_in(envelope: wire.Envelope) -> str:
-    """Format the call in a small envelope or an outline. Return ``""`` if unpacking its arguments fails."""
-    name = envelope.name.rpartition("<locals>.")[2]
-    try:
+        envelope = wire.Envelope.from_bytes(data or b"")
         args, kwargs = map(wire.unpack, envelope.shown)
     except LakeshoreError:
         return ""
+    name = envelope.name.rpartition("<locals>.")[2]
     if not isinstance(args, list) or not isinstance(kwargs, dict):
         return name
     words = [_argument(value) for value in args]
