@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -36,7 +36,7 @@ def argument_columns(arguments: Mapping[str, Any]) -> dict[str, Any]:
     columns: dict[str, Any] = {}
     for name, value in arguments.items():
         for column, leaf in islice(_leaves(name, value, _DEPTH), MAX_KEYS):
-            columns[_unused(column, columns)] = leaf
+            columns[unused_name(column, columns)] = leaf
     return columns
 
 
@@ -62,9 +62,9 @@ def result_columns(value: Any) -> dict[str, Any]:
     columns: dict[str, Any] = {}
     for name, leaf in leaves[:MAX_KEYS]:
         if (number := number_of(leaf)) is not None:
-            columns[_unused(name, columns)] = number
+            columns[unused_name(name, columns)] = number
         elif leaf is not None and type(leaf) is not ExtType and (text := short_text(leaf)[:TEXT]):
-            columns[_unused(name, columns)] = text
+            columns[unused_name(name, columns)] = text
     return columns
 
 
@@ -90,7 +90,8 @@ def _is_same(value: Any, other: Any) -> bool:
     return (value == other and isinstance(value, bool) == isinstance(other, bool)) or is_nan
 
 
-def _unused(name: str, columns: Mapping[str, Any]) -> str:
+def unused_name(name: str, columns: Container[str]) -> str:
+    """Append underscores to a name until no column has it."""
     while name in columns:
         name += "_"
     return name

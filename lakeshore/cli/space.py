@@ -144,8 +144,8 @@ def prune(
     else:
         with progress_bar("deleting", quiet=json) as show:
             pruned = space.prune(plane, age, states, lambda count: show(count, None, f"{count:,} jobs"))
-        data = {"deleted": pruned.deleted}
-        text = f"{pruned.deleted} {plural(pruned.deleted, 'job')} deleted"
+        data = {"deleted": pruned.n_jobs}
+        text = f"{pruned.n_jobs} {plural(pruned.n_jobs, 'job')} deleted"
         if pruned.freed_bytes:
             data["freed_bytes"] = pruned.freed_bytes
             text += f"; {size(pruned.freed_bytes)} of large data freed"

@@ -26,6 +26,7 @@ from lakeshore.errors import (
     UnpackError,
     WaitTimeout,
 )
+from lakeshore.notebook.notes import abridged
 from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.tables import say
 from lakeshore.operations.find import find_ids, nearest_name
@@ -109,10 +110,7 @@ def chosen(
         say([f"{len(ids)} jobs are named {ref!r}; using the newest, {ids[0]}"])
         return ids[:1]
     if ids:
-        shown = ", ".join(ids[:5])
-        if len(ids) > 5:
-            shown += ", …"
-        raise UnknownInvocation(f"{ref!r} matches {len(ids)} jobs: {shown}. Use a job id.")
+        raise UnknownInvocation(f"{ref!r} matches {len(ids)} jobs: {abridged(ids, 5)}. Use a job id.")
     variable = ""
     held = list(ids_in(namespace.get(ref)))
     if held:
@@ -300,9 +298,7 @@ def _detached(plane: Plane, ids: Sequence[str], on_interrupt: str) -> Detached:
         return Detached("detached: all jobs had already finished")
     if any(row["state"] != "queued" for row in rows):
         return Detached.of(*open_ids)
-    shown = " ".join(open_ids[:8])
-    if len(open_ids) > 8:
-        shown += " …"
+    shown = abridged(open_ids, 8, " ")
     return Detached(
         f"detached: {shown} will still run when a worker is available. To cancel: {Detached.command} {shown}"
     )

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Final
+
+from lakeshore.base.text import some
 
 _MOST_NAMED: Final = 8
 
@@ -16,7 +18,11 @@ class Remark(str):
 
 def listed(names: Collection[str], form: str = "`{}`") -> str:
     """Format names for a message, abbreviating a long list."""
-    shown = ", ".join(form.format(name) for name in list(names)[:_MOST_NAMED])
-    if len(names) <= _MOST_NAMED:
-        return shown
-    return f"{shown} and {len(names) - _MOST_NAMED} more"
+    return some([form.format(name) for name in names], _MOST_NAMED)
+
+
+def abridged(names: Sequence[str], most: int, separator: str = ", ") -> str:
+    """Join the first `most` names, followed by an ellipsis if there are others."""
+    if len(names) > most:
+        names = [*names[:most], "…"]
+    return separator.join(names)

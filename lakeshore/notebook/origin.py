@@ -7,6 +7,7 @@ import re
 from typing import Any
 
 from lakeshore import settings
+from lakeshore.base.text import encodable
 from lakeshore.planes.place import environment_id, machine_id, working_folder
 
 MOST_CHARACTERS = 100_000
@@ -54,7 +55,7 @@ def recorded(text: str, n_jobs: int = 1) -> str:
     header, newline, body = text.partition("\n")
     # A plane URL may contain a password, and a webhook URL is itself a secret.
     text = (_ADDRESS.sub(r"\1…", header) + newline + body).rstrip()
-    text = text.encode("utf-8", "backslashreplace").decode()
+    text = encodable(text)
     limit = min(MOST_CHARACTERS, max(FEWEST_CHARACTERS, SUBMIT_CHARACTERS // max(1, n_jobs)))
     if len(text) <= limit:
         return text

@@ -21,7 +21,7 @@ from lakeshore.notebook.tables import Count
 from lakeshore.operations import space
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.space import Space
+from lakeshore.planes.space import Removal, Space
 
 DEFAULT_AGE: Final = 30 * 86400.0
 CHECK_SECONDS: Final = 60.0
@@ -64,18 +64,18 @@ def prune(shell: Any, options: argparse.Namespace, plane: Plane) -> Count:
     which = "" if options.state is None else f"{' or '.join(options.state)} "
     when = f" more than {exact_duration(older_than)} ago" if older_than else ""
 
-    def count(verb: str, number: int, freed_bytes: int) -> Count:
-        freed = f" ({size(freed_bytes)})" if freed_bytes else ""
+    def count(verb: str, removal: Removal) -> Count:
+        number = removal.n_jobs
+        freed = f" ({size(removal.freed_bytes)})" if removal.freed_bytes else ""
         return Count(number, f"{verb} {number} {which}{plural(number, 'job')} that finished{when}{freed}")
 
     if options.dry_run or (not options.yes and can_ask(shell)):
         removal = space.prunable(plane, older_than, options.state)
         if options.dry_run:
-            return count("would remove", removal.n_jobs, removal.freed_bytes)
-        if removal.n_jobs and not _agrees(repr(count("Remove", removal.n_jobs, removal.freed_bytes))):
+            return count("would remove", removal)
+        if removal.n_jobs and not _agrees(repr(count("Remove", removal))):
             return Count(0, "removed nothing")
-    pruned = space.prune(plane, older_than, options.state)
-    return count("removed", pruned.deleted, pruned.freed_bytes)
+    return count("removed", space.prune(plane, older_than, options.state))
 
 
 def _agrees(question: str) -> bool:

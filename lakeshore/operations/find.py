@@ -17,7 +17,7 @@ from lakeshore.operations.members import Members
 from lakeshore.operations.senders import is_generated
 from lakeshore.operations.status import changed_rows
 from lakeshore.operations.summary import listed_envelope, name_of
-from lakeshore.planes.base import BasePlane, capabilities
+from lakeshore.planes.base import BasePlane
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.limits import name_in
 from lakeshore.planes.renaming import given_name
@@ -149,28 +149,23 @@ def stored_members(plane: Plane, members: Members, queue: str) -> list[str]:
 def recent_sweeps(plane: Plane) -> Iterator[tuple[JobRow, wire.Envelope, Members]]:
     """Yield the sweeps among the newest submits, newest first, each with the row and envelope of one job."""
     seen: set[str] = set()
-    remaining = RECENT_SUBMITS
+    unseen = (row for row in rows_of(plane) if row["id"] not in seen)
     with contextlib.suppress(NotSupported):  # an older control plane cannot list jobs
-        for row in rows_of(plane):
-            if row["id"] in seen:
-                continue
+        for row in islice(unseen, RECENT_SUBMITS):
             envelope = listed_envelope(plane, row["id"])
             if envelope is not None and (members := Members.of(envelope)) is not None:
                 seen.update(members.ids())
                 yield row, envelope, members
-            remaining -= 1
-            if not remaining:
-                return
 
 
 def recent_names(plane: Plane, queue: str, state: str | None = None, limit: int = MAX_NAMES) -> list[str]:
     """Return the name of each of a queue's most recent jobs."""
-    ids = {row["id"] for row in plane.invocations(queue, state=state, limit=limit)}
-    names = []
-    while ids and (rows := capabilities(plane).newest(dict.fromkeys(ids), {}, most=2).rows):
-        names += [name_in(row["envelope"]) for _, row in rows.values() if row]
-        ids -= rows.keys()
-    return names
+    return _names_of(plane, [row["id"] for row in plane.invocations(queue, state=state, limit=limit)])
+
+
+def _names_of(plane: Plane, ids: Iterable[str]) -> list[str]:
+    """Return the original names of the jobs that exist. That of a plain payload is empty."""
+    return [name_in(row.get("envelope")) for _, (_, row) in changed_rows(plane, dict.fromkeys(ids)) if row]
 
 
 def nearest_name(plane: Plane, ref: str) -> str:
@@ -180,9 +175,7 @@ def nearest_name(plane: Plane, ref: str) -> str:
         rows = list(rows_of(plane, limit=MAX_NAMES))
         names = {given_name(row.get("tags")) for row in rows}
         others = [row["id"] for row in rows[:_MAX_REMOTE_NAMES] if not given_name(row.get("tags"))]
-        for _, (_, row) in changed_rows(plane, dict.fromkeys(others)):
-            if row is not None and row.get("envelope"):
-                names.add(name_in(row["envelope"]))
+        names.update(_names_of(plane, others))
     return nearest(ref, (name for name in names - {"", ref} if name.isprintable() and not is_generated(name)))
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable
-from typing import Final, NamedTuple
+from typing import Final
 
 from lakeshore.base import hooks
 from lakeshore.base.install import install_command
@@ -104,22 +104,16 @@ def prunable(plane: Plane, older_than: float, states: Collection[str] | None = N
     return removal if removal.freed_bytes >= _PAGE_BYTES else removal._replace(freed_bytes=0)
 
 
-class Pruned(NamedTuple):
-    """The outcome of `prune`. `freed_bytes` is that of large data, and 0 for an old control plane."""
-
-    deleted: int
-    freed_bytes: int
-
-
 def prune(
     plane: Plane,
     older_than: float,
     states: Collection[str] | None = None,
     on_progress: Callable[[int], object] | None = None,
-) -> Pruned:
+) -> Removal:
     """Delete the jobs that finished more than `older_than` seconds ago, and reclaim their disk space.
 
     `states` defaults to all finished states. Jobs are deleted in batches, so that workers are not blocked.
+    The freed bytes are those of large data, and 0 for an old control plane.
     """
     before = space_of(plane, 0)
     if before is None and capabilities(plane).remote is not None:
@@ -134,8 +128,8 @@ def prune(
                 on_progress(deleted)
     capabilities(plane).compact()
     if before is None:
-        return Pruned(deleted, 0)
-    return Pruned(deleted, max(0, before.large_bytes - capabilities(plane).space(0).large_bytes))
+        return Removal(deleted, 0, {})
+    return Removal(deleted, max(0, before.large_bytes - capabilities(plane).space(0).large_bytes), {})
 
 
 def _check_none_is_kept(plane: Plane) -> None:

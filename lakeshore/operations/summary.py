@@ -112,7 +112,7 @@ class JobSummary:
     @property
     def took(self) -> str:
         """The formatted run time, or an empty string."""
-        return "" if self.run_time is None else precise_duration(self.run_time)
+        return run_time_text(self.run_time)
 
     def usage_text(self, usage: Usage | None) -> str:
         """Describe the job's resource use: the current use if a worker is running it, and else the peak."""
@@ -329,6 +329,11 @@ def run_time(row: Mapping[str, Any], now: float) -> float | None:
     if row.get("started_at") is None or row["state"] == State.QUEUED or absence(row, now):
         return None
     return max(0.0, float((row.get("finished_at") or now) - row["started_at"]))
+
+
+def run_time_text(seconds: float | None) -> str:
+    """Format a `run_time` for a table. None gives an empty cell."""
+    return "" if seconds is None else precise_duration(seconds)
 
 
 def call_of(envelope: wire.Envelope | None, renamed: str = "") -> str:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore.base.text import nearest, some
 from lakeshore.base.warning import warn_user
-from lakeshore.charts.columns import differing
+from lakeshore.charts.columns import differing, unused_name
 from lakeshore.errors import NotSupported, job_not_found
 from lakeshore.metrics.numbers import EXACT_POINTS, Metric
 from lakeshore.operations.best_values import ExtremesReader
@@ -71,9 +71,7 @@ def curves(plane: Plane, ids: Jobs) -> pandas.DataFrame:
         del names[_RESTART]
     frame = pandas.DataFrame(rows, columns=list(names))
     for position, (name, values) in enumerate(_varied_settings(plane, job_ids).items(), 1):
-        column = name
-        while column in frame:  # a job may also log its `lr`
-            column += "_"
+        column = unused_name(name, frame)  # a job may also log its `lr`
         frame.insert(position, column, [values[row["id"]] for row in rows])
     return frame
 
@@ -166,8 +164,7 @@ def _columns(jobs: Sequence[SweepJob], ranking: Ranking | None, now: float) -> d
     table: dict[str, list[Any]] = {}
 
     def add(name: str, values: Iterable[Any]) -> None:
-        while name in (*table, "state", "seconds", "error"):
-            name += "_"
+        name = unused_name(name, (*table, "state", "seconds", "error"))
         table[name] = list(values)
 
     for name in arguments:

@@ -7,13 +7,14 @@ from collections.abc import Sequence
 from html import escape
 from typing import Final
 
-from lakeshore.base.text import first_line, one_line, precise_duration, timestamp
+from lakeshore.base.text import first_line, one_line, timestamp
 from lakeshore.notebook.render.fields import LEFT
-from lakeshore.notebook.render.panel import PANEL, STYLE, counts_html, notes_html, state_html
+from lakeshore.notebook.render.panel import PANEL, STYLE, code_spans, counts_html, notes_html, state_html
 from lakeshore.notebook.render.text import counts_text
 from lakeshore.notebook.tables import Table
 from lakeshore.operations.recent import Listing, Submission
 from lakeshore.operations.scores import metrics_text, progress_text
+from lakeshore.operations.summary import run_time_text
 from lakeshore.states import State
 
 CSS: Final = (
@@ -62,15 +63,14 @@ def head_html(title: str, notes: Sequence[str]) -> str:
 
 def foot_html() -> str:
     """Return the line that names the related commands."""
-    text = "".join(f"<code>{part}</code>" if n % 2 else part for n, part in enumerate(MORE.split("`")))
-    return f'<div class="{PANEL}" style="font-size:12px">{text}</div>'
+    return f'<div class="{PANEL}" style="font-size:12px">{code_spans(MORE)}</div>'
 
 
 def row_html(each: Submission, now: float, *, is_own: bool) -> str:
     """Return one row of the live list."""
     news = counts_html(each.counts) if each.is_sweep else []
     news += [escape(text) for text in _news(each, now)]
-    when = " · ".join(filter(None, [_took(each, now), _day_and_time(each.submitted_at, now)]))
+    when = " · ".join(filter(None, [run_time_text(each.seconds(now)), _day_and_time(each.submitted_at, now)]))
     title = escape(_title(each, is_own))
     id = escape(one_line(each.rows[0]["id"]))
     return (
@@ -115,7 +115,7 @@ def _cells(listing: Listing, now: float) -> list[dict[str, str]]:
             "latest": one_line(
                 " · ".join([counts_text(each.counts)] if each.is_sweep else _news(each, now)), 64
             ),
-            "took": _took(each, now),
+            "took": run_time_text(each.seconds(now)),
             "submitted": timestamp(each.submitted_at)[:-3],
             "id": one_line(each.rows[0]["id"]),
         }
@@ -146,11 +146,6 @@ def _bar(each: Submission) -> str:
     if (fraction := _fraction(each)) is None:
         return ""
     return f'<span class="lk-bar" aria-hidden="true"><i style="width:{fraction:.0%}"></i></span>'
-
-
-def _took(each: Submission, now: float) -> str:
-    seconds = each.seconds(now)
-    return "" if seconds is None else precise_duration(seconds)
 
 
 def _day_and_time(at: float, now: float) -> str:

@@ -127,7 +127,7 @@ def cell_html(state: PanelState, now: float) -> str:
         shown += _numbers(filter(has_curve, plots.rest), 1)
         if state.id:  # a cell of a durable kernel is no job
             hint = f"choose other plots with `%lakeshore stream {state.id}`"
-            shown += f'<div class="lk-mute">{_code_spans(hint)}</div>'
+            shown += f'<div class="lk-mute">{code_spans(hint)}</div>'
     return f'<style>{STYLE}</style><div class="{PANEL}">{shown}</div>' if shown else ""
 
 
@@ -209,7 +209,7 @@ def _result(state: PanelState, share: float, *, live: bool) -> str:
 
 def _figures(state: PanelState, figures: Iterable[Figure]) -> str:
     earlier = state.earlier_displays
-    note = f'<div class="lk-mute">{_code_spans(earlier)}</div>' if earlier else ""
+    note = f'<div class="lk-mute">{code_spans(earlier)}</div>' if earlier else ""
     return note + "".join(f'<div class="lk-fig">{figure.html}</div>' for figure in figures)
 
 
@@ -221,16 +221,17 @@ def caption_html(text: str) -> str:
 def notes_html(notes: Iterable[str]) -> str:
     """Return notes as HTML. Text in backticks is formatted as code."""
     style = "border-left:3px solid #94700a;padding-left:10px;margin-top:6px"
-    return "".join(f'<div style="{style}">{_code_spans(note)}</div>' for note in notes)
+    return "".join(f'<div style="{style}">{code_spans(note)}</div>' for note in notes)
 
 
 def report_html(lines: Iterable[str]) -> str:
     """Return the outcome of a button click as HTML. Text in backticks is formatted as code."""
-    shown = "".join(f"<div>{_code_spans(line, 1000)}</div>" for line in lines)
+    shown = "".join(f"<div>{code_spans(line, 1000)}</div>" for line in lines)
     return f'<div class="{PANEL} lk-report" role="status">{shown}</div>'
 
 
-def _code_spans(note: str, most: int = 300) -> str:
+def code_spans(note: str, most: int = 300) -> str:
+    """Return up to `most` characters of a note as HTML, with the text in backticks as code."""
     parts = escape(clip(note, most)).split("`")
     return "".join(f"<code>{part}</code>" if i % 2 else part for i, part in enumerate(parts))
 

@@ -19,7 +19,7 @@ from lakeshore.notebook.render.panel import (
 )
 from lakeshore.notebook.render.text import counts_text
 from lakeshore.notebook.render.values import clip
-from lakeshore.operations.summary import run_time
+from lakeshore.operations.summary import run_time, run_time_text
 from lakeshore.states import State
 
 LINES_SHOWN = 20
@@ -75,7 +75,7 @@ def _table(rows: Sequence[Mapping[str, Any]], names: dict[str, str], now: float)
         f"<tr><td{LEFT}>{state_html(row['state'])}"
         + (f"<td{LEFT}>{escape(clip(names.get(row['id'], ''), 80))}" if with_names else "")
         + f'<td{LEFT}><code class="lk-id">{escape(row["id"])}</code>'
-        f"<td>{escape(_elapsed(row, now))}<td{LEFT}>{escape(_remarks(row))}"
+        f"<td>{escape(run_time_text(run_time(row, now)))}<td{LEFT}>{escape(_remarks(row))}"
         for row in rows
     )
     table = f'<table><thead align="right"><tr>{head}<tbody align="right">{lines}</table>'
@@ -84,12 +84,7 @@ def _table(rows: Sequence[Mapping[str, Any]], names: dict[str, str], now: float)
 
 def _line(row: Mapping[str, Any], names: dict[str, str], now: float) -> str:
     text = "  ".join(filter(None, [clip(names.get(row["id"], ""), 80), _remarks(row)]))
-    return f"  {row['id']}  {row['state']:<9}  {_elapsed(row, now):>8}  {text}".rstrip()
-
-
-def _elapsed(row: Mapping[str, Any], now: float) -> str:
-    seconds = run_time(row, now)
-    return "" if seconds is None else precise_duration(seconds)
+    return f"  {row['id']}  {row['state']:<9}  {run_time_text(run_time(row, now)):>8}  {text}".rstrip()
 
 
 def _remarks(row: Mapping[str, Any]) -> str:

@@ -29,6 +29,7 @@ from lakeshore.operations.code_changes import CodeChange, code_changes
 from lakeshore.operations.continuations import continuation_notes
 from lakeshore.operations.ranking import Column, Ranking, sorted_rows
 from lakeshore.operations.saving import is_cell, may_have_snapshots
+from lakeshore.operations.summary import run_time_text
 from lakeshore.operations.sweep import SweepJob
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.envelope import short_text
@@ -480,7 +481,7 @@ def _texts(view: View, jobs: Sequence[SweepJob]) -> list[list[str]]:
         if column.key == "state":
             texts = [job.state for job in jobs]
         elif column.key == "time":
-            texts = ["" if seconds is None else precise_duration(seconds) for seconds in values]
+            texts = [run_time_text(seconds) for seconds in values]
         elif column.key == "memory":
             texts = ["" if peak is None else size(peak) for peak in values]
         elif column.key == "notes":

@@ -13,6 +13,7 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
 from lakeshore.analysis.scopes import FUNCTIONS, bindings, leaves_unbound, own_nodes
+from lakeshore.notebook.notes import abridged
 
 NAMES_SHOWN = 6
 _TRAINS = re.compile(r"(?!train_test_split$)(partial_)?(fit|train|optimize|learn|fine_?tune)(_\w+)?")
@@ -131,7 +132,4 @@ def variables(assigned: Sequence[str], copied: Sequence[str], id: str, *, keeps:
 
 
 def _listed(names: Sequence[str]) -> str:
-    shown = [f"`{name}`" for name in names[:NAMES_SHOWN]]
-    if len(names) > NAMES_SHOWN:
-        shown.append("…")
-    return ", ".join(shown)
+    return abridged([f"`{name}`" for name in names], NAMES_SHOWN)

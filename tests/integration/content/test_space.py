@@ -84,7 +84,7 @@ def test_sizes_count_shared_data_once_and_deletion_frees_it(q):
     assert megabytes(q.plane.space().large_bytes) == 7
     assert all(map(q.plane.content_store.check, content_in(q.plane.envelope(second))))
     pruned = space.prune(q.plane, 0)
-    assert (pruned.deleted, megabytes(pruned.freed_bytes)) == (3, 7)
+    assert (pruned.n_jobs, megabytes(pruned.freed_bytes)) == (3, 7)
 
 
 def test_jobs_that_are_unfinished_needed_or_kept_stay(q):
@@ -174,5 +174,5 @@ def test_the_files_of_jobs_are_counted_and_freed_at_once(q, tmp_path):
     assert megabytes(q.delete([first, twins[0]]).freed_bytes) == 3
     assert stored_megabytes() == 3
     assert q.plane.get_file(JOBS, job_key(twins[1], "model.pt"), io.BytesIO())
-    assert space.prune(q.plane, 0) == (2, 2 * MB)
+    assert space.prune(q.plane, 0) == (2, 2 * MB, {})
     assert stored_megabytes() == 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk
+from lakeshore.notebook.notes import abridged, listed
 from lakeshore.notebook.tables import Record, Table
 
 
@@ -17,3 +18,10 @@ def test_a_captured_table_travels_as_its_rows():
     inv = q.submit(thunk(job))
     run_worker(q, once=True)
     assert q.result(inv) == ["list", ["queued"], "a"]
+
+
+def test_a_list_of_names_is_abbreviated_only_above_its_limit() -> None:
+    assert abridged(["a", "b"], 2) == "a, b"
+    assert abridged(["a", "b", "c"], 2, " ") == "a b …"
+    assert listed(list("abcdefgh")).endswith("`g`, `h`")
+    assert listed(list("abcdefghi")).endswith("`h` and 1 more")
