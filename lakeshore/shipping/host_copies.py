@@ -34,7 +34,7 @@ from lakeshore.shipping.kernel_copies import UNLISTED, KernelCopies
 from lakeshore.shipping.kernel_guard import is_placeholder, revalidate
 from lakeshore.shipping.manifest import MODEST_FILES, ListedFile, Manifest, OpenContent
 from lakeshore.shipping.placed_files import PLACEHOLDER, Copy, Shelf
-from lakeshore.shipping.returned import state_of
+from lakeshore.shipping.returned import free_name, state_of
 from lakeshore.wire.content import size_of
 
 _LEDGER: Final = "copies.json"
@@ -315,8 +315,8 @@ class Copies:
             if self.is_users:  # a job's file there is not renamed for a job that may not need it
                 self.unusable |= of_jobs & self._unnamed
             replaced = of_jobs - self.unusable
-            for path in replaced:
-                self._set_aside(Path(path))
+            for written in map(Path, replaced):
+                written.rename(free_name(written))
             missing = [path for path in paths["sent"] if path not in self.unusable]
             absent = self._compare_listed()
             self._prepare(missing, absent, ledger)
@@ -336,13 +336,6 @@ class Copies:
         )
         for path in filter(shared.__contains__, self._folders - self.unlisted):
             Path(path, UNLISTED).unlink(missing_ok=True)
-
-    def _set_aside(self, path: Path) -> None:
-        """Rename a file that a job wrote, because the local version is newer."""
-        kept = path.with_name(f".changed-{path.name[:200]}")
-        if self.is_users and os.path.lexists(kept):  # nothing in the user's directory is ever lost
-            kept = kept.with_name(f"{kept.name}-{new_id()}")
-        path.replace(kept)
 
     def _named(self, paths: Iterable[str]) -> list[str]:
         return sorted(self._names[path] for path in paths if path not in self._unnamed)

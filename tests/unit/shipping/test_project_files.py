@@ -167,3 +167,14 @@ def test_nothing_is_lost_in_the_users_directory(folder, job, host, monkeypatch):
 def test_only_the_paths_of_the_project_are_moved(text, moved):
     move = Move("/home/me/project", "/srv/home/me/project")
     assert (move.to_host(text), move.to_submitter(moved)) == (moved, text)
+
+
+def test_each_version_that_a_job_wrote_is_kept_when_an_edit_replaces_it(folder, host, job):
+    for number in (1, 2):
+        with job():
+            Path("model.txt").write_text(f"trained {number}")
+        write(folder, {"model.txt": f"edited {number}"})
+        os.utime(folder / "model.txt", (4e9 + number,) * 2)
+        with job("open('model.txt')"):
+            assert Path("model.txt").read_text() == f"edited {number}"
+    assert sorted(path.read_text() for path in host.rglob(".changed-*")) == ["trained 1", "trained 2"]
