@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from lakeshore.base.caching import remember
 from lakeshore.metrics.curves import Curves
 from lakeshore.metrics.layout import Pair
 from lakeshore.metrics.names import REPEATS
@@ -48,10 +49,7 @@ class Labels:
                 labelled.append(pair)
             elif key:
                 labelled.append(pair._replace(key=key))
-        if len(self._known) >= _MOST_KEYS:
-            self._known.clear()
-        known = self._known[label, pairs] = tuple(labelled)
-        return known
+        return remember(self._known, (label, pairs), tuple(labelled), most=_MOST_KEYS)
 
     def name_first(self, key: str, label: str) -> None:
         """Give a label to the values of a key that has had none so far."""

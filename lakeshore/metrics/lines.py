@@ -14,6 +14,7 @@ from itertools import pairwise, starmap
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.caching import remember
 from lakeshore.metrics.counts import with_plain_counts
 from lakeshore.metrics.forms import form_of
 from lakeshore.metrics.layout import FIRST_NUMBER, NOTHING, Layout, Pair, position
@@ -163,9 +164,7 @@ def read_line(line: str) -> tuple[Layout, Sequence[str]]:
         simpler = with_plain_counts(simpler)
         if simpler != line:
             return read_line(simpler)
-        if len(_shapes) >= _MOST_SHAPES:
-            _shapes.clear()
-        known = _shapes[shape] = _analysis(line, shape)
+        known = remember(_shapes, shape, _analysis(line, shape), most=_MOST_SHAPES)
     cut, wholes, layout = known
     parts = cut(line)  # text and numbers alternate
     if layout is not None:

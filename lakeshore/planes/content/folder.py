@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 from lakeshore.base import posix
+from lakeshore.base.caching import remember
 from lakeshore.base.text import size
 from lakeshore.errors import ContentError
 from lakeshore.planes.blobs import FULL, SCRATCH, FolderStore, file_bytes, free_bytes, sync, try_lock
@@ -252,10 +253,8 @@ class ContentFolder:
         if _checked.get(key, 0.0) < time.monotonic():
             if name_of(Source.of(view)) != name:
                 raise mismatch(name)
-            if len(_checked) >= _MOST_CHECKED:
-                _checked.clear()
             if now - found.st_mtime_ns > _SETTLED_NS:
-                _checked[key] = time.monotonic() + _CHECK_SECONDS
+                remember(_checked, key, time.monotonic() + _CHECK_SECONDS, most=_MOST_CHECKED)
         return view
 
     def is_sound(self, name: str) -> bool:

@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from lakeshore.base.caching import remember
 from lakeshore.base.locks import Lock
 
 SLOW = 0.002
@@ -93,9 +94,7 @@ class QueueHeads:
         with self._lock:
             head = self._by_queue.get((ns, queue))
             if head is None:
-                if len(self._by_queue) >= _QUEUES:
-                    self._by_queue.clear()
-                head = self._by_queue[ns, queue] = _Head()
+                head = remember(self._by_queue, (ns, queue), _Head(), most=_QUEUES)
             cost = head.cost()
             last, most = (head.full_at, _MOST) if claims else (head.full_check_at, _MOST / 2)
             is_full = must_be_full or not cost or head.seq is None or now - last > min(_SHARE * cost, most)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, cast
 
 from lakeshore import wire
+from lakeshore.base.caching import remember
 from lakeshore.errors import UnpackError
 from lakeshore.planes.schedules import NOTICE
 from lakeshore.planes.sqlite.connection import Connection
@@ -46,7 +47,7 @@ class Selector:
 
     def __init__(self) -> None:
         self.share_of: Callable[[str], str | None] = str
-        self._known: dict[int, _Origin] = {}
+        self._known: dict[int, _Origin] = {}  # row numbers are never reused
 
     def takes(self, tx: Transaction, share: Share, seq: int) -> bool:
         """Return whether a worker accepts the job in this row."""
@@ -89,9 +90,7 @@ class Selector:
     def _origin(self, tx: Transaction, seq: int) -> _Origin:
         origin = self._known.get(seq)
         if origin is None:
-            if len(self._known) >= _MOST_KNOWN:
-                self._known.clear()
-            origin = self._known[seq] = self._read(tx, seq)  # row numbers are never reused
+            origin = remember(self._known, seq, self._read(tx, seq), most=_MOST_KNOWN)
         return origin
 
     def _read(self, tx: Transaction, seq: int) -> _Origin:

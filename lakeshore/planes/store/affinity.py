@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from lakeshore.base.caching import remember
 from lakeshore.planes.holders import Holder, Wish
 from lakeshore.planes.store.engine import Transaction
 from lakeshore.planes.workers import DescribedWorker
@@ -36,7 +37,7 @@ class SeenJobs:
     """What the claims of one store know about the jobs that they have considered."""
 
     def __init__(self) -> None:
-        self._jobs: dict[int, _Job] = {}
+        self._jobs: dict[int, _Job] = {}  # row numbers are never reused
 
     def get(self, tx: Transaction, seq: int, has_cell_tag: bool | None) -> _Job:
         """Return the facts about a row. Only the envelope of a cell is read."""
@@ -46,9 +47,7 @@ class SeenJobs:
                 has_cell_tag = tx.rows("has_cell_tag", {"seq": seq})[0].has_cell_tag
             rows = tx.rows("parent_and_envelope", {"seq": seq}) if has_cell_tag else []
             wish = Wish.in_envelope(rows[0].envelope) if rows else None
-            if len(self._jobs) >= _MOST_JOBS:
-                self._jobs.clear()
-            job = self._jobs[seq] = _Job(wish, time.monotonic())  # row numbers are never reused
+            job = remember(self._jobs, seq, _Job(wish, time.monotonic()), most=_MOST_JOBS)
         return job
 
 

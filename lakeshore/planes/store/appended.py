@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.caching import remember
 from lakeshore.wire.content import new_hash
 
 _MOST_UPLOADS: Final = 1000
@@ -34,9 +35,10 @@ class AppendedHashes:
         if prefix is None or prefix.n_bytes != start:
             return
         prefix.digest.update(data)
-        if len(_prefixes) >= _MOST_UPLOADS:  # abandoned ones are never removed otherwise
-            _prefixes.clear()
-        _prefixes[*self._scope, name] = _Prefix(prefix.digest, start + len(data))
+        # Without a limit, abandoned uploads would never be removed.
+        remember(
+            _prefixes, (*self._scope, name), _Prefix(prefix.digest, start + len(data)), most=_MOST_UPLOADS
+        )
 
     def matches(self, name: str) -> bool:
         """End an upload, and return whether its pieces are known to match its name."""

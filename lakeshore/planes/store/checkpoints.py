@@ -17,6 +17,7 @@ import time
 from typing import Final
 
 from lakeshore import wire
+from lakeshore.base.caching import remember
 from lakeshore.errors import UnpackError
 from lakeshore.planes.contract import CHECKPOINT_SUFFIX
 from lakeshore.planes.store.engine import Transaction
@@ -31,9 +32,7 @@ def is_sync_due(ns: str, id: str) -> bool:
     now = time.monotonic()
     if now < _synced_at.get((ns, id), -SYNC_EVERY) + SYNC_EVERY:
         return False
-    if len(_synced_at) > 1000:
-        _synced_at.clear()
-    _synced_at[ns, id] = now
+    remember(_synced_at, (ns, id), now, most=1000)
     return True
 
 

@@ -10,6 +10,7 @@ import json
 import time
 from typing import Final
 
+from lakeshore.base.caching import remember
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.holders import NOTICED_SECONDS, Holder
 from lakeshore.planes.store.base import StoreBase
@@ -65,9 +66,7 @@ class QueueHolders:
         if holders:
             self._with_holders.add((ns, queue))
             return holders
-        if len(self._none_until) >= _MOST_CACHED:
-            self._none_until.clear()
-        self._none_until[ns, queue] = until
+        remember(self._none_until, (ns, queue), until, most=_MOST_CACHED)
         self._with_holders.discard((ns, queue))
         return []
 

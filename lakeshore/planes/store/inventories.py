@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.caching import remember
 from lakeshore.inventory import Inventory
 from lakeshore.planes.requirements import Requirements
 from lakeshore.planes.store.engine import RESERVED, Transaction
@@ -80,12 +81,11 @@ class Inventories:
     def _named(self, tx: Transaction, name: str) -> Inventory | None:
         inventory = self._by_name.get(name)
         if inventory is None:
-            if len(self._by_name) >= _MOST_CACHED:
-                self._by_name.clear()
             for journal in tx.rows("note", {"ns": RESERVED, "id": name}):
                 for _, body in tx.frames({"jid": journal.jid, "since": -1, "last": 0}, 1)[0]:
                     with contextlib.suppress(ValueError):  # a damaged record must not stop claims
-                        inventory = self._by_name[name] = Inventory.from_data(json.loads(body))
+                        inventory = Inventory.from_data(json.loads(body))
+                        remember(self._by_name, name, inventory, most=_MOST_CACHED)
         return inventory
 
     def mixed(self, tx: Transaction, params: dict[str, Any]) -> dict[str, DescribedWorker]:
@@ -95,12 +95,11 @@ class Inventories:
         if fleet is None or now >= fleet.until:
             workers = self.present(tx, params)
             is_mixed = len({worker.inventory.software for worker in workers}) > 1
-            if len(self._fleets) >= _MOST_CACHED:
-                self._fleets.clear()
-            fleet = self._fleets[key] = _Fleet(
+            fleet = _Fleet(
                 {worker.worker_id: worker for worker in workers if is_mixed},
                 now + FLEET_SECONDS * max(1, len(workers) / _WORKERS_PER_SECOND),
             )
+            remember(self._fleets, key, fleet, most=_MOST_CACHED)
         return fleet.mixed
 
     def was_mixed(self, ns: str, queue: str) -> bool:
@@ -143,10 +142,8 @@ class Inventories:
         """Return the requirements of a row, and whether another job submitted it."""
         known = self._jobs.get(seq)
         if known is None:
-            if len(self._jobs) >= _MOST_JOBS:
-                self._jobs.clear()
             known = Requirements(), False
             for row in tx.rows("parent_and_envelope", {"seq": seq}):
                 known = Requirements.in_envelope(row.envelope), row.parent is not None
-            self._jobs[seq] = known  # row numbers are never reused
+            remember(self._jobs, seq, known, most=_MOST_JOBS)  # row numbers are never reused
         return known

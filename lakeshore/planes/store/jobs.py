@@ -15,6 +15,7 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, Self
 
+from lakeshore.base.caching import remember
 from lakeshore.base.text import encodable
 from lakeshore.errors import (
     ClaimLost,
@@ -526,9 +527,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
         )
         tx.rows("forget_workers", {"ns": self._ns, "cut": now - _FORGET_WORKERS})
         self._note_inventory(tx, worker_id, queue, self._described.get(worker_id))
-        if len(self._seen) > 1000:
-            self._seen.clear()
-        self._seen[worker_id, queue] = time.monotonic()
+        remember(self._seen, (worker_id, queue), time.monotonic(), most=1000)
 
     def _note_inventory(
         self, tx: Transaction, worker_id: str, queue: str, inventory: Inventory | None
