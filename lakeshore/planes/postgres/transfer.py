@@ -20,10 +20,9 @@ from lakeshore.planes.postgres import connection, schema, statements
 from lakeshore.planes.postgres.connection import Database, Session, named_rows, unavailable
 from lakeshore.planes.postgres.plane import PostgresDispatch
 from lakeshore.planes.store import engine
+from lakeshore.planes.store.content import has_sound_rows
 from lakeshore.planes.store.engine import RESERVED
 from lakeshore.planes.store.transfer import ClosedNote, Counters, Endpoint, Row, Selection, Table
-from lakeshore.wire.content import name_of, size_of
-from lakeshore.wire.large import Source
 
 T = TypeVar("T")
 
@@ -142,16 +141,10 @@ class PostgresEndpoint(Endpoint):
         return [column.type_code for column in columns or ()]
 
     def _is_sound(self, ns: str, name: str) -> bool:
-        def pieces() -> Iterator[bytes]:
-            start = 0
-            while start < size_of(name):
-                rows = self._query_content("piece_from", {"ns": ns, "name": name, "start": start})
-                if not rows or not rows[0].body:
-                    return
-                start += len(rows[0].body)
-                yield rows[0].body
+        def rows_at(start: int) -> list[engine.Row]:
+            return self._query_content("piece_from", {"ns": ns, "name": name, "start": start})
 
-        is_sound = name_of(Source(size_of(name), pieces)) == name
+        is_sound = has_sound_rows(name, rows_at)
         if not is_sound:
             self._damaged.append((ns, name))
         return is_sound

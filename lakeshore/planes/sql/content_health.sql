@@ -30,4 +30,4 @@ UNION ALL
 SELECT p.body FROM invocation i JOIN payload p ON p.seq = i.seq WHERE i.ns = :ns AND i.id = :id;
 
 -- name: piece_from
-SELECT body FROM content_piece WHERE ns = :ns AND name = :name AND start = :start;
+SELECT start, body FROM content_piece WHERE ns = :ns AND name = :name AND start = :start;

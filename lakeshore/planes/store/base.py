@@ -7,7 +7,7 @@ import time
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from lakeshore.errors import ClaimLost
 from lakeshore.planes import notifier
@@ -18,9 +18,6 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.planes.store.engine import Transaction
 from lakeshore.states import State
-
-if TYPE_CHECKING:
-    from lakeshore.planes.store.content import StoredContent
 
 T = TypeVar("T")
 
@@ -50,13 +47,6 @@ class StoreBase(BasePlane):
     @abstractmethod
     def _read(self, work: Callable[[Transaction], T]) -> T:
         """Run `work` without a transaction. Each statement sees what was committed when it started."""
-
-    @property
-    def content_store(self) -> StoredContent:
-        """The store for the large data of this namespace."""
-        from lakeshore.planes.store.content import StoredContent  # small jobs do not need it
-
-        return StoredContent(self)
 
     def _freeing_space(self) -> contextlib.AbstractContextManager[None]:
         """Return a context for deleting data, in which this thread's writes may use reserved disk space."""

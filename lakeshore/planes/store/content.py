@@ -10,8 +10,7 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Callable, Collection, Iterator, Sequence
-from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final
 
 from lakeshore.errors import ContentError
 from lakeshore.planes.content.folder import (
@@ -37,35 +36,30 @@ from lakeshore.planes.content.store import (
 )
 from lakeshore.planes.contract import check_held, check_name
 from lakeshore.planes.store.appended import AppendedHashes
+from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.workers import has_died
 from lakeshore.wire import content
 from lakeshore.wire.large import Source
 
-T = TypeVar("T")
 _DELETED_AT_ONCE: Final = 50
 _KINDS: Final = {"schedule": "schedule"}
 
 
-class _Store(Protocol):
-    """The parts of `StoreBase` that its content store uses."""
+class StoreWithContent(StoreBase):
+    """The base class of the parts of a store that use its large data."""
 
-    _ns: str
-
-    def _read(self, work: Callable[[Transaction], T]) -> T: ...
-    def _write(self, work: Callable[[Transaction], T], *, durable: bool = True) -> T: ...
-    def _now(self) -> float: ...
-    def _content_root(self) -> Path | None: ...
-    def _address_shown(self) -> str: ...
-    def _claim_params(self, inv_id: str, worker_id: str, fence: int | None) -> dict[str, Any]: ...
-    def _check_claim(self, tx: Transaction, guard: dict[str, Any]) -> None: ...
+    @property
+    def content_store(self) -> StoredContent:
+        """The store for the large data of this namespace."""
+        return StoredContent(self, self._ns)
 
 
 class StoredContent(ContentStore):
     """The content of one namespace of a store."""
 
-    def __init__(self, store: _Store) -> None:
-        self._store, self._ns = store, store._ns
+    def __init__(self, store: StoreBase, ns: str) -> None:
+        self._store, self._ns = store, ns
 
     @property
     def _appended(self) -> AppendedHashes:
@@ -85,10 +79,10 @@ class StoredContent(ContentStore):
         params = {"ns": self._ns, "name": content.check_name(name), **more}
         return self._store._read(lambda tx: tx.rows(statement, params))
 
-    def _update(self, name: str, *statements: str, durable: bool = False, **more: Any) -> int:
+    def _update(self, name: str, *statements: str, **more: Any) -> int:
         params = {"ns": self._ns, "name": name, **more}
         return self._store._write(
-            lambda tx: [tx.update(statement, params) for statement in statements][-1], durable=durable
+            lambda tx: [tx.update(statement, params) for statement in statements][-1], durable=False
         )
 
     def _guarded(self, tx: Transaction, use: Use) -> dict[str, Any]:
@@ -227,17 +221,12 @@ class StoredContent(ContentStore):
                 return files.read(name, start)
         raise unusable(name)
 
-    def _row_pieces(self, name: str) -> Iterator[bytes]:
-        start = 0
-        while start < content.size_of(name):
-            rows = self._rows("piece_at", name, start=start)
-            if not rows or rows[0].start != start or not rows[0].body:
-                return
-            start += len(rows[0].body)
-            yield rows[0].body
+    def has_file(self, name: str) -> bool:
+        """Return whether content has a file that is not known to be damaged, without reading it."""
+        return self._files is not None and self._files.has(name)
 
     def _has_sound_rows(self, name: str) -> bool:
-        return content.name_of(Source(content.size_of(name), lambda: self._row_pieces(name))) == name
+        return has_sound_rows(name, lambda start: self._rows("piece_at", name, start=start))
 
     def is_sound(self, name: str) -> bool:
         """Read content and return whether it is stored and undamaged, without writing to the database."""
@@ -365,6 +354,21 @@ class StoredContent(ContentStore):
                 self._store._write(lambda tx, some=some: work(tx, some), durable=False)  # type: ignore[misc]
             if files is not None:
                 files.empty_trash()
+
+
+def has_sound_rows(name: str, rows_at: Callable[[int], list[Row]]) -> bool:
+    """Return whether the rows of a content match its name. `rows_at` queries the piece at an offset."""
+
+    def pieces() -> Iterator[bytes]:
+        start = 0
+        while start < content.size_of(name):
+            rows = rows_at(start)
+            if not rows or rows[0].start != start or not rows[0].body:
+                return
+            start += len(rows[0].body)
+            yield rows[0].body
+
+    return content.name_of(Source(content.size_of(name), pieces)) == name
 
 
 def _is_foreign(tx: Transaction, files: ContentFolder, params: dict[str, Any]) -> bool:

@@ -39,24 +39,13 @@ REPAIR: Final = (
 DELETE_UNKNOWN: Final = "if you no longer need that database, run: lakeshore prune --unknown-files"
 
 
-class _ContentOf(StoredContent):
-    """The content of any namespace of a store."""
-
-    def __init__(self, store: StoreBase, ns: str) -> None:
-        super().__init__(store)
-        self._ns = ns
-
-    def has_file(self, name: str) -> bool:
-        return self._files is not None and self._files.has(name)
-
-
 def checks(store: StoreBase, query: Query) -> Iterator[Finding]:
     """Verify the content that jobs and schedules use, and report what takes up the most space."""
     entries = query("contents", {})
     yield _soundness(store, query, [entry for entry in entries if entry.is_used])
     if stored := [entry for entry in entries if entry.stored]:
         yield _space(query, stored)
-    if unknown := store.content_store.unknown_files():
+    if unknown := StoredContent(store, store._ns).unknown_files():
         yield Finding("unknown files", "note", describe_unknown(sum(unknown.values())), DELETE_UNKNOWN)
 
 
@@ -117,7 +106,7 @@ def _soundness(store: StoreBase, query: Query, entries: list[Row]) -> Finding:
     faulty, incomplete, total, read = [], [], 0, 0
     for entry in entries:
         ns, name, row_bytes = entry.ns, entry.name, entry.row_bytes
-        params, content, length = {"ns": ns, "name": name}, _ContentOf(store, ns), size_of(name)
+        params, content, length = {"ns": ns, "name": name}, StoredContent(store, ns), size_of(name)
         is_sound = row_bytes == length or content.has_file(name)
         is_doubted = not (is_sound and entry.stored)
         if is_doubted or time.monotonic() + length / (_ROW_RATE if row_bytes else FILE_RATE) < until:

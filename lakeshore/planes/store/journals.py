@@ -16,15 +16,15 @@ from lakeshore.planes.contract import (
     invocation_of,
 )
 from lakeshore.planes.store import checkpoints
-from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.changes import span
+from lakeshore.planes.store.content import StoreWithContent
 from lakeshore.planes.store.engine import RESERVED, Row, Transaction
 
 _READ_BYTES = 8 * 1024 * 1024
 """The maximum size of one read from a journal, so that a long journal needs little memory."""
 
 
-class JournalStore(StoreBase):
+class JournalStore(StoreWithContent):
     """The part of a store that reads and writes journals."""
 
     def is_own(self, source: str, *, is_result: bool = False) -> bool:

@@ -10,13 +10,13 @@ from lakeshore.planes.contract import Need
 from lakeshore.planes.limits import MOST_NAMES, Limits, NameLimits
 from lakeshore.planes.schedules import Schedule, times
 from lakeshore.planes.store import dependencies, schedules
-from lakeshore.planes.store.base import StoreBase
+from lakeshore.planes.store.content import StoreWithContent
 from lakeshore.planes.store.engine import Transaction
 from lakeshore.states import State
 from lakeshore.wire.envelope import content_in
 
 
-class RuleStore(StoreBase):
+class RuleStore(StoreWithContent):
     """The part of a store that handles dependencies, limits and schedules."""
 
     def _read_needs(self, inv_id: str) -> list[Need]:

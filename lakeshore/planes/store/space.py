@@ -17,7 +17,7 @@ from lakeshore.planes.blobs import free_bytes
 from lakeshore.planes.contract import LONGEST_SPAN
 from lakeshore.planes.space import DROPPED_TAG, KEEP_TAG, JobSize, Removal, Space
 from lakeshore.planes.store import checkpoints
-from lakeshore.planes.store.base import StoreBase
+from lakeshore.planes.store.content import StoreWithContent
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.superseded import superseded_jobs
 from lakeshore.states import TERMINAL
@@ -30,7 +30,7 @@ _CANDIDATES: Final = 3
 _LEAST_LISTED_BYTES: Final = 100 * 1024
 
 
-class SpaceStore(StoreBase):
+class SpaceStore(StoreWithContent):
     """The methods of a plane that show and free its space."""
 
     _prune_batch = 100

@@ -404,7 +404,7 @@ def test_content_moves_once_in_each_direction(site, transfers, isolation, home):
 
 @with_cache
 def test_a_worker_beside_the_submitter_downloads_nothing(site, transfers, monkeypatch):
-    monkeypatch.setattr(StoredContent, "_row_pieces", None)  # and an upload is not read back
+    monkeypatch.setattr(StoredContent, "_has_sound_rows", None)  # and an upload is not read back
     data = array(0, 9 * MB)
     job = site.q.submit(thunk(np.sum, data))
     site.work()
