@@ -322,10 +322,8 @@ class FifoNotifier(Notifier):
         self._close_pipes()
 
 
-def notifier_for(folder: Path | None) -> Notifier:
-    """Return a plane's notifier, which uses `folder` for a file. None stands for an in-memory plane."""
-    if folder is None:
-        return MemoryNotifier()
+def notifier_for(folder: Path) -> Notifier:
+    """Return the notifier of a plane in a file, which keeps its pipes in `folder`."""
     return FifoNotifier(folder) if hasattr(os, "mkfifo") else Notifier()
 
 

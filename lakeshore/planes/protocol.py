@@ -449,8 +449,6 @@ def error_class(status: int, code: str) -> type[DispatchError]:
     """Return the exception class for a response status and error code."""
     if code in _RAISED:
         return _RAISED[code]
-    if status == 409:
-        return DispatchError
     return PlaneUnavailable if status >= 500 or status in TRY_AGAIN else DispatchError
 
 

@@ -280,10 +280,6 @@ class Connection(Transaction):
         is_complete = len(rows) < FRAMES and sum(len(row.body) for row in rows) < max_bytes
         return [(row.seq, bytes(row.body)) for row in rows], is_complete
 
-    def notify(self, *topics: str) -> None:
-        """Notify these topics after the transaction commits."""
-        self.topics += topics
-
 
 def _without_nul(params: dict[str, Any]) -> dict[str, Any]:
     """Escape NUL characters in the error and the traceback, because PostgreSQL cannot store them."""
@@ -301,6 +297,15 @@ def is_transient(error: Exception) -> bool:
         return False
     # Without a SQLSTATE, the connection broke before the server responded.
     return error.sqlstate is None or error.sqlstate.startswith("08")
+
+
+@contextmanager
+def database_errors(address: PostgresAddress) -> Iterator[None]:
+    """Convert the psycopg errors of a block with `unavailable`."""
+    try:
+        yield
+    except psycopg.Error as error:
+        raise unavailable(address, error) from error
 
 
 def unavailable(address: PostgresAddress, error: Exception) -> DispatchError:
@@ -466,7 +471,7 @@ class Database:
             return False
         return True
 
-    def _set_up(self, raw: Session) -> None:
+    def _set_up(self, raw: psycopg.Connection[Any]) -> None:
         raw.prepare_threshold = None if self.plain else 2
         raw.prepared_max = 500
         raw.adapters.register_dumper(int, Int8Dumper)  # one type, so one prepared statement

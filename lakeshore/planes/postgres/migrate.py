@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from typing import TypeVar
 
@@ -18,7 +18,12 @@ from psycopg import errors
 from lakeshore.base.retry import JITTER
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.postgres import connection, schema
-from lakeshore.planes.postgres.connection import Connection, Database, PostgresAddress, unavailable
+from lakeshore.planes.postgres.connection import (
+    Connection,
+    Database,
+    PostgresAddress,
+    database_errors,
+)
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import RECENT_SECONDS, WORKER_COLUMNS, Migration, Say, Standing, named
 
@@ -131,14 +136,9 @@ def _transact(tx: Connection, work: Callable[[], T]) -> T:
 def _connected(dsn: str) -> Iterator[tuple[Connection, PostgresAddress]]:
     """Open one connection for the block, and convert psycopg errors to `PlaneUnavailable`."""
     address = connection.read_address(dsn)
-    database = Database(address)
-    try:
+    with closing(Database(address)) as database, database_errors(address):
         database.check()
         with database.connection(writing=True) as tx:
             # No response timeout, because a step may read a whole table. Keepalives detect a lost server.
             tx.raw.wait = partial(psycopg.Connection.wait, tx.raw)  # type: ignore[method-assign]
             yield tx, address
-    except psycopg.Error as error:
-        raise unavailable(address, error) from error
-    finally:
-        database.close()

@@ -185,9 +185,6 @@ class PostgresNotifier(MemoryNotifier):
         if thread is not None and thread is not threading.current_thread():
             thread.join(within)
 
-    def renew(self) -> None:
-        """Do nothing, because a forked child creates its own notifier."""
-
     def _start(self) -> None:
         if not hasattr(select, "poll"):  # Windows: there is no listener thread, so waiters poll
             self._ready.set()
@@ -308,6 +305,5 @@ class PostgresNotifier(MemoryNotifier):
     def _wake_all(self) -> None:
         """Wake every waiter, because notifications may have been lost."""
         with self._lock:
-            subscriptions = [each for topic in self._by_topic.values() for each in topic]
-        for subscription in subscriptions:
-            subscription.wake()
+            digests = list(self._by_topic)
+        super().notify(digests)

@@ -22,7 +22,14 @@ from lakeshore.errors import CaptureError, DispatchError, PlaneUnavailable
 from lakeshore.planes.contract import Claimed, ClaimSpec, Ended, Submission, check_name
 from lakeshore.planes.hosted import HostedPlane
 from lakeshore.planes.postgres import connection, schema
-from lakeshore.planes.postgres.connection import CONFLICTS, Connection, Database, is_transient, unavailable
+from lakeshore.planes.postgres.connection import (
+    CONFLICTS,
+    Connection,
+    Database,
+    database_errors,
+    is_transient,
+    unavailable,
+)
 from lakeshore.planes.store import holders
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.jobs import INLINE_BYTES, Store, Vanished, _EndingStep
@@ -76,10 +83,8 @@ class PostgresDispatch(Store, HostedPlane):
         self._join()
 
     def _join(self) -> None:
-        try:
+        with database_errors(self._address):
             self._database = connection.database_at(self._address, self._set_up)
-        except psycopg.Error as error:
-            raise unavailable(self._address, error) from error
         self._notifier = self._database.notifier
         self._pid = os.getpid()
 

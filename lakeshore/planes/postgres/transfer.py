@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Generator, Iterator
-from typing import Any, TypeVar
+from collections.abc import Iterator
+from typing import Any
 
 import psycopg
 from psycopg.pq import TransactionStatus
@@ -17,22 +17,15 @@ from psycopg.pq import TransactionStatus
 from lakeshore.base.retry import poll_until
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.planes.postgres import connection, schema, statements
-from lakeshore.planes.postgres.connection import Database, Session, named_rows, unavailable
+from lakeshore.planes.postgres.connection import Database, database_errors, named_rows
 from lakeshore.planes.postgres.plane import PostgresDispatch
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.content import has_sound_rows
 from lakeshore.planes.store.engine import RESERVED
 from lakeshore.planes.store.transfer import ClosedNote, Counters, Endpoint, Row, Selection, Table
 
-T = TypeVar("T")
-
-
-class _PatientSession(Session):
-    """A session without a response timeout, because it reads, locks and counts whole tables."""
-
-    def wait(self, gen: Generator[Any, Any, T], *args: Any, **kwargs: Any) -> T:
-        """Wait for a response for as long as the connection is alive."""
-        return psycopg.Connection.wait(self, gen, *args, **kwargs)
+_PatientSession = psycopg.Connection[Any]
+"""Unlike `Session`, it has no response timeout, because a transfer reads, locks and counts whole tables."""
 
 
 class PostgresEndpoint(Endpoint):
@@ -67,7 +60,7 @@ class PostgresEndpoint(Endpoint):
                     "Then run this command again."
                 )
             return note
-        with self._errors(), self._database.connection(writing=False) as tx:
+        with database_errors(self._address), self._database.connection(writing=False) as tx:
             version = schema.version_of(tx, self._address)
         if version.found and version.pending:
             raise PlaneUnavailable(
@@ -107,7 +100,7 @@ class PostgresEndpoint(Endpoint):
         self._query("begin_locked")
         self._locked = True
         try:
-            with self._errors():
+            with database_errors(self._address):
                 yield
         finally:
             self._locked = False
@@ -123,7 +116,7 @@ class PostgresEndpoint(Endpoint):
 
     def rows(self, table: Table, which: Selection) -> Iterator[Row]:
         """Yield a table's rows, using the session that holds the locks if any, and otherwise a second one."""
-        with self._errors():
+        with database_errors(self._address):
             if self._locked:
                 raw = self._session()
             else:
@@ -151,7 +144,10 @@ class PostgresEndpoint(Endpoint):
 
     def _query_content(self, name: str, params: dict[str, Any]) -> list[engine.Row]:
         statement = statements._converted(engine.load("content_health.sql")[name])
-        with self._errors(), self._session().cursor(row_factory=named_rows, binary=True) as cursor:
+        with (
+            database_errors(self._address),
+            self._session().cursor(row_factory=named_rows, binary=True) as cursor,
+        ):
             return cursor.execute(statement, params).fetchall()
 
     def put(self, table: Table, deleted: list[Row], added: list[Row]) -> None:
@@ -209,7 +205,7 @@ class PostgresEndpoint(Endpoint):
         return self._writer
 
     def _query(self, name: str, /, **params: Any) -> list[Row]:
-        with self._errors():
+        with database_errors(self._address):
             cursor = self._session().execute(self._sql[name], params or None)
             return cursor.fetchall() if cursor.description else []
 
@@ -222,7 +218,7 @@ class PostgresEndpoint(Endpoint):
     def _transaction(self, begin: str = "begin") -> Iterator[_PatientSession]:
         self._query(begin)
         try:
-            with self._errors():
+            with database_errors(self._address):
                 yield self._session()
             self._query("commit")
         finally:
@@ -234,11 +230,3 @@ class PostgresEndpoint(Endpoint):
         with contextlib.suppress(psycopg.Error):  # a broken connection: the server rolls back by itself
             if raw.info.transaction_status is not TransactionStatus.IDLE:
                 raw.execute(self._sql["rollback"])
-
-    @contextlib.contextmanager
-    def _errors(self) -> Iterator[None]:
-        """Convert psycopg errors to `PlaneUnavailable`."""
-        try:
-            yield
-        except psycopg.Error as error:
-            raise unavailable(self._address, error) from error

@@ -140,29 +140,25 @@ def _copy(
 ) -> apsw.Error | OSError | None:
     """Copy the database to `part`. Return errors, because `_read` would blame raised ones on the plane."""
     assert isinstance(source, Connection)
-    made: apsw.Connection | None = None
     try:
-        made = apsw.Connection(str(part), flags=apsw.SQLITE_OPEN_READWRITE)
-        sync_fully(made)
-        # All steps share one read transaction. Otherwise every write by another process would restart the
-        # copy, and the backup of a busy plane would never finish.
-        source.execute("BEGIN")
-        try:
-            content.open(source)
-            page, more = source.raw.pragma("page_size"), content.size
-            with made.backup("main", source.raw, "main") as copying:
-                while not copying.done:
-                    copying.step(_STEP_PAGES)
-                    pages = copying.page_count
-                    progress((pages - copying.remaining) * page, pages * page + more)
-        finally:
-            source.execute("ROLLBACK")
-        made.pragma("journal_mode", "delete")  # a single file; a plane that opens it turns WAL on again
+        with contextlib.closing(apsw.Connection(str(part), flags=apsw.SQLITE_OPEN_READWRITE)) as made:
+            sync_fully(made)
+            # All steps share one read transaction. Otherwise every write by another process would restart
+            # the copy, and the backup of a busy plane would never finish.
+            source.execute("BEGIN")
+            try:
+                content.open(source)
+                page, more = source.raw.pragma("page_size"), content.size
+                with made.backup("main", source.raw, "main") as copying:
+                    while not copying.done:
+                        copying.step(_STEP_PAGES)
+                        pages = copying.page_count
+                        progress((pages - copying.remaining) * page, pages * page + more)
+            finally:
+                source.execute("ROLLBACK")
+            made.pragma("journal_mode", "delete")  # a single file; a plane turns WAL on again
     except (apsw.Error, OSError) as error:
         return error
-    finally:
-        if made is not None:
-            made.close()
     return None
 
 
@@ -185,8 +181,7 @@ def _name(part: Path, target: Path) -> None:
     except OSError as error:
         if error.errno not in (errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.EMLINK, errno.ENOSYS):
             raise
-        make = os.open(target, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)  # a disk without hard links
-        os.close(make)
+        target.touch(0o600, exist_ok=False)  # a disk without hard links
         part.replace(target)
     sync(target.parent)
 

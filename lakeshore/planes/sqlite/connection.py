@@ -176,10 +176,6 @@ class Connection(Transaction):
                 return taken, False
         return taken, True
 
-    def notify(self, *topics: str) -> None:
-        """Notify these topics after the transaction commits."""
-        self.topics += topics
-
     def checkpoint(self, *, locked: bool) -> bool:
         """Copy the WAL into the file. Return True if all of it was copied, so that it can be reused.
 

@@ -132,7 +132,7 @@ class Dispatch(Store, HostedPlane):
         self._freeing: set[int] = set()  # the threads that may use the reserve
         if self._path is None:
             self._write_lock = locking.write_lock_for(None)
-            self._notifier = notifier.notifier_for(None)
+            self._notifier = notifier.MemoryNotifier()
             with self._write_lock.mutex:
                 locking.register(self)
                 self._rows = self._frames = Connection(None, self._sql)

@@ -66,9 +66,9 @@ class StoreBase(BasePlane):
     def _lease_clock(self) -> float:
         return time.monotonic()
 
+    @abstractmethod
     def _lease_epoch(self) -> str:
         """Return the id of the period in which `_lease_clock` is comparable, such as one boot."""
-        return ""
 
     def _claim_params(self, inv_id: str, worker_id: str, fence: int | None) -> dict[str, Any]:
         """Return the statement parameters that identify a claim."""

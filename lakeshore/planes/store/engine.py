@@ -29,6 +29,8 @@ def row_maker(columns: tuple[str, ...]) -> Callable[[Iterable[Any]], Row]:
 class Transaction(ABC):
     """The operations that are available inside `Store._write` and `Store._read`."""
 
+    topics: list[str]
+
     @abstractmethod
     def rows(self, name: str, params: dict[str, Any]) -> list[Row]:
         """Run the statement `name` and return all of its rows."""
@@ -45,10 +47,11 @@ class Transaction(ABC):
     def insert(self, name: str, params: dict[str, Any]) -> int | None:
         """Run the INSERT `name` and return the new row's number, or None if no row was inserted."""
 
+    @abstractmethod
     def insert_many(self, name: str, params: Sequence[dict[str, Any]]) -> list[int | None]:
         """Call `insert` for each set of parameters, in order, and return the results."""
-        return [self.insert(name, each) for each in params]
 
+    @abstractmethod
     def claim_ready(self, params: dict[str, Any], n: int, *, newest: bool = False) -> list[Row] | None:
         """Claim up to `n` ready rows of the highest priority with one statement, oldest or `newest` first.
 
@@ -56,7 +59,6 @@ class Transaction(ABC):
         statement, or if a delayed row or an expired lease is due. The caller then claims rows one by one.
         With `newest`, fewer rows may be returned than are available.
         """
-        return None
 
     @abstractmethod
     def run_many(self, name: str, params: Iterable[dict[str, Any]]) -> None:
@@ -70,9 +72,9 @@ class Transaction(ABC):
     def frames(self, params: dict[str, Any], max_bytes: int) -> tuple[list[tuple[int, bytes]], bool]:
         """Read up to about `max_bytes` of the statement ``frames``. Also return whether that was all."""
 
-    @abstractmethod
     def notify(self, *topics: str) -> None:
         """Notify these topics after the transaction commits."""
+        self.topics += topics
 
 
 _NAME = re.compile(r"^-- name: (\w+)\s*$", re.MULTILINE)

@@ -43,9 +43,7 @@ class RuleStore(StoreWithContent):
         self.change_limits(queue, asdict(limits), name)
 
     def _change_limits(self, queue: str, changes: Mapping[str, Any], name: str | None) -> None:
-        params = {"ns": self._ns, "queue": queue}
-        if name is not None:
-            params["name"] = name
+        params = {"ns": self._ns, "queue": queue, "name": name}
 
         def work(tx: Transaction) -> None:
             tx.rows("lock_limit", params)  # blocks other changes to these limits until the commit
@@ -62,7 +60,8 @@ class RuleStore(StoreWithContent):
 
     def schedules(self) -> list[Schedule]:
         """Return all schedules, sorted by name."""
-        return schedules.read(self._read, self._ns)
+        rows = self._read(lambda tx: tx.rows("schedules", {"ns": self._ns}))
+        return [schedules.from_row(row) for row in rows]
 
     def _set_schedule(self, schedule: Schedule) -> float:
         next_at = self._first_time(schedule)
@@ -151,7 +150,7 @@ class RuleStore(StoreWithContent):
             tx.notify(*self._end_topics(id))
 
 
-def _change_name_limits(tx: Transaction, params: dict[str, str], changes: Mapping[str, Any]) -> None:
+def _change_name_limits(tx: Transaction, params: dict[str, Any], changes: Mapping[str, Any]) -> None:
     name, queue = params["name"], params["queue"]
     names = {row.name: NameLimits(row.running, row.per_minute) for row in tx.rows("name_limits", params)}
     limits = replace(names.pop(name, NameLimits()), **changes)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import logging
 import math
-from collections.abc import Callable
 from dataclasses import fields, replace
 from functools import cache
 from typing import TYPE_CHECKING, Any
@@ -21,12 +20,8 @@ if TYPE_CHECKING:
 _log = logging.getLogger("lakeshore")
 
 
-def read(read: Callable[[Callable[[Transaction], Any]], Any], ns: str) -> list[Schedule]:
-    """Return all schedules of a namespace."""
-    return [_schedule(row) for row in read(lambda tx: tx.rows("schedules", {"ns": ns}))]
-
-
-def _schedule(row: Row) -> Schedule:
+def from_row(row: Row) -> Schedule:
+    """Reverse `columns`."""
     tags = tuple(row.tags.split(",")) if row.tags else ()
     row = row._replace(overlap=bool(row.overlap), paused=bool(row.paused), tags=tags)
     return Schedule(**row._asdict())
@@ -54,7 +49,7 @@ def submit_due(store: StoreBase, ns: str, now: float) -> float:
     if next_at > now:
         return float(next_at - now)
     coming = [math.inf]
-    for schedule in read(store._read, ns):
+    for schedule in store.schedules():
         if schedule.paused:
             continue
         try:

@@ -20,6 +20,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 import msgpack
 
+from lakeshore.base.text import plural
 from lakeshore.errors import GO_ON_THERE, DispatchError
 from lakeshore.planes import protocol
 from lakeshore.planes.store import content_health, engine
@@ -593,7 +594,7 @@ def told(busy: EndpointBusy) -> str:
     if busy.workers:
         workers = sorted(busy.workers, key=lambda each: (str(each["worker_id"]), str(each["queue"])))
         some = ", ".join(f"{each['worker_id']!r} on {each['queue']!r}" for each in workers[:5])
-        noun = "worker" if len(workers) == 1 else "workers"
+        noun = plural(len(workers), "worker")
         parts.append(f"{len(workers)} active {noun}: {some}{', …' if len(workers) > 5 else ''}")
     return "; ".join(parts)
 
