@@ -389,17 +389,12 @@ class Curves:
         self.has_news |= curve is not None
         return curve
 
-    @staticmethod
-    def _renumber_if_stuck(curve: _Curve) -> None:
+    def _renumber_if_stuck(self, curve: _Curve) -> None:
         """Count the values instead if their counter does not move, like an epoch printed for each batch."""
         metric = curve.written
         if len({*metric.places, *curve.waiting[::2]}) == 1:
             values = [*metric.points, *curve.waiting[1::2]]
-            curve.written = Metric(metric.key, limit=KEPT_POINTS)
-            curve.waiting = []
-            curve.count = 0
-            curve.offset = 0.0
-            curve.is_whole = True
+            curve = self._curves[metric.key] = _Curve(Metric(metric.key), step=curve.step, gap=curve.gap)
             for value in values:
                 curve.put(float(curve.count), value)
 
