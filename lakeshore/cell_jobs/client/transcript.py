@@ -17,17 +17,15 @@ _OVERWRITTEN: Final = re.compile(r"^[^\n]*\r(?=[^\r\n])", re.MULTILINE)
 
 @dataclass(slots=True)
 class _Entry:
-    """Printed `text` if it has a `stream`, and otherwise a complete `output`."""
+    """An output, and the id by which a later display replaces it."""
 
-    stream: str | None = None
-    text: str = ""
-    output: dict[str, Any] | None = None
+    output: dict[str, Any]
     display_id: str | None = None
 
     @property
     def size_bytes(self) -> int:
-        data = {} if self.output is None else self.output.get("data", {})
-        return _ENTRY_BYTES + len(self.text) + sum(len(str(part)) for part in data.values())
+        data = self.output.get("data", {})
+        return _ENTRY_BYTES + len(self.output.get("text", "")) + sum(len(str(part)) for part in data.values())
 
 
 class Transcript:
@@ -67,13 +65,13 @@ class Transcript:
         self._append(_Entry(output=output))
 
     def _add_text(self, stream: str, text: str) -> None:
-        last = self._entries[-1] if self._entries else None
-        if last is not None and last.stream == stream and not last.text.endswith("\n"):
+        last = self._entries[-1].output if self._entries else {}
+        if last.get("name") == stream and not last["text"].endswith("\n"):
             self.size_bytes -= self._entries.pop().size_bytes
-            text = last.text + text
+            text = last["text"] + text
         lines, newline, open_line = _OVERWRITTEN.sub("", text).rpartition("\n")
         for part in filter(None, (lines + newline, open_line)):
-            self._append(_Entry(stream, part))
+            self._append(_Entry({"output_type": "stream", "name": stream, "text": part}))
 
     def _update(self, display_id: str, output: dict[str, Any]) -> None:
         for entry in self._entries:
@@ -92,10 +90,10 @@ class Transcript:
     def outputs(self) -> list[dict[str, Any]]:
         """Return the outputs, with consecutive text joined."""
         outputs: list[dict[str, Any]] = []
-        for stream, entries in itertools.groupby(self._entries, key=lambda entry: entry.stream):
+        for stream, entries in itertools.groupby(self._entries, key=lambda entry: entry.output.get("name")):
             if stream is None:
-                outputs += [entry.output for entry in entries if entry.output is not None]
+                outputs += [entry.output for entry in entries]
             else:
-                text = "".join(entry.text for entry in entries)
+                text = "".join(entry.output["text"] for entry in entries)
                 outputs.append({"output_type": "stream", "name": stream, "text": text})
         return outputs
