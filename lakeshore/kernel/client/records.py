@@ -14,6 +14,7 @@ from lakeshore.base.file_version import modified_at
 from lakeshore.base.locks import Lock
 from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.host.record_file import read_records, write_records
+from lakeshore.planes.blobs import try_lock
 
 _saving = Lock()
 
@@ -107,18 +108,12 @@ class KernelRecord:
 
     def lock(self) -> BinaryIO | None:
         """Reserve the kernel until the returned file is closed. Return None if a relay has it."""
-        import fcntl
-
         for folder in (settings.read().home, kernels_folder()):
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         file = self._path.with_suffix(".lock").open("ab")
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not try_lock(file.fileno(), if_unsupported=True):
             file.close()
             return None
-        except OSError:  # a network file system without locks
-            pass
         return file
 
     @property

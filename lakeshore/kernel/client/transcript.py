@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections import defaultdict
 from collections.abc import Iterable
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from lakeshore.kernel.messages import Message
@@ -19,20 +20,20 @@ _FIELDS: Final = {
 """https://nbformat.readthedocs.io/en/latest/format_description.html#code-cell-outputs"""
 
 
+@dataclass(eq=False)
 class CellRun:
     """One run of a cell. `status` is that of its reply, or None while it runs.
 
     What an Output widget captures is kept among the cell's outputs, but is cleared separately.
     """
 
-    def __init__(self, code: str, count: int, cell_id: str | None) -> None:
-        self.code = code
-        self.count = count
-        self.cell_id = cell_id
-        self.status: str | None = None
-        self._shown: list[tuple[str, Json]] = []
-        self._areas = ["cell"]  # followed by the ids of the widgets that are capturing
-        self._to_clear: set[str] = set()
+    code: str
+    count: int
+    cell_id: str | None
+    status: str | None = None
+    _shown: list[tuple[str, Json]] = field(default_factory=list)
+    _areas: list[str] = field(default_factory=lambda: ["cell"])  # and the ids of the capturing widgets
+    _to_clear: set[str] = field(default_factory=set)
 
     @property
     def outputs(self) -> list[Json]:

@@ -13,9 +13,10 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore.kernel.host import inbox, recovery
-from lakeshore.kernel.host.address import Address, Streams
+from lakeshore.kernel.host.address import Streams
 from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.ledger import CellLedger
+from lakeshore.kernel.host.ports import dial_keeper
 from lakeshore.kernel.host.recall import Past
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.packets import (
@@ -93,9 +94,7 @@ class Dock:
         while True:
             with contextlib.suppress(OSError):
                 os.listdir(self._folder.path)  # noqa: PTH208 - NFS otherwise remembers that a file is missing
-                address = Address.of(self._folder)
-                if address is not None:
-                    return await address.dial()
+                return await dial_keeper(str(self._folder.path))
             await asyncio.sleep(self._pause)
             self._pause = min(_LAST_PAUSE, self._pause * 1.03)
 

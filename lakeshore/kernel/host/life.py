@@ -6,6 +6,7 @@ import asyncio
 import math
 import signal
 import time
+from dataclasses import dataclass, field
 from typing import Final
 
 from lakeshore.kernel.host.kernel_process import KernelProcess
@@ -18,6 +19,7 @@ _EXIT_SECONDS: Final = 10.0
 """The time for exit handlers and for closing files. jupyter_client gives a plain kernel five seconds."""
 
 
+@dataclass(eq=False)
 class Life:
     """What the keeper knows about the current process.
 
@@ -39,24 +41,23 @@ class Life:
         The monotonic times at which it is ended in any case, and if its interrupted cell still runs.
     """
 
-    def __init__(self, process: KernelProcess, start: Start, earlier: Death, *, continues: bool) -> None:
-        self.process = process
-        self.start = start
-        self.earlier = earlier
-        self.continues = continues
-        self.started_at = time.monotonic()
-        self.tasks: list[asyncio.Task[None]] = []
-        self.n_snapshots = 0
-        self.save: Save | None = None
-        self.save_failure: str | None = None
-        self.was_ready = False
-        self.is_replaced = False
-        self.is_retiring = False
-        self.is_exiting = False
-        self.review: asyncio.Task[None] | None = None
-        self.ends_at = math.inf
-        self.stopped_cell_ends_at = math.inf
-        self._expected: Death | None = None
+    process: KernelProcess
+    start: Start
+    earlier: Death
+    continues: bool
+    started_at: float = field(default_factory=time.monotonic)
+    tasks: list[asyncio.Task[None]] = field(default_factory=list)
+    n_snapshots: int = 0
+    save: Save | None = None
+    save_failure: str | None = None
+    was_ready: bool = False
+    is_replaced: bool = False
+    is_retiring: bool = False
+    is_exiting: bool = False
+    review: asyncio.Task[None] | None = None
+    ends_at: float = math.inf
+    stopped_cell_ends_at: float = math.inf
+    _expected: Death | None = None
 
     def end(self, seconds: float, death: Death) -> None:
         """Ask the process to save itself and leave, and have it ended after some seconds."""

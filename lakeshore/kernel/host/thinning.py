@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator
-from itertools import groupby
+from itertools import accumulate, groupby
 from typing import Final
 
 from lakeshore.kernel.messages import Message
@@ -115,8 +115,6 @@ def _fair_share(sizes: Iterable[int], total: int) -> int:
 
 
 def _n_within(outputs: list[Output], limit_bytes: int) -> int:
-    for index, output in enumerate(outputs):
-        limit_bytes -= output.message.size_bytes
-        if limit_bytes < 0:
-            return index
-    return len(outputs)
+    """Return how many of the first outputs fit into a size."""
+    totals = list(accumulate(output.message.size_bytes for output in outputs))
+    return bisect_right(totals, limit_bytes)
