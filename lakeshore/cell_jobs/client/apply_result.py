@@ -20,6 +20,7 @@ from lakeshore.cell_jobs.reuse.lineage import Job
 from lakeshore.cell_jobs.reuse.repeats import unstored_by
 from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.ending import Applied
+from lakeshore.cells.oversized_results import groups_of
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.cells.pickling.table import without_collections
@@ -117,7 +118,7 @@ def _changed_by_groups(ending: Ending, inputs: Inputs) -> set[str]:
     table = inputs.table
     objects = [
         table.objects[group["base"][index]]
-        for group in (ending["resided"]["groups"] if "resided" in ending else ())
+        for group in groups_of(ending)
         for index in (*group["outdated"], *group["unkept"], *group["lost"])
     ]
     variables = {name: table.namespace[name] for name in inputs.names if name in table.namespace}

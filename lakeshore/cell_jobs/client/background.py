@@ -8,11 +8,9 @@ from typing import Final
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.client.inputs import Inputs
-from lakeshore.cell_jobs.client.resend import lacked_paths
 from lakeshore.cells.ending import variables_in
 from lakeshore.notebook import detached_workers
 from lakeshore.notebook.tables import say
-from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL
@@ -30,12 +28,6 @@ def changeable(code: Code, inputs: Inputs) -> set[str]:
         elif id(value) in table.numbers and not name.startswith("_"):  # an alias, or a part of an input
             names.add(name)
     return names | code.own | code.deletes
-
-
-def lacked_files(plane: Plane, id: str) -> list[str]:
-    """Return the files that a job has lacked on a host."""
-    facts = StoredFacts.of(plane, id)
-    return lacked_paths(facts)
 
 
 def show(plane: Plane, queue: str, ids: list[str], notes: list[str], *, notifies: bool) -> None:

@@ -37,6 +37,7 @@ from lakeshore.cell_jobs.reuse.repeats import role_of
 from lakeshore.cell_jobs.sweeps.command import GridRun
 from lakeshore.cell_jobs.variables import require_consent
 from lakeshore.cells.ending import Applied
+from lakeshore.cells.oversized_results import groups_of
 from lakeshore.cells.settings import environment, process_settings
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import (
@@ -52,6 +53,7 @@ from lakeshore.notebook.notes import Remark, listed
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.space import warn_if_low
 from lakeshore.notebook.submit.source import FUTURES
+from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import JobRow, Plane, check_name
 from lakeshore.planes.hosted import host_of
 from lakeshore.shipping.project import Wanted
@@ -172,7 +174,7 @@ class Run:
         last_job = self._session.unloaded.last_job_of(key)
         is_hosted = host.placement() is not None
         if last_job is not None and is_hosted:  # nobody has followed it to its end
-            wanted.add(background.lacked_files(plane, last_job))
+            wanted.add(resend.lacked_paths(StoredFacts.of(plane, last_job)))
         may_retry = options.retries != 0
         job_options = JobOptions(options.env, may_retry, is_hosted, is_automatic, wanted=wanted)
         source = body if is_automatic else f"{header}\n{body}"
@@ -369,8 +371,8 @@ def _stored_bytes(stored: Stored) -> int:
     """Return the size of the variables and files that a job has stored."""
     sizes = [each.size_bytes for each in stored.records()]
     sizes += [file.size_bytes for file in stored.written]
-    if stored.ending is not None and "resided" in stored.ending:
-        sizes += [group["size_bytes"] for group in stored.ending["resided"]["groups"]]
+    if stored.ending is not None:
+        sizes += [group["size_bytes"] for group in groups_of(stored.ending)]
     return sum(sizes)
 
 

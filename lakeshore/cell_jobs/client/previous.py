@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from lakeshore.base.text import age
+from lakeshore.base.text import age, plural
 from lakeshore.cell_jobs.reuse.kernel_jobs import KernelJobs
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.notes import Remark, listed
@@ -70,7 +70,7 @@ def cancel(plane: Plane, rows: list[JobRow]) -> list[str]:
         except LakeshoreError as error:
             notes.append(f"the previous job {row['id']} could not be cancelled: {error}")
     if cancelled:
-        jobs = "job" if len(cancelled) == 1 else "jobs"
+        jobs = plural(len(cancelled), "job")
         notes.insert(0, Remark(f"cancelled the previous {jobs} {listed(cancelled[::-1], '{}')}"))
     return notes
 

@@ -64,7 +64,6 @@ class ReopenedView:
         self._display = Display()
         self._created_at = time.monotonic()
         self._outputs_due_at = 0.0
-        self._has_new_outputs = True
         self._is_requested = False
         self._has_ended = False
         self._is_needed = True
@@ -76,7 +75,6 @@ class ReopenedView:
         """Add the widget's output to the cell, which has just started or has cleared its output."""
         with self._lock:
             self._transcript = Transcript()
-            self._has_new_outputs = True
         self._display = Display()
         self._display.show(BLANK if self._has_ended else BLANK | widget_bundle(self._view))
 
@@ -84,7 +82,6 @@ class ReopenedView:
         """Record an item of the job's log."""
         with self._lock:
             self._transcript.add(item)
-            self._has_new_outputs = True
 
     def show_status(self, html: str) -> None:
         """Record the status, and update the widget if a page has asked for it."""
@@ -104,9 +101,9 @@ class ReopenedView:
             if has_controls(self._status):
                 self._view.run_script(script())
             now = time.monotonic()
-            if self._has_new_outputs and (self._has_ended or now >= self._outputs_due_at):
+            if self._transcript.has_changed and (self._has_ended or now >= self._outputs_due_at):
                 self._view.show_outputs(self._transcript.outputs())
-                self._has_new_outputs = False
+                self._transcript.has_changed = False
                 self._outputs_due_at = now + self._transcript.size_bytes / _BYTES_PER_SECOND
 
     def _remarks(self) -> list[str]:
@@ -129,7 +126,6 @@ class ReopenedView:
         if error is not None:
             with self._lock:
                 self._transcript.add_error(error)
-                self._has_new_outputs = True
         self._send()
         self._view.on_removed(self._on_removed)
         self._display.replace(BLANK, last=True)

@@ -13,6 +13,7 @@ from lakeshore.cell_jobs.client.stale import stale_note
 from lakeshore.cell_jobs.held import unloadable
 from lakeshore.cell_jobs.held.job_results import JobResults
 from lakeshore.cells.ending import Applied, apply, variables_in
+from lakeshore.cells.oversized_results import groups_of
 from lakeshore.cells.parcel import PROGRESS_BAR, Parcel
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.reachable import parts_of
@@ -45,8 +46,9 @@ def take(job_results: JobResults, ending: Ending, parcel: Parcel) -> Taken:
     applied = apply(ending, parcel, table, namespace)
     drop_live(applied, namespace)
     ending = unloadable.hold(job_results, ending, parcel, applied)
-    for name in _held_names(ending):  # they get placeholders, and notes of their own
-        applied.missing.pop(name, None)
+    for group in groups_of(ending):
+        for name in group["variables"]:  # they get placeholders, and notes of their own
+            applied.missing.pop(name, None)
     notes = [*ending["notes"], *apply_settings(shell, applied.others)]
     notes += _missing_notes(applied, names_before)
     error = applied.errors.get(MODULES)
@@ -59,12 +61,6 @@ def take(job_results: JobResults, ending: Ending, parcel: Parcel) -> Taken:
     replaced += _displaced_variables(applied, table, changed)
     notes += old_holders(replaced, namespace)
     return Taken(ending, applied, notes)
-
-
-def _held_names(ending: Ending) -> list[str]:
-    if "resided" not in ending:
-        return []
-    return [name for group in ending["resided"]["groups"] for name in group["variables"]]
 
 
 def _apply_process_settings(ending: Ending, imports: list[str]) -> None:

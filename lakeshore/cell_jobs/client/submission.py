@@ -135,9 +135,7 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         with warnings.catch_warnings(record=True, action="always", category=NotifyWarning) as caught:
             self.ids = submit() if self._skipping is None else self._skipping.commit(submit)
         say(str(warning.message) for warning in caught)
-        for item in self._items:
-            if item.id not in self.ids:
-                environment.discard(item.id)
+        self._discard_environments()
         # They refer to the cell's pickles, and the job may run for hours.
         self._items = []
         self._skipping = None
@@ -148,8 +146,10 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
             _proven_files[self._plane] = self._files
 
     def _discard_environments(self) -> None:
+        """Delete the private environment variables of the jobs that were not submitted."""
         for item in self._items:
-            environment.discard(item.id)
+            if item.id not in self.ids:
+                environment.discard(item.id)
 
     def add(
         self, cell: Prepared, inputs: Inputs, *, id: str | None = None, cfg: Mapping[str, Any] | None = None

@@ -37,15 +37,19 @@ class Transcript:
         Their approximate size.
     is_cut : bool
         Whether the oldest ones were dropped.
+    has_changed : bool
+        Whether they need to be shown again. Whoever shows them resets it.
     """
 
     def __init__(self) -> None:
         self._entries: deque[_Entry] = deque()
         self.size_bytes = 0
         self.is_cut = False
+        self.has_changed = True
 
     def add(self, item: dict[str, Any]) -> None:
         """Record an item of the job's log."""
+        self.has_changed = True
         if "text" in item:
             self._add_text("stderr" if item["stream"] == "stderr" else "stdout", item["text"])
         elif item["display"]:
@@ -58,6 +62,7 @@ class Transcript:
 
     def add_error(self, error: BaseException) -> None:
         """Record the error with which the cell has ended."""
+        self.has_changed = True
         name = type(error).__name__
         render = getattr(error, "_render_traceback_", None)
         lines = [f"{name}: {error}"] if render is None else render()
