@@ -6,7 +6,6 @@ import contextlib
 import functools
 import importlib.util
 import os
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -35,10 +34,7 @@ def _reports_path() -> Path:
 
 @functools.cache  # a process that is forked again keeps its hook
 def _report_from_fork(path: str) -> None:
-    reporter = sitecustomize.Reporter(path)
-    sys.addaudithook(reporter.on_event)
-    for name in ("exists", "isfile", "isdir"):
-        setattr(os.path, name, reporter.looking(getattr(os.path, name)))
+    sitecustomize.Reporter(path).install()
 
 
 class Children:

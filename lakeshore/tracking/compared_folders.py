@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections.abc import Iterable
 from typing import Final
 
 import psutil
 
 from lakeshore.tracking.places import Listing, Places, walk
 from lakeshore.tracking.reads import Reads
-from lakeshore.tracking.stamps import Stamp, has_digest_of, stamp_of
+from lakeshore.tracking.stamps import Stamp, has_digest_of, is_unchanged, stamp_of
 
 MOST_FILES: Final = 2000
 """The number of files that are compared one by one. Further ones are only checked for later changes."""
@@ -93,9 +94,10 @@ class ComparedFolders:
         self._reads.note_unobserved(skipped, self._started_ns, ended_ns)
         for path in present.difference(self._before, self._folders) | (self._folders - present):
             self._reads.note_observed_change(path)
-        changed = {path for path, before in self._before.items() if _has_changed(path, before)}
+        changed = {path for path, before in self._before.items() if not is_unchanged(path, before)}
         foreign = changed - self._reads.written()
-        logs = _open_in_ancestors() & foreign if foreign else set()
+        # The worker and the programs above it write their logs meanwhile.
+        logs = files_open_in(psutil.Process().parents()) & foreign if foreign else set()
         is_long = ended_ns - self._started_ns >= _LONG_JOB_NS
         for path, before in self._before.items():
             if path in logs:
@@ -110,15 +112,10 @@ class ComparedFolders:
                 self._reads.note_observed_change(path)
 
 
-def _has_changed(path: str, before: Stamp) -> bool:
-    now = stamp_of(path)
-    return now is None or not now.has_size_and_time_of(before)
-
-
-def _open_in_ancestors() -> set[str]:
-    """Return the files that the worker and the programs above it have open, such as their logs."""
+def files_open_in(processes: Iterable[psutil.Process]) -> set[str]:
+    """Return the files that some processes have open, as far as this user may see them."""
     paths: set[str] = set()
-    for process in psutil.Process().parents():
+    for process in processes:
         with contextlib.suppress(psutil.Error):
             paths.update(file.path for file in process.open_files())
     return paths

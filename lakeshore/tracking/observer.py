@@ -12,7 +12,7 @@ from itertools import count
 from typing import Any, Final, cast
 
 from lakeshore import settings
-from lakeshore.analysis.modules import MAIN_MODULES, is_own
+from lakeshore.analysis.modules import is_users_module
 from lakeshore.base.locks import RLock
 from lakeshore.ids import NEW_ID_EVENT
 from lakeshore.tracking import accesses, inotify, native, network
@@ -231,5 +231,5 @@ def _is_users_command() -> bool:
     for frame, _ in traceback.walk_stack(sys._getframe()):
         name = str(frame.f_globals.get("__name__"))
         if name.partition(".")[0] not in _START_PROGRAMS:
-            return name in MAIN_MODULES or is_own(sys.modules.get(name))
+            return is_users_module(name)
     return True  # IPython has a thread for the program of `%%bash`

@@ -120,18 +120,10 @@ class _Entropy:
         return pkgutil.resolve_name, ("os:urandom",)
 
 
-_LOOKS: Final = _SharedPatches(_add_looks)
-_ENTROPY: Final = _SharedPatches(_add_entropy)
+reporting_looks: Final = _SharedPatches(_add_looks).applied
+"""Returns a context that reports the checks of files through `os.path` and `Path`.
 
-
-def reporting_looks() -> contextlib.AbstractContextManager[None]:
-    """Report the checks of files through `os.path` and `Path` in the block.
-
-    Enter it before loading the code to observe, which may hold these functions in its globals.
-    """
-    return _LOOKS.applied()
-
-
-def reporting_entropy() -> contextlib.AbstractContextManager[None]:
-    """Report the calls of `os.urandom` in the block."""
-    return _ENTROPY.applied()
+Enter it before loading the code to observe, which may hold these functions in its globals.
+"""
+reporting_entropy: Final = _SharedPatches(_add_entropy).applied
+"""Returns a context that reports the calls of `os.urandom`."""

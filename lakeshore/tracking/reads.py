@@ -332,8 +332,7 @@ class Reads:
         if path in record.read or record.has_changed(path):
             return
         first = self._open.get(path) or record.named.get(path)
-        now = stamp_of(path)
-        if first is not None and (now is None or not now.has_size_and_time_of(first)):
+        if first is not None and not stamps.is_unchanged(path, first):
             record.read[path] = first  # it has been replaced since it was opened
             self._report(path, FileUse("read", first))
             return
@@ -364,8 +363,7 @@ class Reads:
             self._report(path, FileUse("unused"), is_urgent=path in record.named)
             return
         before = record.read[path]
-        now = stamp_of(path)
-        if before is not None and now is not None and now.has_size_and_time_of(before):
+        if before is not None and stamps.is_unchanged(path, before):
             record.others[path] = FileUse("ambiguous")  # the stamp was taken too late
 
     def _report(self, path: str, use: FileUse, *, is_urgent: bool = False) -> None:
@@ -392,7 +390,7 @@ class Reads:
         record = self._record
         uses = {path: use for path, use in record.others.items() if use.kind in _POSSIBLE_INPUTS}
         uses |= {path: FileUse("maybe", stamp) for path, stamp in record.read.items()}
-        with_changes = set(map(_parent, record.written | record.observed))
+        with_changes = set(map(_parent, self.changed()))
         return {
             path: use
             for path, use in uses.items()

@@ -85,6 +85,12 @@ def time_stamp_of(path: str) -> Stamp | None:
     return Stamp(*FileVersion.of(found).portable, None)
 
 
+def is_unchanged(path: str, stamp: Stamp) -> bool:
+    """Return whether a path exists, and still has the size and the time of a stamp."""
+    now = stamp_of(path)
+    return now is not None and now.has_size_and_time_of(stamp)
+
+
 def has_digest_of(path: str, stamp: Stamp) -> bool:
     """Return whether a path has the content of a stamp. A file that has grown is not read."""
     now = stamp_of(path, hashed_bytes=stamp.size_bytes)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
-from lakeshore.analysis.modules import MAIN_MODULES, is_own
+from lakeshore.analysis.modules import is_users_module
 from lakeshore.analysis.parsing import parse_source
 from lakeshore.analysis.scopes import FUNCTIONS, names_in
 
@@ -40,12 +40,10 @@ class Caller(NamedTuple):
 def with_functions(scope: ast.AST, namespace: dict[str, Any]) -> tuple[ast.AST, ...]:
     """Return a scope together with the functions of the user's that it names."""
     values = map(namespace.get, names_in([scope], ast.Load))
-    codes = (each.__code__ for each in values if type(each) is FunctionType and _is_users(each.__module__))
+    codes = (
+        each.__code__ for each in values if type(each) is FunctionType and is_users_module(each.__module__)
+    )
     return scope, *(_site(code, code.co_filename, code.co_firstlineno).scope for code in codes)
-
-
-def _is_users(module: str) -> bool:
-    return module in MAIN_MODULES or is_own(sys.modules.get(module))
 
 
 def callers() -> Iterator[Caller]:
@@ -56,7 +54,7 @@ def callers() -> Iterator[Caller]:
         if package == "IPython" and frame.f_code.co_name == "run_code":
             return
         if package not in ("lakeshore", "IPython") and package not in sys.stdlib_module_names:
-            yield Caller(frame.f_code, line, frame.f_globals, _is_users(module))
+            yield Caller(frame.f_code, line, frame.f_globals, is_users_module(module))
 
 
 def nodes_in(trees: Iterable[ast.AST]) -> list[ast.AST]:

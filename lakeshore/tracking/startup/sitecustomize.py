@@ -40,6 +40,12 @@ class Reporter:
         self._host = ""
         self._is_opening = False
 
+    def install(self) -> None:
+        """Report the accesses of this process from now on."""
+        sys.addaudithook(self.on_event)
+        for name in ("exists", "isfile", "isdir"):
+            setattr(os.path, name, self.looking(getattr(os.path, name)))
+
     def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         """Report an audit event."""
         if event not in _EVENTS or self._is_opening:
@@ -116,9 +122,7 @@ def _start() -> None:
     sys.path_importer_cache.pop(own, None)
     if VARIABLE in os.environ and hasattr(sys, "addaudithook"):
         reporter = Reporter(os.environ[VARIABLE])
-        sys.addaudithook(reporter.on_event)
-        for name in ("exists", "isfile", "isdir"):
-            setattr(os.path, name, reporter.looking(getattr(os.path, name)))
+        reporter.install()
         try:  # noqa: SIM105 - as above
             reporter.report("python", "")
         except OSError:  # the cell has ended

@@ -208,7 +208,7 @@ class Observer:
         self._add_written(path, is_appended=True)
         if self.log is not None:
             if paths.version_of(path) is None or path in self._remains.first_lines:
-                self.log.before_create(path)
+                self.log.record_if_first("created", path)
             self.log.before_append(path)
 
     def _overwrite(self, path: str, *, exists: bool) -> None:
@@ -229,7 +229,7 @@ class Observer:
         self._remains.forget(path)
         self._add_written(path, is_appended=False)
         if self.log is not None:
-            self.log.before_create(path)
+            self.log.record_if_first("created", path)
 
     def _stop_counting(self, path: str) -> None:
         if self.log is not None:
@@ -317,7 +317,7 @@ class Observer:
     def _expose(self, path: str) -> None:
         self.before_change(path)
         if self.log is not None:
-            self.log.before_exposure(path)
+            self.log.record_if_first("exposed", path)
 
     def _command(self, command: Any) -> None:
         texts = accesses.texts_of(command)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import traceback
 from collections.abc import Iterator
 from pathlib import Path
 from types import FrameType
@@ -176,11 +177,9 @@ def _has_content(path: str) -> bool:
 
 def _callers() -> Iterator[FrameType]:
     """Yield the frames of the running call from the inside, without the standard library and lakeshore."""
-    frame: FrameType | None = sys._getframe()
-    while frame is not None:
+    for frame, _ in traceback.walk_stack(sys._getframe()):
         if not is_standard_or_ours(str(frame.f_globals.get("__name__"))):
             yield frame
-        frame = frame.f_back
 
 
 def _is_of_library(frame: FrameType) -> bool:

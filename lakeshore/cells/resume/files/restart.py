@@ -26,6 +26,7 @@ from lakeshore.cells.resume.files.undo_log import (
     read_limit,
     read_number,
 )
+from lakeshore.tracking.compared_folders import files_open_in
 
 _LONG_NS: Final = 60 * 10**9
 """After this much work, any file that the cell has used before changing it counts as its checkpoint."""
@@ -57,7 +58,7 @@ class Restart:
         if why is not None:
             self.notes.append(f"the files of its earlier attempt were kept, because {why}")
             return
-        in_use = _open_files()
+        in_use = files_open_in(psutil.process_iter())
         for attempt in reversed(self._attempts):
             self._undo(attempt, in_use)
             attempt.forget()
@@ -189,9 +190,3 @@ def _undo_file(changes: list[Change], aside: SetAside, *, is_in_use: bool) -> No
         elif change.kind == "extended":
             aside.truncate(path, change.size_bytes)
             os.utime(path, ns=(change.modified_ns, change.modified_ns))
-
-
-def _open_files() -> set[str]:
-    """Return the files that the user's processes on this machine have open."""
-    processes = psutil.process_iter(["open_files"])
-    return {file.path for process in processes for file in process.info["open_files"] or ()}

@@ -154,11 +154,11 @@ class UndoLog:
         self._room_bytes = copied_bytes
         self.is_full = False
 
-    def before_create(self, path: str) -> None:
-        """Record that a missing file, link or directory is about to be created."""
+    def record_if_first(self, kind: Kind, path: str) -> None:
+        """Record a coming change that needs no backup, unless an earlier record of its path covers it."""
         file = self._file(path)
         if file is not None and not file.recorded:
-            self._record("created", path, file)
+            self._record(kind, path, file)
 
     def before_append(self, path: str) -> None:
         """Record that a file is about to grow."""
@@ -192,8 +192,7 @@ class UndoLog:
             return
         may_empty = False
         if is_folder(path):
-            if not file.recorded:
-                self._record("removed folder", path, file)
+            self.record_if_first("removed folder", path)
         elif file.recorded.isdisjoint(("created", "replaced")):
             may_empty = self._back_up(path, self.folder / str(file.number), way)
             self._record("replaced", path, file)
@@ -201,12 +200,6 @@ class UndoLog:
             self._set_limit(path, file, 0)
         if may_empty:
             _detach(path)
-
-    def before_exposure(self, path: str) -> None:
-        """Record that code which cannot be observed may change a file."""
-        file = self._file(path)
-        if file is not None and not file.recorded:
-            self._record("exposed", path, file)
 
     def note_written(self, path: str, source: str) -> None:
         """Learn that the job has written a file, or is about to rename `source` to it."""
