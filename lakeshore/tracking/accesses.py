@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final, Literal
+from urllib.parse import unquote, urlsplit
 
 from lakeshore import settings
 from lakeshore.base import posix
@@ -46,9 +47,9 @@ Access = Literal[
 
 ``look`` checks whether a file exists, and ``time`` asks when it was changed. ``name`` expands a path, which
 pandas, pyarrow and polars do before they open it in C. ``argument`` is an existing file that a command names.
-``database`` precedes the ``read`` of a SQLite file. ``outside`` is an input that is not a file: the network,
-another program, a job, or `input`. ``entropy`` takes random bytes from the system. ``setting`` sets an
-environment variable, and ``import's setting`` does so during an import."""
+``database`` precedes the ``read`` of a SQLite file that may also be written. ``outside`` is an input that is
+not a file: the network, another program, a job, or `input`. ``entropy`` takes random bytes from the system.
+``setting`` sets an environment variable, and ``import's setting`` does so during an import."""
 Listener = Callable[[Access, str], None]
 """Receives the kind of an access, and the path, the event or the environment variable that it concerns."""
 EventListener = Callable[[str, tuple[Any, ...]], None]
@@ -292,7 +293,9 @@ def glob_of(event: str, arguments: tuple[Any, ...]) -> tuple[str, str]:
 
 def database_of(given: Any) -> tuple[str, str]:
     """Return the path and the options in the argument of ``sqlite3.connect``, which may be a URI."""
-    path, _, options = os.fsdecode(given).removeprefix("file:").partition("?")
+    path, _, options = os.fsdecode(given).partition("?")
+    if path.startswith("file:"):
+        path = unquote(urlsplit(path).path)
     return path, options
 
 
@@ -326,6 +329,11 @@ def _report_file(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> 
         return
     if target is None:  # `os.listdir()` without an argument
         target = "."
+    options = ""
+    if event == "sqlite3.connect" and os.fsdecode(target).startswith("file:"):  # a plain name may have a "?"
+        target, options = database_of(target)
+        if "mode=memory" in options:
+            return
     path = absolute(target)
     if is_import:
         # An import depends only on the module's source, whether it reads that or the cached bytecode.
@@ -335,7 +343,9 @@ def _report_file(event: str, arguments: tuple[Any, ...], *, is_import: bool) -> 
             path = importlib.util.source_from_cache(path)
     if not is_users_file(path):
         return
-    if event == "sqlite3.connect":  # whether it writes is only known afterwards
+    if "mode=ro" in options:  # any change is another program's, and may only reach the write-ahead log
+        report("read", f"{path}-wal")
+    elif event == "sqlite3.connect":  # whether it writes is only known afterwards
         report("database", path)
     for access in accesses_of(flags):
         for listener in tuple(_listeners):

@@ -1,6 +1,7 @@
 """What listeners learn about the files that code uses."""
 
 import os
+import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -42,3 +43,22 @@ def test_a_path_that_only_passes_through_the_packages_is_reported(tmp_path, hear
     (tmp_path / "site-packages/installed").write_text("")
     (tmp_path / "site-packages/../own").write_text("")
     assert [path for access, path in heard if access == "write"] == ["own"]
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ("file:a b.db?mode=ro", [("read", "a b.db-wal"), ("read", "a b.db")]),
+        ("file:a b.db?mode=rw", [("database", "a b.db"), ("read", "a b.db")]),
+        ("{folder}/a%20b.db", [("database", "a b.db"), ("read", "a b.db")]),
+        ("why?.db", [("database", "why?.db"), ("read", "why?.db")]),
+        ("file:a b.db?mode=memory", []),
+    ],
+)
+def test_a_database_is_reported_by_its_path_and_not_by_its_uri(tmp_path, monkeypatch, given, expected):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "a b.db").touch()
+    found = []
+    with accesses.watching(lambda access, path: found.append((access, path))):
+        sqlite3.connect(given.format(folder=tmp_path.as_uri()), uri=True).close()
+    assert found == [(access, str(tmp_path / name)) for access, name in expected]

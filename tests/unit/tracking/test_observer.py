@@ -2,6 +2,7 @@
 
 import http.server
 import os
+import sqlite3
 import subprocess
 import sys
 import tempfile
@@ -241,3 +242,28 @@ def test_a_job_may_be_the_first_to_look_for_the_temporary_directory(method, monk
 @pytest.mark.parametrize("scheme", ["sqlitecloud", "sqlite+libsql"])
 def test_a_sqlite_database_on_a_server_counts_as_the_network(scheme):
     assert network.data_hosts_in([f"{scheme}://db.example/runs", f"{scheme}:///runs.db"]) == {"db.example"}
+
+
+@pytest.mark.parametrize("journal", ["delete", "wal"])
+@pytest.mark.parametrize("is_during_job", [False, True])
+def test_a_change_to_a_database_that_was_opened_read_only_is_noticed(method, journal, is_during_job):
+    def change(script):  # the program reports nothing, like one that the job has not started
+        code = (
+            f"import sqlite3; db = sqlite3.connect('../far/a.db'); db.executescript('{script}'); db.close()"
+        )
+        sh(f'"{sys.executable}" -I -c "{code}"')
+
+    def job():
+        db = sqlite3.connect("file:../far/a.db?mode=ro", uri=True)
+        db.execute("select * from t").fetchall()
+        db.close()
+        if is_during_job:
+            change("insert into t values (1)")
+
+    change(f"pragma journal_mode={journal}; create table t (x)")
+    uses = recorded(job)
+    if not is_during_job:
+        uses = recorded(job)  # the first reader creates the write-ahead log, which may count as a change
+        assert differences(uses) == ""
+        change("insert into t values (1)")
+    assert "a.db" in differences(uses)
