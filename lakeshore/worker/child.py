@@ -139,7 +139,14 @@ class Reports:
     """
 
     def __init__(
-        self, line: ParentPipe, claimed: Claimed, cancel: CancelScope, reply: Callable[[], Any]
+        self,
+        line: ParentPipe,
+        claimed: Claimed,
+        cancel: CancelScope,
+        reply: Callable[[], Any],
+        *,
+        holder: str,
+        is_automatic: bool,
     ) -> None:
         self._line, self._cancel, self._reply = line, cancel, reply
         self.process = line.process
@@ -147,10 +154,11 @@ class Reports:
         self._name = (claimed.id, claimed.fence)
         self.printing = RLock()  # a signal handler may print too
         self._asking = RLock()  # held until the parent replies, even by a thread that outlives the function
-        self.closed = self.is_automatic = self._is_finishing = False
+        self.closed = self._is_finishing = False
         self.has_own_checkpoints = False
         self._is_first_claim = claimed.fence == 1
-        self.holder = ""
+        self.holder = holder
+        self.is_automatic = is_automatic
         self.release: Callable[[], object] | None = None
         self.free_deleted: Callable[[bytes], object] | None = None
 
@@ -187,9 +195,13 @@ class Reports:
                 raise ClaimLost(
                     "the job has finished, so threads that it started can no longer read or store data"
                 )
-            self._line.send("content", *self._name, *question)
-            answer: list[Any] = self._reply()
+            answer: list[Any] = self._request("content", *question)
             return answer
+
+    def _request(self, kind: str, *fields: Any) -> Any:
+        """Send a message, and wait for the parent's reply."""
+        self._line.send(kind, *self._name, *fields)
+        return self._reply()
 
     def values(self, frames: list[bytes]) -> None:
         """Send the frames of one yielded value."""
@@ -228,8 +240,7 @@ class Reports:
         """Send a log item, and wait until the parent has placed it after the text printed so far."""
         with self._cancel.shield(), self._asking:
             if not self.closed:
-                self._line.send("output", *self._name, wire.pack(item))
-                self._reply()
+                self._request("output", wire.pack(item))
 
     def checkpoint(
         self, frames: list[bytes], *, more: bool = False, wait: bool = False, is_snapshot: bool = False
@@ -255,16 +266,17 @@ class Reports:
         self.has_own_checkpoints |= self._ask("has_own_checkpoints")
         return saved
 
-    def _read_frames(self, kind: str, read: Callable[[Iterable[bytes]], T]) -> T:
+    def _read_frames(self, kind: str, read: Callable[[Iterable[bytes]], T], *fields: Any) -> T:
+        """Send a message, and call `read` with the parent's series of replies."""
         with self._cancel.shield(), self._asking:
             if self.closed:
                 return read(())
-            self._line.send(kind, *self._name)
+            self._line.send(kind, *self._name, *fields)
             frames = iter(self._reply, None)
             try:
                 return read(frames)
             finally:
-                deque(frames, maxlen=0)  # unread frames of a corrupt checkpoint must not pass for replies
+                deque(frames, maxlen=0)  # what a failed `read` has left must not pass for later replies
 
     def rewind(self) -> None:
         """Return the log and the curves to the snapshot that was read."""
@@ -303,8 +315,7 @@ class Reports:
         with shield, self._asking:
             if self.closed:
                 raise ClaimLost("the job has finished, so threads that it started can no longer store data")
-            self._line.send(kind, *self._name, *fields)
-            problem, answer = self._reply()
+            problem, answer = self._request(kind, *fields)
         if problem:
             raise DispatchError(problem)
         return answer
@@ -316,22 +327,20 @@ class Reports:
 
     def result_of(self, id: str, read: Callable[[Iterable[bytes]], T]) -> T:
         """Call `read` with another job's packed result, followed by its pieces if the result is large."""
-        with self._cancel.shield(), self._asking:
-            self._line.send("result_of", *self._name, id)
-            pieces = iter(self._reply, None)
-            problem = next(pieces)
+
+        def read_unless_missing(replies: Iterable[Any]) -> T:
+            pieces = iter(replies)
+            problem = next(pieces, "the worker has sent no result")
             if problem:
-                next(pieces, None)  # consume the terminator
                 raise UnknownInvocation(problem)
-            value = read(pieces)
-            deque(pieces, maxlen=0)  # consume everything up to the terminator
-            return value
+            return read(pieces)
+
+        return self._read_frames("result_of", read_unless_missing, id)
 
     def notify(self, fn: dict[str, Any]) -> str:
         """Ask the parent to send a notification. Return an error message, or "" on success."""
         with self._cancel.shield():
-            self._line.send("notify", *self._name, fn)
-            return str(self._reply())
+            return str(self._request("notify", fn))
 
     def progress(
         self, done: float, total: float | None = None, note: str | None = None, is_stage: bool = False
@@ -529,9 +538,14 @@ class ChildMain:
             stream.restore()
         claimed = Claimed(id, envelope, attempt, queue, fence)
         cancel = self._cancel = SignalCancelScope(self._is_draining)
-        reports = Reports(self._line, claimed, cancel, self._reply)
-        reports.is_automatic = self._rules.is_automatic
-        reports.holder = self._holder
+        reports = Reports(
+            self._line,
+            claimed,
+            cancel,
+            self._reply,
+            holder=self._holder,
+            is_automatic=self._rules.is_automatic,
+        )
         try:
             job = wire.Envelope.from_bytes(envelope, copy=False)
             if self._rules.job_folders and (folder := os_process.folder_of(job.cfg)) is not None:

@@ -7,7 +7,16 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from lakeshore import Dispatch, InvocationFailed, SyncQueue, UnknownInvocation, result_of, run_worker, thunk
+from lakeshore import (
+    Dispatch,
+    InvocationFailed,
+    SyncQueue,
+    UnknownInvocation,
+    result_of,
+    run,
+    run_worker,
+    thunk,
+)
 
 ISOLATIONS = ["inline", "process"]
 
@@ -194,3 +203,28 @@ def test_a_call_in_place_of_an_id_to_wait_for_is_refused_with_the_fix(q):
     with pytest.raises(ValueError, match="(?i)^after.*submit"):
         q.submit(thunk(abs, 2), after=thunk(abs, 1))
     assert q.count() == 0
+
+
+@pytest.mark.parametrize("isolation", ISOLATIONS)
+def test_a_result_that_cannot_be_loaded_does_not_disturb_the_next_job(q, isolation):
+    class Unloadable:
+        def __reduce__(self):
+            return int, ("no number",)
+
+    def save_and_resume():
+        run.resume()
+        run.checkpoint("saved")
+        return run.resume("lost")
+
+    broken = q.submit(thunk(lambda: Unloadable()))
+    sound = q.submit(thunk(pow, 2, 3))
+    drain(q)
+    failing = q.submit(thunk(abs, result_of(broken)))
+    resuming = q.submit(thunk(save_and_resume))
+    reading = q.submit(thunk(abs, result_of(sound)))
+    drain(q, isolation=isolation, retries=0)
+    assert q.status(broken)["state"] == "succeeded"
+    with pytest.raises(InvocationFailed, match="no number"):
+        q.result(failing)
+    assert q.result(resuming) == "saved"
+    assert q.result(reading) == 8
