@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from lakeshore import settings
 from lakeshore.base import posix
 from lakeshore.base.gpus import with_assignment
+from lakeshore.base.retry import Backoff, poll_until
 from lakeshore.base.text import nearest, parse_duration
 from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.planes.contract import check_name
@@ -288,7 +289,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             spawned.close()
     if plane is None:
         return 0 if stop.is_requested else 3
-    try:
+    with contextlib.closing(plane):
         if environment.url is None and not plane.trusted:
             _log.warning(
                 "other users can write to %r. They could submit jobs, and this worker would run those jobs "
@@ -303,8 +304,6 @@ def main(argv: Sequence[str] | None = None) -> int:
             if code and detached is not None:
                 detached.fail()
         return code
-    finally:
-        plane.close()
 
 
 class _StopRequests:
@@ -369,7 +368,8 @@ def _open(
     """
     from lakeshore.worker.heartbeat import is_permanent
 
-    pause, logged = 0.5, ""
+    backoff = Backoff(0.5, 30.0)
+    logged = ""
     while not stop.is_requested:
         try:
             return open_plane(environment) if file is None else _open_file(file, environment.namespace)
@@ -379,10 +379,7 @@ def _open(
                 logged = str(exc)
             if once or is_permanent(exc):
                 return None
-        until = time.monotonic() + pause
-        while time.monotonic() < until and not stop.is_requested:
-            time.sleep(0.1)
-        pause = min(30.0, pause * 2)
+        poll_until(lambda: stop.is_requested, time.monotonic() + backoff.next_pause(), 0.1)
     return None
 
 

@@ -100,7 +100,7 @@ def perform(
     run = _Run(envelope, claimed, rules, sink, cancel)
     watch.begin_job()
     value, exc = cancel.run(copy_context().run, run.steps)
-    if isinstance(exc, ClaimLost) and run.refused_frame is exc:
+    if isinstance(exc, ClaimLost) and run.claim.loss is exc:
         raise exc
     if isinstance(value, Failed):
         return value
@@ -112,6 +112,16 @@ def perform(
         return failed(exc, refused=run.refused is exc, frames=run.frames)
     assert isinstance(value, Done)
     return value
+
+
+class _OwnClaim(AbstractContextManager["_OwnClaim", None]):
+    """A context for calls that need the job's claim. A `ClaimLost` from elsewhere is the function's error."""
+
+    loss: ClaimLost | None = None
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if isinstance(error, ClaimLost):
+            self.loss = error
 
 
 class _Run:
@@ -131,7 +141,7 @@ class _Run:
         self._logger: Logger | None = None
         self._saving = Lock()  # a function may save from several threads
         self.refused: LakeshoreError | None = None
-        self.refused_frame: ClaimLost | None = None
+        self.claim = _OwnClaim()
         self._names: dict[str, Any] = {}
         self._checkpoint_content: tuple[str, ...] = ()  # the content that the last stored checkpoint uses
 
@@ -233,9 +243,7 @@ class _Run:
                 if full not in self._published:
                     remote.attach(claimed.id, claimed.fence, path, full, self._cancel.stopping)
             except NoSpace as exc:
-                self._sink.write(
-                    "stderr", f"lakeshore: {key} stays on the host, because storing a copy failed: {exc}\n"
-                )
+                self._note(f"{key} stays on the host, because storing a copy failed: {exc}")
                 return False
             except LakeshoreError:  # the job's work is done, and the file is still on the host
                 return False
@@ -418,12 +426,10 @@ class _Run:
     def _put(self, split: Split) -> None:
         """Store the large parts of a value that was just packed."""
         try:
-            self._sink.content.put("job", split, waits=not self._is_shrinking)
-        except ClaimLost as exc:
-            self.refused_frame = exc
-            raise
+            with self.claim:
+                self._sink.content.put("job", split, waits=not self._is_shrinking)
         except DispatchError as exc:
-            if not isinstance(exc, StorageError):  # a retry would produce the same value
+            if not isinstance(exc, (ClaimLost, StorageError)):  # a retry would produce the same value
                 self.refused = exc
             raise
 
@@ -458,12 +464,11 @@ class _Run:
         """Write a large result to its journal, and return the placeholder for the job's row."""
         for piece in cut(packed.apart(), COMMIT_BYTES):
             try:
-                self._sink.result(wire.value_frames(piece))
-            except ClaimLost as exc:
-                self.refused_frame = exc
-                raise
-            except DispatchError as exc:  # a retry would produce the same result
-                self.refused = exc
+                with self.claim:
+                    self._sink.result(wire.value_frames(piece))
+            except DispatchError as exc:
+                if not isinstance(exc, ClaimLost):  # a retry would produce the same result
+                    self.refused = exc
                 raise
         journal = self._claimed.id + RESULT_SUFFIX
         return wire.pack(wire.LargeResult(journal, kind, text, packed.sizes(), numbers))
@@ -554,11 +559,8 @@ class _Run:
             frames = self._frames_of(value)
         except (DispatchError, PackError) as exc:
             raise self._after_storing_small_parts(value, "value", exc) from None
-        try:
+        with self.claim:
             self._sink.values(frames)
-        except ClaimLost as exc:
-            self.refused_frame = exc
-            raise
         self.frames += len(frames)
         if self._keys is not None:
             is_kept = self.frames <= checkpoints.KEYS_KEPT and is_key_manifest(value)
@@ -589,30 +591,26 @@ class _Run:
         split = Split(self._splits)
         packed, names = self._split(split, wire.pack_apart, value), tuple(split.parts)
         is_last = self._cancel.is_draining()
-        with self._saving:
+        with self._saving, self.claim:
             self._has_saved = True
             batch: list[bytes] = []
             size = 0
             has_content = bool(names or self._checkpoint_content)
-            try:
-                if names and not self._put_checkpoint(split):
-                    return
-                for frame in checkpoints.frames_of(packed, self._claimed.attempt, self.frames, self._keys):
-                    size += len(frame)
-                    if batch and size > COMMIT_BYTES:
-                        self._sink.checkpoint(batch, more=True)
-                        batch, size = [], len(frame)
-                    batch.append(frame)
-                # Wait if there are files, because the job may delete the previous checkpoint's files next.
-                must_wait = is_last or bool(keys) or has_content
-                self._pace = self._pace or checkpoints.Pace()
-                is_stored = self._sink.checkpoint(batch, wait=self._pace.waits() or must_wait)
-                if has_content:
-                    self._checkpoint_content = names if is_stored else self._checkpoint_content
-                    self._sink.content.keep("checkpoint", self._checkpoint_content)
-            except ClaimLost as exc:
-                self.refused_frame = exc
-                raise
+            if names and not self._put_checkpoint(split):
+                return
+            for frame in checkpoints.frames_of(packed, self._claimed.attempt, self.frames, self._keys):
+                size += len(frame)
+                if batch and size > COMMIT_BYTES:
+                    self._sink.checkpoint(batch, more=True)
+                    batch, size = [], len(frame)
+                batch.append(frame)
+            # Wait if there are files, because the job may delete the previous checkpoint's files next.
+            must_wait = is_last or bool(keys) or has_content
+            self._pace = self._pace or checkpoints.Pace()
+            is_stored = self._sink.checkpoint(batch, wait=self._pace.waits() or must_wait)
+            if has_content:
+                self._checkpoint_content = names if is_stored else self._checkpoint_content
+                self._sink.content.keep("checkpoint", self._checkpoint_content)
         if is_last and is_stored:
             self._cancel.end_saved()
 
@@ -635,7 +633,7 @@ class _Run:
         """Return the value of the latest checkpoint, or `default` if there is none."""
         self._check_process("run.resume")
         self._sink.has_own_checkpoints = True
-        with self._saving:
+        with self._saving, self.claim:
             is_first = not self._has_resumed
             if is_first and (self.frames or self._has_saved):
                 self.refused = DispatchError(
@@ -652,12 +650,8 @@ class _Run:
                 names.append(name)
                 return self._open(name)
 
-            try:
-                saved = self._sink.resume(partial(checkpoints.read, opener=opener))
-                self._checkpoint_content = tuple(names)
-            except ClaimLost as exc:
-                self.refused_frame = exc
-                raise
+            saved = self._sink.resume(partial(checkpoints.read, opener=opener))
+            self._checkpoint_content = tuple(names)
         if saved is None:
             return default
         if is_first:

@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from lakeshore.base import posix
-from lakeshore.planes.contract import check_number, check_span
+from lakeshore.planes.contract import check_number, check_span, check_whole
 
 if TYPE_CHECKING:
     from lakeshore.worker.remote import RemoteFiles
@@ -160,14 +160,10 @@ class WorkerOptions:
         check_number(made.grace, "grace", minimum=0)
         if check_span(made.lease, "lease") < 0.1:
             raise ValueError(f"lease: expected at least 0.1 seconds, got {made.lease!r}.")
-        most_jobs = 1 if made.jobs_per_process is None else made.jobs_per_process
-        for name, value, least in (
-            ("retries", made.retries, 0),
-            ("concurrency", made.concurrency, 1),
-            ("jobs_per_process", most_jobs, 1),
-        ):
-            if isinstance(value, bool) or not isinstance(value, int) or value < least:
-                raise ValueError(f"{name}: expected an integer >= {least}, got {value!r}.")
+        check_whole(made.retries, "retries", 0)
+        check_whole(made.concurrency, "concurrency", 1)
+        if made.jobs_per_process is not None:
+            check_whole(made.jobs_per_process, "jobs_per_process", 1)
         if made.runtime_policy not in ("strict", "minor", "off"):
             raise ValueError(
                 f"runtime_policy: expected 'strict', 'minor' or 'off', got {made.runtime_policy!r}."

@@ -186,7 +186,7 @@ def user_traceback(exc: BaseException) -> str | None:
             text = exc.traceback
         else:
             trace = tracebacks.TracebackException.from_exception(exc, compact=True)
-            _keep_user_frames(trace, set())
+            _keep_user_frames(trace)
             text = "".join(trace.format())
         text = encodable(text)
     except BaseException:  # noqa: BLE001 - the attributes of a user's exception may raise anything
@@ -197,10 +197,8 @@ def user_traceback(exc: BaseException) -> str | None:
     return text or None
 
 
-def _keep_user_frames(trace: tracebacks.TracebackException, seen: set[int]) -> None:
-    if id(trace) in seen:
-        return
-    seen.add(id(trace))
+def _keep_user_frames(trace: tracebacks.TracebackException) -> None:
+    """Filter a trace and those of its causes. `TracebackException` has already cut their cycles."""
     frames = [frame for frame in trace.stack if not frame.filename.startswith(PACKAGE)]
     # The first line of a notebook cell is the magic, so frames on that line belong to generated code.
     frames = [f for f in frames if not (f.lineno == 1 and f.filename.startswith("<lakeshore "))]
@@ -209,7 +207,7 @@ def _keep_user_frames(trace: tracebacks.TracebackException, seen: set[int]) -> N
     trace.stack[:] = frames
     for other in (trace.__cause__, trace.__context__, *(trace.exceptions or ())):
         if other is not None:
-            _keep_user_frames(other, seen)
+            _keep_user_frames(other)
 
 
 def how_ended(code: int, kills: MemoryKills | None = None, usage: Usage | None = None) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
@@ -110,7 +110,7 @@ class RemoteFiles:
             yield mount
 
     def publish(
-        self, inv_id: str, fence: int, root: Path, keys: Iterable[str], stopping: Callable[[], bool]
+        self, inv_id: str, fence: int, root: Path, keys: Collection[str], stopping: Callable[[], bool]
     ) -> None:
         """Upload the files that a job wrote, if the control plane stores files. Retry during an outage.
 
@@ -121,14 +121,12 @@ class RemoteFiles:
         NoSpace
             If the control plane's storage is full.
         """
-        wanted = list(keys)
 
         def store() -> None:
             if self._client().keeps_files:
-                files.publish(self._client(), inv_id, fence, root, wanted)
+                files.publish(self._client(), inv_id, fence, root, keys)
 
-        if wanted:
-            self._upload(inv_id, store, stopping)
+        self._upload(inv_id, store, stopping)
 
     def attach(self, inv_id: str, fence: int, path: Path, full: str, stopping: Callable[[], bool]) -> None:
         """Upload a file that a job wrote without `run.write`. This raises the same errors as `publish`."""

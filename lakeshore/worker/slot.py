@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, Protocol
 
 from lakeshore import settings, wire
 from lakeshore.base.locks import Lock
-from lakeshore.base.retry import Backoff
+from lakeshore.base.retry import Backoff, poll_until
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
 from lakeshore.planes.base import capabilities, end_each
 from lakeshore.planes.contract import CHECKPOINT_SUFFIX, Claimed, ClaimSpec, Ended, Ending, Plane
@@ -242,9 +242,7 @@ class Slot:
         plane = shared.plane if self._remote is None else self._remote.with_timeout(_PROBE_SECONDS)
         backoff = Backoff(0.5, 30.0)
         while not shared.is_draining():
-            until = time.monotonic() + backoff.next_pause()
-            while time.monotonic() < until and not shared.is_draining():
-                time.sleep(min(CLAIM_WAIT, max(0.0, until - time.monotonic())))
+            poll_until(shared.is_draining, time.monotonic() + backoff.next_pause(), CLAIM_WAIT)
             try:
                 plane.get("probe")  # the only read that every control plane supports
             except PlaneUnavailable as again:

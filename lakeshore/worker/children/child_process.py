@@ -167,7 +167,7 @@ class ChildProcess:
         worker to read it after each job that printed something.
         """
         if self._messages:
-            return self._until_an_end([])
+            return self._until_an_end(self._messages)
         self.memory_kills.watch()
         reading = False
         if self._ahead:
@@ -193,7 +193,6 @@ class ChildProcess:
 
     def _until_an_end(self, messages: list[list[Any]]) -> list[list[Any]]:
         """Return the messages up to and including the first outcome, and keep the rest for later."""
-        messages = self._messages + messages
         n = next((n for n, message in enumerate(messages, 1) if message[0] in _ENDS), len(messages))
         self._messages = messages[n:]
         return messages[:n]

@@ -212,8 +212,6 @@ class Spawned:
     def close(self) -> None:
         """Kill the child unless it has exited, and close everything that connects to it."""
         self.close_lines()
-        self.process.kill()
-        self.process.wait()
-        for stream in (self.process.stdin, self.process.stdout, self.process.stderr):
-            assert stream is not None
-            stream.close()
+        with self.process:  # which closes its three streams
+            self.process.kill()
+            self.process.wait()

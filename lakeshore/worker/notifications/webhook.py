@@ -18,6 +18,7 @@ from urllib.parse import unquote
 
 import httpx
 
+from lakeshore.base.patching import Assigned
 from lakeshore.base.text import one_line
 from lakeshore.planes.http.access import ConfigError, certificates, proxy_of, refused_proxy
 from lakeshore.planes.http.client import retry_after
@@ -55,10 +56,13 @@ def post(text: str, address: str, timeout: float) -> str:
     Declined
         If a retry is pointless, or if the service said how long to wait before retrying.
     """
-    posting = _is_posting.set(True)
     try:
         url = httpx.URL(address)
-        with _client(address, timeout) as client, client.stream("POST", **_request(text, url)) as response:
+        with (
+            Assigned(_is_posting, True),
+            _client(address, timeout) as client,
+            client.stream("POST", **_request(text, url)) as response,
+        ):
             if response.is_success:
                 return ""
             reason = _without_address(_start_of_body(response, timeout), url)
@@ -66,8 +70,6 @@ def post(text: str, address: str, timeout: float) -> str:
         return f"the webhook cannot be reached: {exc}"
     except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as exc:
         return f"the webhook cannot be reached ({_cause_of(exc)})"  # str(exc) may contain the host name
-    finally:
-        _is_posting.reset(posting)
     status = response.status_code
     problem = f"the webhook responded with HTTP status {status}{f': {reason}' if reason else ''}"
     if status < 500 and status not in _TEMPORARY:

@@ -521,15 +521,14 @@ class Journals:
     def _stored(self) -> Iterator[bytes]:
         """Yield the frames of the latest checkpoint, and continue after any outage of the plane."""
         id, seq = self._job.claimed.id, -1
-        frames: Iterator[tuple[int, bytes]] | None = None
+        frames = checkpoints.stored(self._plane, id)
 
         def advance() -> tuple[int, bytes] | None:
             nonlocal frames
-            frames = frames or checkpoints.stored(self._plane, id, seq)
             try:
                 return next(frames, None)
             except PlaneUnavailable:
-                frames = None
+                frames = checkpoints.stored(self._plane, id, seq)  # it reads nothing until the next call
                 raise
 
         what = f"reading the checkpoint of job {id}"

@@ -19,6 +19,7 @@ from lakeshore.worker.outcome import (
     ending,
     read_job,
     retry_delay,
+    user_traceback,
 )
 
 
@@ -189,3 +190,14 @@ def test_retries_and_backoff_are_capped():
     )
     _, options = read_job(envelope.to_bytes())
     assert options == JobOptions(retries=100, backoff=86400.0, timeout=None, log=False)
+
+
+def test_the_traceback_of_errors_that_cause_each_other():
+    first = ValueError("first")
+    second = KeyError("second")
+    group = ExceptionGroup("both", [first, second])
+    first.__cause__ = group
+    second.__context__ = second
+    text = user_traceback(first)
+    assert "ValueError: first" in text
+    assert "KeyError: 'second'" in text
