@@ -13,11 +13,12 @@ from itertools import chain, islice, repeat
 from typing import Any, Final, NamedTuple, TypeVar
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.errors import Detached, JobCancelled, job_not_found
+from lakeshore.errors import Detached, JobCancelled
 from lakeshore.functions.reference import by_reference
 from lakeshore.functions.source import kind_of, label_of
 from lakeshore.functions.thunk import Thunk, thunk
 from lakeshore.ids import new_id
+from lakeshore.planes.base import existing_row
 from lakeshore.planes.contract import Plane, check_id, check_whole
 from lakeshore.pools import outcomes
 from lakeshore.pools.batch import Batch, on_copies
@@ -112,8 +113,7 @@ class Executor(concurrent.futures.Executor):
         UnknownInvocation
             If the job does not exist on this plane.
         """
-        if self.queue.plane.get(check_id(id)) is None:
-            raise job_not_found(id)
+        existing_row(self.queue.plane, check_id(id))
         return self._watcher.follow(id)
 
     def map(
@@ -212,8 +212,7 @@ class Executor(concurrent.futures.Executor):
     ) -> list[Thunk]:
         """Return one job for each `size` calls."""
         options = thunk(fn, *calls[0]).options
-        retries = self._retries if options.retries is None else options.retries
-        options = options.updated(name=options.name or label_of(fn), transport="pickle", retries=retries)
+        options = options.updated(name=options.name or label_of(fn), transport="pickle")
         each = functools.partial(_call_each, functools.partial(on_copies, fn) if are_apart else fn)
         return [Thunk(each, (calls[at : at + size],), options=options) for at in range(0, len(calls), size)]
 

@@ -107,7 +107,6 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         self._id = new_id()
         self._watcher = Watcher(self._queue)
         self._default_initializer = self._initializer = _Initializer.of(initializer, initargs)
-        self._open: set[str] = set()
         self._seconds = 0.0
         self._large_bytes: int | None = None
         self.start_call()
@@ -196,9 +195,13 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
             except Unidentified as reason:
                 call.unidentified[str(reason)] += len(tasks)
         job = PooledCall(
-            self._id, self._run, ("", *self._pickled(tasks)), options, Options(retries=0, name=name)
+            self._id,
+            self._run,
+            ("", *self._pickled(tasks)),
+            options,
+            Options(retries=0, name=name),
+            pickled_values=[tasks, self._initializer],
         )
-        job = job.using([tasks, self._initializer])  # a host's files are searched in these, not in a pickle
         sent = outcomes.Sent((function_of(fn), args, kwargs) for fn, args, kwargs in tasks)
         self._start(_Request(job.sharing(self._described), key, sent, len(tasks), outcome), earlier=earlier)
 
@@ -209,35 +212,31 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         release submitted for the same tasks.
         """
         if earlier is None:
-            id, is_new, state = self._submit_once(request, replaced)
+            job = self._submit_once(request, replaced)
         else:
-            id = earlier["id"]
-            is_new = False
-            state = earlier["state"]
+            job = _Job(earlier["id"], is_new=False, state=earlier["state"])
         call = self._call
         outcome = request.outcome
-        n_known = request.n_tasks if state == State.SUCCEEDED else 0
+        n_known = request.n_tasks if job.state == State.SUCCEEDED else 0
         # Keep the arguments alive only if the job may have to be submitted again.
-        unchecked = None if is_new or earlier is not None else request
+        unchecked = None if job.is_new or earlier is not None else request
 
         def end(future: concurrent.futures.Future[Any]) -> None:
-            self._open.discard(id)
             with _failing(outcome):
                 error = None if future.cancelled() else future.exception()
                 if error is not None:
                     outcome.set_exception(error)  # not raised, because it may be a `KeyboardInterrupt`
                     return
-                results, seconds, *records = outcomes.of_batch(future.result(), id)
+                results, seconds, *records = outcomes.of_batch(future.result(), job.id)
                 if unchecked is not None:
                     assert call.study is not None  # only its jobs have a key
                     if not call.study.is_current(next(iter(records), None)):
-                        self._start(unchecked, replaced=id)
+                        self._start(unchecked, replaced=job.id)
                         return
                 call.known += n_known
                 outcome.set_result((results, seconds))
 
-        self._open.add(id)
-        self._watcher.follow(id, request.sent).add_done_callback(end)
+        self._watcher.follow(job.id, request.sent).add_done_callback(end)
 
     def _submit_once(self, request: _Request, replaced: str) -> _Job:
         """Submit a job, or find the job that has its key. The key of a replacement ends in the old id."""
@@ -283,8 +282,9 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
     def abort_everything(self, ensure_ready: bool = True) -> None:
         """Cancel the tasks after an error or Ctrl-C. The tasks of a study keep running, to be reused."""
         if self._study is None:
-            for id in list(self._open):
-                self._queue.cancel(id)
+            # The newest come first, so that a freed worker cannot start one.
+            for future in reversed(self._watcher.futures()):
+                self._queue.cancel(future.id)
 
 
 @dataclass(slots=True)

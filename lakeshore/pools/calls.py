@@ -7,7 +7,7 @@ import operator
 import pickle
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, Self
+from typing import Any
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.functions.body import BodyWrapper
@@ -27,21 +27,17 @@ from lakeshore.wire import Envelope
 class PooledCall(Thunk):
     """A call that `lakeshore.functions.pooled` runs, in the caller's directory if on the same machine.
 
-    `pool` uniquely identifies the executor or backend that submits the call.
+    `pool` uniquely identifies the executor or backend that submits the call. `pickled_values` are what its
+    arguments contain as pickles, in which the files for a host could not be found.
     """
 
     __slots__ = ("_pickled_values", "_pool")
 
-    def __init__(self, pool: str, *call: Any, **options: Any) -> None:
+    def __init__(self, pool: str, *call: Any, pickled_values: Sequence[Any] = (), **options: Any) -> None:
         super().__init__(*call, **options)
         self._pool = pool
         self._any_arguments = True
-        self._pickled_values: Sequence[Any] = ()
-
-    def using(self, values: Sequence[Any]) -> Self:
-        """Return this call, noting values that its arguments contain as pickles, for finding their files."""
-        self._pickled_values = values
-        return self
+        self._pickled_values = pickled_values
 
     def _arguments(self) -> list[Any]:
         return [*super()._arguments(), *self._pickled_values]

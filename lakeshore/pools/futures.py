@@ -147,7 +147,7 @@ class Watcher:
 
     def __init__(self, queue: SyncQueue) -> None:
         self.queue = queue
-        self._looks = capabilities(queue.plane).remote is not None
+        self._remote = capabilities(queue.plane).remote  # None unless the plane can report changes
         self._reset()
         _watchers.add(self)
 
@@ -196,7 +196,7 @@ class Watcher:
                 pause = min(_PAUSES * (time.monotonic() - began), _LONGEST_PAUSE)
                 for id in ended:
                     self._end(id)
-                if 2 * len(ended) < len(ids) and not self._looks:
+                if 2 * len(ended) < len(ids) and self._remote is None:
                     time.sleep(pause)
                     self._wait(max(pause, _SHORTEST_PAUSE))
             except Exception as error:  # noqa: BLE001 - this thread has no caller, so the futures raise it
@@ -228,12 +228,13 @@ class Watcher:
     def _ended(self, ids: list[str]) -> list[str]:
         """Return the finished jobs. A control plane responds when one finishes, or after a short wait."""
         plane = self.queue.plane
-        remote = capabilities(plane).remote
-        if self._looks and remote is not None:
+        if self._remote is not None:
             try:
-                news = remote.look({}, {id: self._marks.get(id) for id in ids}, hold=_LONGEST_PAUSE).rows
+                news = self._remote.look(
+                    {}, {id: self._marks.get(id) for id in ids}, hold=_LONGEST_PAUSE
+                ).rows
             except NotSupported:  # an older control plane
-                self._looks = False
+                self._remote = None
             else:
                 self._marks |= {id: mark for id, (mark, _) in news.items()}
                 return [id for id, (_, row) in news.items() if row is None or row["state"] in TERMINAL]

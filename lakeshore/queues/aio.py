@@ -19,7 +19,6 @@ from lakeshore.errors import Detached, InvocationCancelled, InvocationFailed, Wa
 from lakeshore.operations.wait import Watch, timed_out, warn
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, JobRow, Plane, check_id, linked
-from lakeshore.planes.schedules import Schedule
 from lakeshore.queues import stream
 from lakeshore.queues.job import Job, load
 from lakeshore.queues.notice import Notify
@@ -114,6 +113,7 @@ class Queue:
     limit = _threaded(SyncQueue.limit)
     pause = _threaded(SyncQueue.pause)
     resume = _threaded(SyncQueue.resume)
+    schedule = _threaded(SyncQueue.schedule)
     schedules = _threaded(SyncQueue.schedules)
     run_schedule = _threaded(SyncQueue.run_schedule)
     pause_schedule = _threaded(SyncQueue.pause_schedule)
@@ -176,10 +176,6 @@ class Queue:
         """Return a stream of a job's output, for ``async for``. See `SyncQueue.logs`."""
         journal = f"{check_id(id)}.log"
         return AsyncStream(self.plane, id, since=since, timeout=timeout, journal=journal, raises=False)
-
-    async def schedule(self, payload: Any, cron: str, **options: Any) -> Schedule:
-        """Submit a job periodically, on a cron schedule. See `SyncQueue.schedule`."""
-        return await _in_thread(self.sync.schedule, payload, cron, **options)
 
     async def invocations(
         self, *, state: str | None = None, limit: int = 100, before: str | None = None, **search: Any
@@ -277,23 +273,21 @@ class _ThreadWaits:
     async def journal_read(
         self, id: str, *, since: int, timeout: float | None
     ) -> AsyncGenerator[tuple[int, bytes], None]:
-        frames: Iterator[tuple[int, bytes]] | None = None
+        part = SLICE if timeout is None else min(SLICE, timeout)
 
-        def read() -> tuple[int, bytes] | None:
-            nonlocal frames
-            if frames is None:
-                part = SLICE if timeout is None else min(SLICE, timeout)
-                frames = self._plane.journal_read(id, since=since, timeout=part)
-            return next(frames, None)
+        def read(after: int) -> Iterator[tuple[int, bytes]]:
+            """Call the plane only at the first step, which runs in a thread."""
+            yield from self._plane.journal_read(id, since=after, timeout=part)
 
+        frames = read(since)
         silent_since = time.monotonic()
         while True:
             try:
-                frame = await _in_thread(read)
+                frame = await _in_thread(partial(next, frames, None))
             except WaitTimeout:
                 if timeout is not None and time.monotonic() - silent_since >= timeout:
                     raise
-                frames = None  # a generator is exhausted after it raises
+                frames = read(since)  # a generator is exhausted after it raises
                 continue
             if frame is None:
                 return

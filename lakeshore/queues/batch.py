@@ -12,6 +12,7 @@ from weakref import WeakKeyDictionary
 
 from lakeshore import settings
 from lakeshore.base.text import size
+from lakeshore.base.warning import warn_user
 from lakeshore.errors import CaptureTooLarge, ContentError, DispatchError, PackError, PlaneUnavailable
 from lakeshore.planes.base import capabilities, stores_content
 from lakeshore.planes.content.folder import ContentFolder
@@ -20,7 +21,7 @@ from lakeshore.planes.contract import Plane, Submission, check_submission
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.requirements import Requirements
 from lakeshore.planes.workers import traceable_id
-from lakeshore.queues.differences import warn_of_differences
+from lakeshore.queues.differences import EnvironmentWarning, new_differences
 from lakeshore.wire.content import Label, Part, Split, size_of
 
 T = TypeVar("T")
@@ -93,7 +94,8 @@ class Batch:
     def compare(self, queue: str) -> None:
         """Warn if no worker of the queue has everything that the jobs use."""
         if self._needed:
-            warn_of_differences(self.plane, queue, self._needed)
+            for text in new_differences(self.plane, queue, self._needed):
+                warn_user(text, EnvironmentWarning)
 
     def store(self, item: Submission) -> None:
         """Check the size of a job that was just packed, and store its content."""

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from lakeshore.base.warning import warn_user
 from lakeshore.operations.mismatch import destinations, mismatch
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
@@ -60,9 +59,3 @@ def new_differences(plane: Plane, queue: str, jobs: Iterable[Requirements]) -> l
                 )
             known.applied_at[needed] = now
     return list(dict.fromkeys(texts))
-
-
-def warn_of_differences(plane: Plane, queue: str, jobs: Iterable[Requirements]) -> None:
-    """Issue the `new_differences` as warnings that point at the user's code."""
-    for text in new_differences(plane, queue, jobs):
-        warn_user(text, EnvironmentWarning)

@@ -11,6 +11,7 @@ import shutil
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Never
 
@@ -83,7 +84,6 @@ class SyncQueue:
         check_spec(ClaimSpec(check_name(name, "queue"), kind, temperature))
         self.name, self.kind, self.temperature = name, kind, temperature
         self.plane = default_plane() if dispatch is None else dispatch
-        self._worker_id: str | None = None
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.name!r}, dispatch={self.plane!r})"
@@ -730,12 +730,10 @@ class SyncQueue:
         with job.kept():
             yield job
 
-    @property
+    @cached_property
     def worker_id(self) -> str:
         """The worker id under which this object claims jobs."""
-        if self._worker_id is None:
-            self._worker_id = new_worker_id()
-        return self._worker_id
+        return new_worker_id()
 
     def worker(self, **options: Any) -> Any:
         """Start a worker for this queue in a thread of this process; see `WorkerThread`.
