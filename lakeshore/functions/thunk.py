@@ -31,7 +31,6 @@ from lakeshore.planes.place import working_folder
 from lakeshore.wire import Envelope, ResultOf, pack, pack_apart
 from lakeshore.wire.content import Split
 from lakeshore.wire.readers import ACCEPTS
-from lakeshore.wire.values import whole
 
 if TYPE_CHECKING:
     from lakeshore.shipping.manifest import FileOptions
@@ -418,7 +417,7 @@ class Thunk:
             packed = pack_apart(list(self.args), at="args", split=split)
             args = cast("bytes", packed) if packed.leaves else packed.data
             kwargs = (
-                b"".join(whole(pack_apart(self.kwargs, at="kwargs", split=split)))
+                b"".join(pack_apart(self.kwargs, at="kwargs", split=split).whole())
                 if self.kwargs
                 else _NO_KWARGS
             )

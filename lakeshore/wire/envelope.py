@@ -17,8 +17,8 @@ from lakeshore.base.install import install_command
 from lakeshore.errors import PackError, UnpackError
 from lakeshore.wire.codecs import LargeResult, Pickled, ResultOf, Stored, plain_packb
 from lakeshore.wire.content import Linked, check_name, link
-from lakeshore.wire.large import LARGE, Packed, take_args
-from lakeshore.wire.values import decode_plain, load_small, oversize, pack, whole
+from lakeshore.wire.large import LARGE, Packed, oversize, take_args
+from lakeshore.wire.values import decode_plain, load_small, pack
 
 WIRE_VERSION = 2
 """The newest supported version. Only envelopes that refer to content use it; all others use version 1."""
@@ -278,7 +278,7 @@ def _packed_around(table: dict[str, Any]) -> bytes | None:
     if data is None:
         return None
     start, _, end = data.partition(b"\xc4\x10" + token)
-    buffers = whole(args) if type(args) is Packed else [args]
+    buffers = args.whole() if type(args) is Packed else [args]
     size = sum(memoryview(buffer).nbytes for buffer in buffers)
     return b"".join((start, struct.pack(">BI", 0xC6, size), *buffers, end))
 

@@ -13,7 +13,7 @@ from lakeshore.errors import PackError, UnpackError
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.wire.content import Opener, Split
 from lakeshore.wire.large import cut
-from lakeshore.wire.values import MAX_DEPTH, decode, pack, pack_apart, unpack, whole
+from lakeshore.wire.values import MAX_DEPTH, decode, pack, pack_apart, unpack
 
 CHUNK_SIZE = 1024 * 1024
 MAX_FRAME_BYTES = 512 * 1024 * 1024
@@ -140,7 +140,7 @@ def value_frames(
         If the value cannot be serialized or exceeds `limit`.
     """
     packed = pack_apart(value, limit=limit, split=split)
-    buffers = whole(packed)
+    buffers = packed.whole()
     if len(packed) <= CHUNK_SIZE:
         return [_frame(FrameKind.VALUE, seq, b"".join(buffers))]
     total = sum(memoryview(buffer).nbytes for buffer in buffers)

@@ -15,6 +15,8 @@ from typing import Any, Final
 
 import msgpack
 
+from lakeshore.errors import PackError
+
 LARGE: Final = 1 << 20
 """The minimum size of a large leaf, in bytes."""
 TOKEN_CODE: Final = 0
@@ -129,7 +131,7 @@ class Packed:
 
         Raises
         ------
-        OverflowError
+        PackError
             If a leaf is 4 GiB or larger, which msgpack cannot represent.
         """
         buffers: list[Any] = []
@@ -137,7 +139,7 @@ class Packed:
         for token, code, parts in self.leaves:
             at = self.data.index(_TOKEN_HEAD + token, start)
             if len(parts) >= _LENGTHS:
-                raise OverflowError
+                raise oversize("value", len(self), _LENGTHS - 1)
             buffers += [self.data[start:at], struct.pack(">BIB", 0xC9, len(parts), code), *parts]
             start = at + len(_TOKEN_HEAD) + _TOKEN_BYTES
         return [*buffers, self.data[start:]] if buffers else [self.data]
@@ -151,21 +153,30 @@ class Packed:
         return [[b"", 0, len(self.data)], *([token, code, len(parts)] for token, code, parts in self.leaves)]
 
 
-def cut(buffers: list[Any], size: int) -> Iterator[bytes]:
-    """Yield the bytes of the buffers in pieces of `size` bytes. The last piece may be shorter."""
-    piece: list[memoryview] = []
-    room = size
-    for buffer in buffers:
-        view = memoryview(buffer)
-        while view.nbytes:
-            piece.append(view[:room])
-            room -= piece[-1].nbytes
-            view = view[piece[-1].nbytes :]
-            if not room:
-                yield b"".join(piece)
-                piece, room = [], size
-    if piece:
-        yield b"".join(piece)
+def cut(buffers: list[Any], most: int) -> Iterator[bytes]:
+    """Return copies of the `Source.pieces` of consecutive buffers."""
+    size = sum(memoryview(buffer).nbytes for buffer in buffers)
+    return map(bytes, Source(size, lambda: buffers).pieces(0, most))
+
+
+def oversize(what: str, size: int | None, limit: int) -> PackError:
+    """Return the error for a `size` that exceeds `limit`. None means that the exact size is unknown."""
+    reason = (
+        "it refers to the same items many times, and each reference is packed as a full copy, so its size "
+        "would be"
+        if size is None
+        else f"its size is {_size(size)},"
+    )
+    error = PackError(
+        f"cannot pack {what}: {reason} over the limit of {_size(limit)} (LAKESHORE_MAX_PAYLOAD). Write the "
+        "data to a file at the path that run.write(key) returns, then return the key instead"
+    )
+    error.too_large = True
+    return error
+
+
+def _size(count: int) -> str:
+    return f"{count / 2**20:.1f} MiB ({count} bytes)" if count >= 2**20 else f"{count} bytes"
 
 
 class _Held(threading.local):
@@ -271,6 +282,10 @@ _SIZES: Final[dict[int, tuple[int, str]]] = {
     0xC7: (1, ">B"),
     0xC8: (1, ">H"),
     0xC9: (1, ">I"),
+    0xDC: (0, ">H"),
+    0xDD: (0, ">I"),
+    0xDE: (0, ">H"),
+    0xDF: (0, ">I"),
 }
 """Source: the MessagePack specification, "Formats"."""
 
@@ -297,12 +312,6 @@ def _large_leaves(view: memoryview) -> list[tuple[int, int, int, int]]:
             waiting += first - 0x90
         elif first < 0xC0:
             position += first - 0xA0
-        elif first in (0xDC, 0xDD, 0xDE, 0xDF):
-            length = struct.Struct(">H" if first in (0xDC, 0xDE) else ">I")
-            if position + length.size > len(view):
-                return []
-            waiting += length.unpack_from(view, position)[0] * (1 if first < 0xDE else 2)
-            position += length.size
         elif first in _SIZES:
             extra, text = _SIZES[first]
             if text:
@@ -311,6 +320,9 @@ def _large_leaves(view: memoryview) -> list[tuple[int, int, int, int]]:
                     return []
                 extra += length.unpack_from(view, position)[0]
                 position += length.size
+            if first >= 0xDC:  # the length of a list or a map counts its items, not its bytes
+                waiting += extra * (1 if first < 0xDE else 2)
+                continue
             if first == 0xC9 and extra > LARGE and position < len(view) and view[position] in CODES:
                 found.append((begin, position + 1, position + extra, view[position]))
             elif first == 0xC6 and extra > LARGE:

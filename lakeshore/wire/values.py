@@ -94,7 +94,7 @@ def pack(value: Any, *, limit: int | None = None, at: str = "") -> bytes:
         fix. Also raised if the value is nested too deeply, contains itself or exceeds `limit`.
     """
     packed = pack_apart(value, limit=limit, at=at)
-    return b"".join(whole(packed)) if packed.leaves else packed.data
+    return b"".join(packed.whole()) if packed.leaves else packed.data
 
 
 def pack_apart(
@@ -106,10 +106,10 @@ def pack_apart(
     """
     what = f"value{' at ' + at if at else ''}"
     if outgrows(value, limit or _MAX_LENGTH, depth=MAX_DEPTH):
-        raise oversize(what, None, limit or _MAX_LENGTH)
+        raise large.oversize(what, None, limit or _MAX_LENGTH)
     packed = _pack(value, at, None) if split is None else _pack_split(value, at, split)
     if limit is not None and (size := len(packed) + (0 if split is None else split.size)) > limit:
-        raise oversize(what, size, limit)
+        raise large.oversize(what, size, limit)
     return packed
 
 
@@ -171,14 +171,6 @@ def _replaced(items: Any, replace: Callable[[Any], Any]) -> Any:
     if type(items) is dict:
         return {key: replace(item) for key, item in items.items()}
     return type(items)(map(replace, items))
-
-
-def whole(packed: large.Packed) -> list[Any]:
-    """Return the buffers of a packed value. Raises `PackError` if a leaf is 4 GiB or larger."""
-    try:
-        return packed.whole()
-    except OverflowError:
-        raise oversize("value", len(packed), _MAX_LENGTH) from None
 
 
 def unpack(data: bytes | memoryview, opener: Opener | None = None) -> Any:
@@ -795,23 +787,3 @@ def outgrows(value: Any, limit: int, *, depth: int) -> bool:
             return False
         level = below
     return False  # nested too deeply, which the packer rejects
-
-
-def oversize(what: str, size: int | None, limit: int) -> PackError:
-    """Return the error for a `size` that exceeds `limit`. None means that the exact size is unknown."""
-    reason = (
-        "it refers to the same items many times, and each reference is packed as a full copy, so its size "
-        "would be"
-        if size is None
-        else f"its size is {_size(size)},"
-    )
-    error = PackError(
-        f"cannot pack {what}: {reason} over the limit of {_size(limit)} (LAKESHORE_MAX_PAYLOAD). Write the "
-        "data to a file at the path that run.write(key) returns, then return the key instead"
-    )
-    error.too_large = True
-    return error
-
-
-def _size(count: int) -> str:
-    return f"{count / 2**20:.1f} MiB ({count} bytes)" if count >= 2**20 else f"{count} bytes"

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from lakeshore import wire
-from lakeshore.errors import UnpackError
+from lakeshore.errors import PackError, UnpackError
 from lakeshore.wire import large
 
 ARRAYS = {
@@ -127,3 +127,14 @@ def test_a_codec_that_packs_parts_by_itself_loses_no_other_leaf():
     array, back, last = wire.unpack(wire.pack([ARRAYS["plain"], frame, ARRAYS["dates"]]))
     assert (array == ARRAYS["plain"]).all() and (last == ARRAYS["dates"]).all()
     assert back.equals(frame)
+
+
+def test_buffers_are_cut_regardless_of_their_boundaries():
+    assert list(large.cut([b"a", b"", b"bcdefgh", bytearray(b"ij")], 3)) == [b"abc", b"def", b"ghi", b"j"]
+
+
+def test_a_leaf_that_msgpack_cannot_represent_is_too_large():
+    packed = wire.pack_apart(np.broadcast_to(np.uint8(0), 2**32))
+    with pytest.raises(PackError) as raised:
+        packed.whole()
+    assert raised.value.too_large
