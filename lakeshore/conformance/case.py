@@ -5,12 +5,12 @@ from __future__ import annotations
 import threading
 import time
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent import futures
 from functools import partial
 from typing import Any, TypeVar
 
-from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.planes.contract import Claimed, ClaimSpec, Plane
 from lakeshore.planes.deadline import in_thread
 
 T = TypeVar("T")
@@ -30,14 +30,18 @@ class Case:
     ----------
     plane : Plane
         The plane under test.
-    queue : str
-        A queue that no other rule uses.
+    queue, topic : str
+        A queue and a topic that no other rule uses.
+    spec : ClaimSpec
+        A claim from that queue with the default options, for ``next=``.
     """
 
     def __init__(self, plane: Plane) -> None:
         self.plane = plane
         self._tag = uuid.uuid4().hex[:12]
         self.queue = f"q-{self._tag}"
+        self.topic = f"t {self.id()}"
+        self.spec = ClaimSpec(self.queue)
 
     def id(self, name: str = "a") -> str:
         """Return an id that no other rule uses."""
@@ -46,6 +50,11 @@ class Case:
     def submit(self, name: str = "a", envelope: Any = b"e", **options: Any) -> str:
         """Submit to this case's queue."""
         return self.plane.submit(self.queue, envelope, id=self.id(name), **options)
+
+    def submit_each(self, names: Iterable[str]) -> None:
+        """Submit a job for each name, or for each letter of a string, one call at a time."""
+        for name in names:
+            self.submit(name)
 
     def claim(self, worker: str = "w", **options: Any) -> Claimed:
         """Claim from this case's queue, which must have a due job."""

@@ -33,8 +33,8 @@ def _append(case: Case, claimed: Claimed, *values: int) -> list[int]:
     ]
 
 
-def _values(case: Case, since: int = -1) -> list[object]:
-    frames = [wire.Frame.from_bytes(data) for _, data in case.read(since=since)]
+def _values(case: Case, id: str | None = None) -> list[object]:
+    frames = [wire.Frame.from_bytes(data) for _, data in case.read(id)]
     return [frame.body for frame in frames if frame.kind is wire.FrameKind.VALUE]
 
 
@@ -108,9 +108,7 @@ def a_requeue_begins_anew_or_resumes(case: Case) -> None:
         again = case.claim()
         _append(case, again, 1)
         case.plane.ack(again.id, "w", frame=wire.end_frame(2))
-        values = [wire.Frame.from_bytes(data) for _, data in case.read(again.id)]
-        bodies = [frame.body for frame in values if frame.kind is wire.FrameKind.VALUE]
-        same(bodies, [0, 1] if resume else [1], f"values with resume={resume}")
+        same(_values(case, again.id), [0, 1] if resume else [1], f"values with resume={resume}")
 
 
 def the_log_goes_on_after_a_checkpoint(case: Case) -> None:

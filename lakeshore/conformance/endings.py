@@ -48,8 +48,7 @@ def an_ack_succeeds(case: Case) -> None:
 
 def a_nack_queues_again(case: Case) -> None:
     """Nack puts a job back at its old position in the queue, records its error, and applies its delay."""
-    case.submit("a")
-    case.submit("b")
+    case.submit_each("ab")
     case.plane.nack(case.claim().id, "w", error="E: m")
     row = case.row()
     same((row["state"], row["error"], row["attempt"]), ("queued", "E: m", 1), "row")
@@ -222,47 +221,45 @@ def an_ending_claims_the_next(case: Case) -> None:
 
 def a_repeat_returns_the_same_next(case: Case) -> None:
     """Repeating a completion with `next=` returns the same claim, even if it is of the same job."""
-    spec = ClaimSpec(case.queue)
-    case.submit("a")
-    case.submit("b")
-    case.submit("c")
+    case.submit_each("abc")
     first = case.claim()
-    taken = case.plane.ack(first.id, "w", fence=first.fence, next=spec)
-    again = case.plane.ack(first.id, "w", fence=first.fence, next=spec)
+    taken = case.plane.ack(first.id, "w", fence=first.fence, next=case.spec)
+    again = case.plane.ack(first.id, "w", fence=first.fence, next=case.spec)
     same(_name(case, taken), ("b", 1), "next")
     same(_name(case, again), ("b", 1), "next of the repeat")
     assert taken is not None
     assert again is not None
     same((again.fence, again.envelope), (taken.fence, taken.envelope), "fence and envelope")
     same(case.plane.count(case.queue), 1, "queued rows")
-    itself = case.plane.nack(taken.id, "w", error="E: m", fence=taken.fence, next=spec)
+    itself = case.plane.nack(taken.id, "w", error="E: m", fence=taken.fence, next=case.spec)
     same(_name(case, itself), ("b", 2), "next of a retry is the job itself")
-    repeat = case.plane.nack(taken.id, "w", error="E: m", fence=taken.fence, next=spec)
+    repeat = case.plane.nack(taken.id, "w", error="E: m", fence=taken.fence, next=case.spec)
     same(_name(case, repeat), ("b", 2), "next of the repeated retry")
 
 
 def another_ending_is_no_repeat(case: Case) -> None:
     """A completion with `next=` that follows a different completion raises `ClaimLost`."""
-    spec = ClaimSpec(case.queue)
     for verb, (first, state) in _endings(case).items():
         if verb == "release":  # release has no next= argument
             continue
         name = "".join(filter(str.isalpha, verb))
         claimed = case.claimed(name)
         case.submit(f"{name}-next", priority=1.0)
-        taken = first(claimed.id, "w", fence=claimed.fence, next=spec)
+        taken = first(claimed.id, "w", fence=claimed.fence, next=case.spec)
         same(_name(case, taken), (f"{name}-next", 1), f"next of {verb}")
         for other, (end, _) in _endings(case).items():
             if other not in (verb, "release"):
                 what = f"{other} with next= after {verb}"
-                raises(ClaimLost, what, end, claimed.id, "w", fence=claimed.fence, next=spec)
+                raises(ClaimLost, what, end, claimed.id, "w", fence=claimed.fence, next=case.spec)
         same(case.state(name), state, f"state after {verb} and the rejected completions")
         case.plane.cancel(claimed.id)
         case.plane.ack(taken.id, "w", fence=taken.fence)
     itself = case.claimed("itself")
-    again = case.plane.nack(itself.id, "w", error="E: m", fence=itself.fence, next=spec)
+    again = case.plane.nack(itself.id, "w", error="E: m", fence=itself.fence, next=case.spec)
     same(_name(case, again), ("itself", 2), "next of a retry is the job itself")
-    raises(ClaimLost, "ack after the retry", case.plane.ack, itself.id, "w", fence=itself.fence, next=spec)
+    raises(
+        ClaimLost, "ack after the retry", case.plane.ack, itself.id, "w", fence=itself.fence, next=case.spec
+    )
     same(case.state("itself"), "running", "state of the second claim")
 
 
@@ -270,8 +267,7 @@ def a_refused_ending_claims_nothing(case: Case) -> None:
     """A completion that raises `ClaimLost` does not claim the next job."""
     case.claimed("a")
     case.submit("b")
-    spec = ClaimSpec(case.queue)
-    raises(ClaimLost, "ack by another worker", case.plane.ack, case.id(), "other", next=spec)
+    raises(ClaimLost, "ack by another worker", case.plane.ack, case.id(), "other", next=case.spec)
     same(case.plane.count(case.queue), 1, "queued rows")
     bad = ClaimSpec(case.queue, "lifo")
     raises(ValueError, "a bad spec", case.plane.ack, case.id(), "w", next=bad)
@@ -280,17 +276,16 @@ def a_refused_ending_claims_nothing(case: Case) -> None:
 
 def many_end_and_claim_at_once(case: Case) -> None:
     """`end_many` applies a separate completion to each job, and claims the next jobs in order."""
-    plane, spec = capabilities(case.plane), ClaimSpec(case.queue)
+    plane = capabilities(case.plane)
     held = [case.claimed(name) for name in ("ok", "again", "bad", "back")]
-    for name in ("x", "y", "z"):
-        case.submit(name)
+    case.submit_each(("x", "y", "z"))
     endings = [
         Ending("release"),
         Ending("nack", error="E: m", retry=True, delay=60.0),
         Ending("nack", error="E: m", frame=b"f"),
         Ending("ack", result=b"r"),
     ]
-    ended = plane.end_many("w", list(zip(reversed(held), endings, strict=True)), next=spec, n=3)
+    ended = plane.end_many("w", list(zip(reversed(held), endings, strict=True)), next=case.spec, n=3)
     same(ended.refused, {}, "refused")
     states = [case.state(name) for name in ("ok", "again", "bad")]
     same(states, ["succeeded", "failed", "queued"], "states")
@@ -312,12 +307,11 @@ def a_refused_one_of_many_is_named(case: Case) -> None:
 
 def a_repeat_of_many_returns_the_same(case: Case) -> None:
     """Repeating `end_many` completes nothing twice, and returns the same claims."""
-    plane, spec = capabilities(case.plane), ClaimSpec(case.queue)
+    plane = capabilities(case.plane)
     held = [(case.claimed(name), Ending("ack", result=b"r")) for name in "ab"]
-    for name in "xyz":
-        case.submit(name)
-    first = plane.end_many("w", held, next=spec, n=2)
-    again = plane.end_many("w", held, next=spec, n=2)
+    case.submit_each("xyz")
+    first = plane.end_many("w", held, next=case.spec, n=2)
+    again = plane.end_many("w", held, next=case.spec, n=2)
     same(again.refused, {}, "refused by the repeat")
     same([(c.id, c.fence) for c in again.claims], [(c.id, c.fence) for c in first.claims], "its claims")
     left = [case.plane.count(case.queue, state) for state in ("queued", "running")]
@@ -331,8 +325,7 @@ def a_job_that_had_not_begun_counts_no_attempt(case: Case) -> None:
     """
     plane, spec = capabilities(case.plane), ClaimSpec(case.queue, lease=TINY_LEASE)
     first = case.claimed("first")
-    for name in "abcd":
-        case.submit(name)
+    case.submit_each("abcd")
     claims = plane.end_many("w", [(first, Ending("ack"))], next=spec, n=3).claims
     if len(claims) < 2:  # a plane that claims one at a time
         return
@@ -347,7 +340,7 @@ def a_job_that_had_not_begun_counts_no_attempt(case: Case) -> None:
     taken = []
     while held is not None:
         taken.append((*(_name(case, held) or ()), case.row(held.id.removeprefix(case.id("")))["losses"]))
-        following = plane.end_many("w2", [(held, Ending("ack"))], next=ClaimSpec(case.queue), n=3).claims
+        following = plane.end_many("w2", [(held, Ending("ack"))], next=case.spec, n=3).claims
         holds(len(following) < 2, "a job whose worker died was claimed with others")
         held = following[0] if following else None
     same(sorted(taken), [("a", 2, 1), ("b", 1, 0), ("d", 1, 0)], "name, attempt and losses")

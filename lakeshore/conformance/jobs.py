@@ -152,8 +152,7 @@ def claims_race_without_duplicates(case: Case) -> None:
 
 def claim_many_takes_up_to_n(case: Case) -> None:
     """`claim_many` claims up to `n` jobs in order, in one transaction."""
-    for i in range(5):
-        case.submit(f"n{i}")
+    case.submit_each(f"n{i}" for i in range(5))
     first = case.plane.claim_many(case.queue, "w", 3)
     same([c.id for c in first], [case.id(f"n{i}") for i in range(3)], "first three")
     same(len(case.plane.claim_many(case.queue, "w", 10)), 2, "the rest")

@@ -26,70 +26,67 @@ def _frames(case: Case, journal: str, since: int = -1) -> list[tuple[int, bytes]
 
 def frames_come_back_in_order(case: Case) -> None:
     """Any number of frames is returned unchanged, in order and with seqs, starting after any cursor."""
-    topic = f"t {case.id()}"
     bodies = [b"", b"\0", b"x" * 5000, *(b"%d" % i for i in range(1500))]
-    same(case.plane.journal_extend(topic, bodies), len(bodies) - 1, "last seq")
-    same(case.plane.journal_extend(topic, []), -1, "extend with no frames")
+    same(case.plane.journal_extend(case.topic, bodies), len(bodies) - 1, "last seq")
+    same(case.plane.journal_extend(case.topic, []), -1, "extend with no frames")
     want = list(enumerate(bodies))
-    same(_frames(case, topic), want, "all frames")
+    same(_frames(case, case.topic), want, "all frames")
     for since in (0, 511, 1000, len(bodies) - 1, len(bodies) + 5):
-        same(_frames(case, topic, since), want[since + 1 :], f"frames after {since}")
+        same(_frames(case, case.topic, since), want[since + 1 :], f"frames after {since}")
 
 
 def an_explicit_seq_is_idempotent(case: Case) -> None:
     """Appending at an existing seq changes nothing, even with `final`. A seq of None takes the next one."""
-    topic, append = f"t {case.id()}", case.plane.journal_append
-    same([append(topic, seq, b"%d" % seq) for seq in (0, 1, 5)], [0, 1, 5], "seqs")
-    same(append(topic, 1, b"other"), 1, "a repeat")
-    same(append(topic, 1, b"other", final=True), 1, "a final repeat")
-    same(append(topic, None, b"6"), 6, "the next")
-    same(_frames(case, topic), [(0, b"0"), (1, b"1"), (5, b"5"), (6, b"6")], "frames")
+    append = case.plane.journal_append
+    same([append(case.topic, seq, b"%d" % seq) for seq in (0, 1, 5)], [0, 1, 5], "seqs")
+    same(append(case.topic, 1, b"other"), 1, "a repeat")
+    same(append(case.topic, 1, b"other", final=True), 1, "a final repeat")
+    same(append(case.topic, None, b"6"), 6, "the next")
+    same(_frames(case, case.topic), [(0, b"0"), (1, b"1"), (5, b"5"), (6, b"6")], "frames")
 
 
 def malformed_frames_are_refused(case: Case) -> None:
     """An invalid seq, or a frame that is not bytes, raises `ValueError` and writes nothing."""
-    topic, append = f"t {case.id()}", case.plane.journal_append
+    append = case.plane.journal_append
     for seq in (-1, "0", 1.0, True):
-        raises(ValueError, f"seq {seq!r}", append, topic, seq, b"")
-    raises(ValueError, "a str as the frame", append, topic, None, "text")
-    raises(ValueError, "None as a frame", case.plane.journal_extend, topic, [b"a", None])
-    raises(ValueError, "keep_last -1", case.plane.journal_trim, topic, keep_last=-1)
-    same(_frames(case, topic), [], "frames")
+        raises(ValueError, f"seq {seq!r}", append, case.topic, seq, b"")
+    raises(ValueError, "a str as the frame", append, case.topic, None, "text")
+    raises(ValueError, "None as a frame", case.plane.journal_extend, case.topic, [b"a", None])
+    raises(ValueError, "keep_last -1", case.plane.journal_trim, case.topic, keep_last=-1)
+    same(_frames(case, case.topic), [], "frames")
 
 
 def concurrent_appends_get_different_seqs(case: Case) -> None:
     """Concurrent appends with seq=None each get a different seq, and no frame is lost."""
-    topic = f"t {case.id()}"
 
     def write(name: int) -> list[int]:
-        return [case.plane.journal_append(topic, None, b"%d-%d" % (name, i)) for i in range(25)]
+        return [case.plane.journal_append(case.topic, None, b"%d-%d" % (name, i)) for i in range(25)]
 
     seqs = [seq for some in together(4, write) for seq in some]
     same(sorted(seqs), list(range(100)), "seqs")
-    same(len({body for _, body in _frames(case, topic)}), 100, "frames")
+    same(len({body for _, body in _frames(case, case.topic)}), 100, "frames")
 
 
 def a_final_frame_ends_the_read(case: Case) -> None:
     """From any cursor, a read stops at the first final frame and returns no later frame."""
-    topic, append = f"t {case.id()}", case.plane.journal_append
-    append(topic, None, b"0")
-    append(topic, None, b"1", final=True)
-    append(topic, None, b"2")
-    append(topic, None, b"3", final=True)
-    same(case.read(topic), [(0, b"0"), (1, b"1")], "frames")
-    same(case.read(topic, since=0), [(1, b"1")], "frames after 0")
-    same(case.read(topic, since=1), [], "frames after the final one")
-    same(case.read(topic, since=3), [], "frames after the second final one")
+    append = case.plane.journal_append
+    append(case.topic, None, b"0")
+    append(case.topic, None, b"1", final=True)
+    append(case.topic, None, b"2")
+    append(case.topic, None, b"3", final=True)
+    same(case.read(case.topic), [(0, b"0"), (1, b"1")], "frames")
+    same(case.read(case.topic, since=0), [(1, b"1")], "frames after 0")
+    same(case.read(case.topic, since=1), [], "frames after the final one")
+    same(case.read(case.topic, since=3), [], "frames after the second final one")
 
 
 def a_trimmed_final_frame_still_ends_the_read(case: Case) -> None:
     """A read does not wait if the journal's final frame was trimmed."""
-    topic = f"t {case.id()}"
-    case.plane.journal_append(topic, None, b"0")
-    case.plane.journal_append(topic, None, b"1", final=True)
-    same(case.plane.journal_trim(topic), 2, "trimmed")
-    same(case.read(topic), [], "read from the start")
-    same(case.read(topic, since=0), [], "read from a cursor")
+    case.plane.journal_append(case.topic, None, b"0")
+    case.plane.journal_append(case.topic, None, b"1", final=True)
+    same(case.plane.journal_trim(case.topic), 2, "trimmed")
+    same(case.read(case.topic), [], "read from the start")
+    same(case.read(case.topic, since=0), [], "read from a cursor")
 
 
 def a_terminal_row_ends_the_read(case: Case) -> None:
@@ -220,56 +217,55 @@ def seqs_never_restart(case: Case) -> None:
 
 def trim_keeps_the_last(case: Case) -> None:
     """Trim deletes all but the last `keep_last` frames, and returns the number deleted."""
-    topic, trim = f"t {case.id()}", case.plane.journal_trim
-    same(trim(topic), 0, "trim of an empty journal")
-    case.plane.journal_extend(topic, [b"%d" % i for i in range(10)])
-    same(trim(topic, keep_last=20), 0, "trim that keeps more frames than exist")
-    same(trim(topic, keep_last=4), 6, "dropped")
+    trim = case.plane.journal_trim
+    same(trim(case.topic), 0, "trim of an empty journal")
+    case.plane.journal_extend(case.topic, [b"%d" % i for i in range(10)])
+    same(trim(case.topic, keep_last=20), 0, "trim that keeps more frames than exist")
+    same(trim(case.topic, keep_last=4), 6, "dropped")
     want = [(i, b"%d" % i) for i in range(6, 10)]
-    same(_frames(case, topic), want, "from the start")
-    same(_frames(case, topic, 2), want, "from a cursor before the remaining frames")
-    same(trim(topic, keep_last=4), 0, "a repeated trim")
-    same(trim(topic), 4, "trim of all frames")
+    same(_frames(case, case.topic), want, "from the start")
+    same(_frames(case, case.topic, 2), want, "from a cursor before the remaining frames")
+    same(trim(case.topic, keep_last=4), 0, "a repeated trim")
+    same(trim(case.topic), 4, "trim of all frames")
 
 
 def readers_do_not_disturb_each_other(case: Case) -> None:
     """Each reader has its own cursor. A reader that reconnects gets every later frame once."""
-    topic = f"t {case.id()}"
-    _append(case, b"0", b"1", b"2", journal=topic)
-    one = case.plane.journal_read(topic, timeout=LONG_WAIT)
-    two = case.plane.journal_read(topic, timeout=LONG_WAIT)
+    _append(case, b"0", b"1", b"2", journal=case.topic)
+    one = case.plane.journal_read(case.topic, timeout=LONG_WAIT)
+    two = case.plane.journal_read(case.topic, timeout=LONG_WAIT)
     same([next(one), next(two), next(one)], [(0, b"0"), (0, b"0"), (1, b"1")], "two readers")
-    _append(case, b"3", journal=topic)
+    _append(case, b"3", journal=case.topic)
     same([next(one), next(one)], [(2, b"2"), (3, b"3")], "the first reader's next frames")
-    same(_frames(case, topic, 1), [(2, b"2"), (3, b"3")], "a reader that reconnects")
+    same(_frames(case, case.topic, 1), [(2, b"2"), (3, b"3")], "a reader that reconnects")
     one.close()  # type: ignore[attr-defined]
     same(next(two), (1, b"1"), "the second reader's next frame")
 
 
 def a_topic_waits_for_its_first_frame(case: Case) -> None:
     """A journal id without a job or frames is treated as a topic, so a read waits."""
-    error = raises(WaitTimeout, "a read", case.read, f"t {case.id()}", timeout=0.05)
+    error = raises(WaitTimeout, "a read", case.read, case.topic, timeout=0.05)
     holds(isinstance(error, TimeoutError), "WaitTimeout is not a TimeoutError")
 
 
 def newest_returns_what_has_changed(case: Case) -> None:
     """`newest` returns changed rows (with the envelope the first time) and the frames after the cursors."""
     newest, envelope = capabilities(case.plane).newest, b"e" * 2000
-    topic, nobody = f"t {case.id()}", case.id("nobody")
+    nobody = case.id("nobody")
     case.submit(envelope=envelope)
     case.submit("b")
-    _append(case, b"0", b"1", journal=topic)
+    _append(case, b"0", b"1", journal=case.topic)
     rows, journals, is_all = newest(
-        dict.fromkeys((case.id(), case.id("b"), nobody)), {topic: -1, case.id(): -1}, most=8
+        dict.fromkeys((case.id(), case.id("b"), nobody)), {case.topic: -1, case.id(): -1}, most=8
     )
-    same((journals, is_all), ({topic: [(0, b"0"), (1, b"1")]}, True), "journals")
+    same((journals, is_all), ({case.topic: [(0, b"0"), (1, b"1")]}, True), "journals")
     row = rows[case.id()][1]
     same(row and (row["state"], row["envelope"]), ("queued", envelope), "row")
     same(rows[nobody][1], None, "no row")
     versions = {id: version for id, (version, _) in rows.items()}
-    same(newest(versions, {topic: 1}, most=8), ({}, {}, True), "nothing new")
+    same(newest(versions, {case.topic: 1}, most=8), ({}, {}, True), "nothing new")
     case.plane.ack(case.claim().id, "w", result=b"r", frame=b"end")
-    rows, journals, _ = newest(versions, {topic: 1, case.id(): -1}, most=8)
+    rows, journals, _ = newest(versions, {case.topic: 1, case.id(): -1}, most=8)
     same(journals, {case.id(): [(0, b"end")]}, "the journal of the finished job")
     same(
         [(id, row and row["result"]) for id, (_, row) in rows.items()],

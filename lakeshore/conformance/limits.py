@@ -6,7 +6,7 @@ from typing import Any
 
 from lakeshore.conformance.case import LONG_WAIT, Case, lapse, raises, same, takes, together, wakes
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import ClaimSpec, Ending
+from lakeshore.planes.contract import Ending
 from lakeshore.planes.limits import Limits, NameLimits
 from lakeshore.wire import Envelope, pack
 
@@ -58,11 +58,9 @@ def a_paused_queue_starts_nothing(case: Case) -> None:
     plane = capabilities(case.plane)
     running = case.claimed("a")
     plane.set_limits(case.queue, Limits(paused=True))
-    case.submit("b")
-    case.submit("c")
+    case.submit_each("bc")
     same(_claims(case), [], "claims while paused")
-    spec = ClaimSpec(case.queue)
-    same(plane.ack(running.id, "w", next=spec), None, "ack with next= while paused")
+    same(plane.ack(running.id, "w", next=case.spec), None, "ack with next= while paused")
     same(plane.limits(case.queue), {case.queue: Limits(paused=True)}, "limits")
     plane.set_limits(case.queue, Limits())
     same(plane.limits(case.queue), {}, "limits after resuming")
@@ -71,14 +69,13 @@ def a_paused_queue_starts_nothing(case: Case) -> None:
 
 def a_limit_of_running_jobs_holds(case: Case) -> None:
     """The concurrency limit is never exceeded. A dead worker's job keeps its place within the limit."""
-    plane, spec = capabilities(case.plane), ClaimSpec(case.queue)
+    plane = capabilities(case.plane)
     plane.set_limits(case.queue, Limits(running=2))
-    for name in "abcdef":
-        case.submit(name)
+    case.submit_each("abcdef")
     claims = together(4, lambda index: plane.claim(case.queue, f"w{index}"))
     first, second = [claimed for claimed in claims if claimed is not None]
     worker = {claimed.id: f"w{index}" for index, claimed in enumerate(claims) if claimed is not None}
-    ended = plane.end_many(worker[first.id], [(first, Ending("ack"))], next=spec, n=8)
+    ended = plane.end_many(worker[first.id], [(first, Ending("ack"))], next=case.spec, n=8)
     same(len(ended.claims), 1, "claims with a completion")
     plane.ack(second.id, worker[second.id])
     dying = case.claim("w9")
@@ -93,8 +90,7 @@ def a_rate_is_kept(case: Case) -> None:
     """Job starts are spaced according to the rate limit, across all workers."""
     plane = capabilities(case.plane)
     plane.set_limits(case.queue, Limits(per_minute=300))
-    for name in "abcd":
-        case.submit(name)
+    case.submit_each("abcd")
     takes(0.6, lambda: [case.claim(f"w{n}", wait=LONG_WAIT) for n in range(4)], "four starts at 5 per second")
 
 
@@ -112,8 +108,7 @@ def a_lowered_limit_holds_for_jobs_of_dead_workers(case: Case) -> None:
 def a_new_rate_holds_at_once(case: Case) -> None:
     """A changed rate limit applies immediately, measured from the most recent start."""
     plane = capabilities(case.plane)
-    for name in "abc":
-        case.submit(name)
+    case.submit_each("abc")
     plane.set_limits(case.queue, Limits(per_minute=0.01))
     same(_claims(case), ["a"], "claims")
     plane.set_limits(case.queue, Limits(per_minute=600))

@@ -11,7 +11,6 @@ from lakeshore.conformance.case import LONG_WAIT, Case, holds, raises, same, tak
 from lakeshore.errors import DispatchError, InvocationFailed, UnknownInvocation
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import (
-    ClaimSpec,
     Need,
     Submission,
 )
@@ -41,8 +40,7 @@ def a_job_waits_for_others(case: Case) -> None:
     needs = capabilities(case.plane).needs(case.id("c"))
     wanted = [Need(case.id("a"), "succeeded", False), Need(case.id("b"), "running", False)]
     same(needs, wanted, "needs")
-    spec = ClaimSpec(case.queue)
-    following = case.plane.ack(case.id("b"), "w", next=spec)
+    following = case.plane.ack(case.id("b"), "w", next=case.spec)
     same(following and following.id, case.id("c"), "the claim of the last dependency's completion")
     case.plane.ack(case.id("c"), "w")
     same(_claims(case), [], "claims at the end")

@@ -28,8 +28,7 @@ def get_returns_the_row(case: Case) -> None:
 
 def counts_are_the_rows(case: Case) -> None:
     """Counts match the states of the rows. A job with an expired lease counts as running."""
-    for name in "abcdef":
-        case.submit(name)
+    case.submit_each("abcdef")
     case.submit("late", delay=3600)
     one, two, three, four, _ = case.plane.claim_many(case.queue, "w", 5, lease=30)
     case.plane.ack(one.id, "w")
@@ -47,8 +46,7 @@ def counts_are_the_rows(case: Case) -> None:
 
 def invocations_page_newest_first(case: Case) -> None:
     """`invocations` lists rows newest first, filtered by queue and state, in pages that follow an id."""
-    for i in range(7):
-        case.submit(f"n{i}")
+    case.submit_each(f"n{i}" for i in range(7))
     page = case.plane.invocations(case.queue, limit=3)
     same([row["id"] for row in page], [case.id(f"n{i}") for i in (6, 5, 4)], "first page")
     page = case.plane.invocations(case.queue, limit=3, before=page[-1]["id"])
@@ -251,15 +249,14 @@ def journal_read_wakes_for_a_frame(case: Case) -> None:
 
 def journal_read_times_out_on_silence(case: Case) -> None:
     """A reader raises after `timeout` seconds without a frame. Each frame restarts the timeout."""
-    topic = f"t {case.id()}"
-    raises(WaitTimeout, "a read of an empty topic", case.read, topic, timeout=0)
-    case.plane.journal_append(topic, None, b"0")
-    reader = case.plane.journal_read(topic, timeout=1.0)
+    raises(WaitTimeout, "a read of an empty topic", case.read, case.topic, timeout=0)
+    case.plane.journal_append(case.topic, None, b"0")
+    reader = case.plane.journal_read(case.topic, timeout=1.0)
     same(next(reader), (0, b"0"), "first frame")
-    case.plane.journal_append(topic, None, b"1")
+    case.plane.journal_append(case.topic, None, b"1")
     time.sleep(1.05)
     same(next(reader), (1, b"1"), "a frame that arrived while the reader was busy")
     takes(1.0, lambda: raises(TimeoutError, "a read without a new frame", next, reader), "the timeout")
-    raises(ValueError, "timeout -1", case.plane.journal_read, topic, timeout=-1)
-    raises(ValueError, "poll -1", case.plane.journal_read, topic, poll=-1)
-    raises(ValueError, "since -2", case.plane.journal_read, topic, since=-2)
+    raises(ValueError, "timeout -1", case.plane.journal_read, case.topic, timeout=-1)
+    raises(ValueError, "poll -1", case.plane.journal_read, case.topic, poll=-1)
+    raises(ValueError, "since -2", case.plane.journal_read, case.topic, since=-2)
