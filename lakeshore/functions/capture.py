@@ -163,8 +163,7 @@ def path_to(root: object, culprit: object) -> str | None:
     """Return the path from `root` to `culprit` (``.guard``, ``['db'].conn``), or None."""
     if root is culprit:
         return ""
-    seen = {id(root)}
-    objects = [root]  # the references prevent the ids in `seen` from being reused
+    seen = {id(root): root}  # the references prevent the ids from being reused
     queue: deque[tuple[object, str]] = deque([(root, "")])
     while queue and len(seen) < MAX_SEARCHED:
         value, path = queue.popleft()
@@ -172,8 +171,7 @@ def path_to(root: object, culprit: object) -> str | None:
             if part is culprit:
                 return path + step
             if id(part) not in seen and not isinstance(part, (str, bytes, int, float)):
-                seen.add(id(part))
-                objects.append(part)
+                seen[id(part)] = part
                 queue.append((part, path + step))
     return None
 

@@ -14,6 +14,7 @@ from types import MemberDescriptorType
 from typing import Any, Final
 
 from lakeshore import wire
+from lakeshore.base.text import encodable
 from lakeshore.errors import InvocationFailed, PackError
 from lakeshore.functions.pickler import dumps, loads
 from lakeshore.functions.results import described, pickled
@@ -68,7 +69,7 @@ def _class_of(error: BaseException) -> Parts:
 
 def _text(error: BaseException) -> str | None:
     try:
-        return str(error).encode("utf-8", "backslashreplace").decode()
+        return encodable(str(error))
     except Exception:  # noqa: BLE001 - as above
         return None
 

@@ -6,6 +6,7 @@ Stored results refer to this module and to `find_class` by name.
 from __future__ import annotations
 
 import io
+import operator
 import reprlib
 import sys
 from collections.abc import Callable, Mapping
@@ -53,9 +54,8 @@ def find_class(module: str, qualname: str, pickled: bytes) -> Any:
     if isinstance(own, type) and own.__module__ == module:
         return own
     try:
-        found: Any = sys.modules.get(module) or import_module(module)
-        for name in qualname.split("."):
-            found = getattr(found, name)
+        home = sys.modules.get(module) or import_module(module)
+        found = operator.attrgetter(qualname)(home)
     except Exception:  # noqa: BLE001 - the import of a user's module may raise anything
         return loads(pickled)
     return found if isinstance(found, type) else loads(pickled)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sized
+from dataclasses import dataclass
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -97,18 +98,18 @@ def _perform(task: Task) -> Any:
     return function(*args, **kwargs)
 
 
+@dataclass(eq=False)
 class _Counted:
     """Tasks whose total joblib can show in its messages."""
 
-    def __init__(self, tasks: Iterable[Task], originals: Sized) -> None:
-        self._tasks = tasks
-        self._originals = originals
+    tasks: Iterable[Task]
+    originals: Sized
 
     def __iter__(self) -> Iterator[Task]:
-        return iter(self._tasks)
+        return iter(self.tasks)
 
     def __len__(self) -> int:
-        return len(self._originals)
+        return len(self.originals)
 
 
 _NEEDS: Final = Needs("keep the finished tasks of `Parallel`", ["joblib:Parallel._effective_n_jobs"], "1.3")

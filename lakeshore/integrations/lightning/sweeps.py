@@ -12,25 +12,22 @@ from typing import Any
 from lakeshore.base.patching import Patches
 from lakeshore.shipping.own_folders.paths import SWEEP_PATCHES, project_path
 from lakeshore.tracking.accesses import unobserved
+from lakeshore.worker.patches.wrappers import around
 
 
-def _reserving(original: Callable[[Any], int]) -> Callable[[Any], int]:
-    @functools.wraps(original)
-    def next_version(logger: Any) -> int:
-        version = original(logger)
-        while "://" not in logger._root_dir:
-            folder = Path(project_path(logger._root_dir), logger.name, f"version_{version}")
-            with unobserved(), contextlib.suppress(FileExistsError):
-                folder.mkdir(parents=True)
-                break
-            version += 1
-        return version
-
-    return next_version
+def _reserve_version(original: Callable[[Any], int], logger: Any) -> int:
+    version = original(logger)
+    while "://" not in logger._root_dir:
+        folder = Path(project_path(logger._root_dir), logger.name, f"version_{version}")
+        with unobserved(), contextlib.suppress(FileExistsError):
+            folder.mkdir(parents=True)
+            break
+        version += 1
+    return version
 
 
 def _patch(name: str, patches: Patches, module: ModuleType) -> None:
-    patches.add(lambda: getattr(module, name), "_get_next_version", _reserving)
+    patches.add(lambda: getattr(module, name), "_get_next_version", around(_reserve_version))
 
 
 for _package in ("lightning.fabric", "lightning_fabric"):

@@ -102,9 +102,8 @@ def _journaled(study: Any, objective: Any) -> Iterator[None]:
     series = (
         open_series("`Study.optimize`", shared, is_concurrent=True) if databases.is_in_memory(study) else None
     )
-    with contextlib.ExitStack() as stack:
+    with Patches() as patches:
         if series is not None:
-            patches = stack.enter_context(Patches())
             intercept(
                 patches, sys.modules[_OPTIMIZE], "_run_trial", functools.partial(_run_trial, series, study)
             )

@@ -237,13 +237,7 @@ def _children(kind: Any) -> list[Any]:
         return [kind.storage_type]
     if types.is_dictionary(kind):
         return [kind.value_type]
-    if types.is_map(kind):
-        return [kind.key_type, kind.item_type]
-    if types.is_list(kind) or types.is_large_list(kind) or types.is_fixed_size_list(kind):
-        return [kind.value_type]
-    if types.is_struct(kind) or types.is_union(kind):
-        return [kind.field(n).type for n in range(kind.num_fields)]
-    return []
+    return [kind.field(n).type for n in range(kind.num_fields)]
 
 
 def _difference(a: Any, b: Any) -> str | None:
@@ -276,9 +270,7 @@ def _index_difference(a: Any, b: Any) -> str | None:
         return f"freq {a.freq} becomes {b.freq}"
     if isinstance(a, pd.RangeIndex):
         return None if (a.start, a.stop, a.step) == (b.start, b.stop, b.step) else f"{a} becomes {b}"
-    if isinstance(a, pd.MultiIndex):
-        if a.nlevels != b.nlevels:
-            return "levels"
+    if isinstance(a, pd.MultiIndex):  # each level has a name, so both have the same number
         parts = ((a.get_level_values(n), b.get_level_values(n)) for n in range(a.nlevels))
         return next(filter(None, (_index_difference(x, y) for x, y in parts)), None)
     return _column_difference(a.to_series(), b.to_series())

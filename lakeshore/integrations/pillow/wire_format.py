@@ -128,8 +128,7 @@ def decode_image(body: bytes) -> Image.Image:
 
 
 def _open(name: str, data: bytes) -> Image.Image:
-    with warnings.catch_warnings():
-        warnings.simplefilter("error", Image.DecompressionBombWarning)
+    with warnings.catch_warnings(action="error", category=Image.DecompressionBombWarning):
         image = Image.open(io.BytesIO(data), formats=[name.upper()])
         _check_size(image, len(data))
         image.load()

@@ -23,7 +23,7 @@ class BackwardGuard:
         self.nodes: weakref.WeakSet[Any] = weakref.WeakSet()
 
     def loading(self) -> contextlib.AbstractContextManager[None]:
-        """BackwardGuard the tensors that are loaded or updated in the block."""
+        """Guard the tensors that are loaded or updated in the block."""
         return Assigned(_guard, self)
 
     def trigger(self) -> None:

@@ -68,7 +68,7 @@ class Graphs(Aspect):
                 )
 
     def prepare(self, facts: None) -> None:
-        """BackwardGuard the tensors that are about to be loaded."""
+        """Guard the tensors that are about to be loaded."""
         self._guard.action = functools.partial(self.session.start_again, _REASON)
         self._loading.enter_context(self._guard.loading())
 
