@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from dis import Instruction, get_instructions
+from dis import Bytecode, Instruction, get_instructions
 from types import CodeType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 GLOBAL_LOADS: Final = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"})
 """Instructions that may read a global. In a class body, the last two look in the class first."""
@@ -19,6 +19,7 @@ ATTRIBUTE_LOADS: Final = frozenset({"LOAD_ATTR", "LOAD_METHOD"})
 _READS: Final = GLOBAL_LOADS | {"DELETE_GLOBAL"}
 _SKIP_CLASS: Final = frozenset({"LOAD_GLOBAL", "DELETE_GLOBAL"})
 _VARIABLE_LOADS: Final = (*GLOBAL_LOADS, "LOAD_FAST", "LOAD_DEREF", "LOAD_CLASSDEREF", "LOAD_FROM_DICT_OR_")
+_LOCAL_LOADS: Final = ("LOAD_FAST", "LOAD_DEREF", "STORE_FAST_LOAD_FAST")
 _RUN_AT_ONCE: Final = ("<listcomp>", "<setcomp>", "<dictcomp>", "<genexpr>", "<generic parameters of ")
 """The names of the functions that the compiler creates and immediately calls."""
 _TAKE_NAMES: Final = frozenset({"IMPORT_NAME", "CALL_KW"})
@@ -30,6 +31,11 @@ _SET_BY_COMPILER: Final = frozenset({"__doc__", "__qualname__", "__static_attrib
 def instructions(code: CodeType) -> tuple[Instruction, ...]:
     """Return the instructions of `code` itself, without the prefixes that only extend an argument."""
     return tuple(step for step in get_instructions(code) if step.opname != "EXTENDED_ARG")
+
+
+def exception_handlers(code: CodeType) -> list[Any]:
+    """Return the entries of the exception table of `code` itself."""
+    return Bytecode(code).exception_entries  # type: ignore[attr-defined,no-any-return]
 
 
 def line_of(step: Instruction) -> int:
@@ -105,20 +111,48 @@ def globals_read(code: CodeType) -> frozenset[str]:
     return frozenset(arguments_of(all_codes(code), _READS))
 
 
+class Dotted(NamedTuple):
+    """A variable and the attributes that follow it, as in ``torch.nn.Linear``."""
+
+    variable: str
+    attributes: tuple[str, ...]
+    is_local: bool
+
+    def __str__(self) -> str:
+        return ".".join((self.variable, *self.attributes))
+
+
+class Read(NamedTuple):
+    """A dotted name. It starts at the instruction with the index `start`, and ends before `end`."""
+
+    name: Dotted
+    start: int
+    end: int
+
+
+def reads_in(steps: Sequence[Instruction]) -> Iterator[Read]:
+    """Yield each variable that instructions load, with the attributes that they then read from it."""
+    for start, step in enumerate(steps):
+        is_local = step.opname.startswith(_LOCAL_LOADS)
+        if not is_local and step.opname not in GLOBAL_LOADS:
+            continue
+        end = start + 1
+        while steps[end].opname in ATTRIBUTE_LOADS:
+            end += 1
+        attributes = tuple(each.argval for each in steps[start + 1 : end])
+        yield Read(Dotted(last_variable(step), attributes, is_local), start, end)
+
+
+def last_variable(step: Instruction) -> str:
+    """Return the variable that an instruction loads last. Since Python 3.13, it may load two."""
+    return str(step.argval[-1] if type(step.argval) is tuple else step.argval)
+
+
 @functools.lru_cache(maxsize=1024)
 def dotted_reads(code: CodeType) -> tuple[tuple[str, ...], ...]:
     """Return each global that `code` itself reads, followed by its attributes, as in ``os.path.join``."""
-    reads: list[list[str]] = []
-    is_in_read = False
-    for step in instructions(code):
-        if step.opname in GLOBAL_LOADS:
-            reads.append([step.argval])
-            is_in_read = True
-        elif is_in_read and step.opname in ATTRIBUTE_LOADS:
-            reads[-1].append(step.argval)
-        else:
-            is_in_read = False
-    return tuple(dict.fromkeys(map(tuple, reads)))
+    names = (read.name for read in reads_in(instructions(code)) if not read.name.is_local)
+    return tuple(dict.fromkeys((name.variable, *name.attributes) for name in names))
 
 
 def operands_after(code: CodeType, name: str) -> set[str]:

@@ -9,9 +9,9 @@ import functools
 import importlib.util
 from collections.abc import Sequence
 from types import CodeType
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from lakeshore.analysis.bytecode import all_codes, instructions, strings_passed_to
+from lakeshore.analysis.bytecode import all_codes, exception_handlers, instructions, strings_passed_to
 
 _IMPORT_NAME: Final = dis.opmap["IMPORT_NAME"]
 _IMPORT_ERRORS: Final = frozenset({"ImportError", "ModuleNotFoundError", "Exception"})
@@ -114,8 +114,7 @@ def modules_named_by(node: ast.AST) -> list[str]:
 
 def _has_fallback(code: CodeType, steps: Sequence[dis.Instruction], offset: int) -> bool:
     """Return whether an instruction is in a ``try`` that has an ``except``, or in that ``except``."""
-    bytecode: Any = dis.Bytecode(code)  # the stubs lack `exception_entries`
-    entries = bytecode.exception_entries
+    entries = exception_handlers(code)
     suppresses = "suppress" in code.co_names and not _IMPORT_ERRORS.isdisjoint(code.co_names)
     may_be_in_handler = True  # until the path leads through the start of a handler
     for _ in entries:  # follow an exception outwards, which passes each entry at most once

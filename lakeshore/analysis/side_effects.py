@@ -10,25 +10,21 @@ from collections.abc import Iterator, Sequence
 from types import CodeType
 from typing import Final, NamedTuple
 
-from lakeshore.analysis.bytecode import ATTRIBUTE_LOADS, GLOBAL_LOADS, instructions, is_function, line_of
+from lakeshore.analysis.bytecode import (
+    Dotted,
+    Read,
+    instructions,
+    is_function,
+    last_variable,
+    line_of,
+    reads_in,
+)
 
 _ATTRIBUTE_CHANGES: Final = frozenset({"STORE_ATTR", "DELETE_ATTR"})
 _ITEM_CHANGES: Final = frozenset({"STORE_SUBSCR", "DELETE_SUBSCR"})
-_LOCAL_LOADS: Final = ("LOAD_FAST", "LOAD_DEREF", "STORE_FAST_LOAD_FAST")
 _CALLS: Final = frozenset({"CALL", "CALL_KW", "CALL_FUNCTION_EX"})
 _SETTERS: Final = frozenset({"setattr", "delattr", "__dict__", "vars"})
 _UNORDERED_METHODS: Final = frozenset({"add", "update", "discard", "remove", "clear"})
-
-
-class Dotted(NamedTuple):
-    """A variable and the attributes that follow it, as in ``torch.nn.Linear``."""
-
-    variable: str
-    attributes: tuple[str, ...]
-    is_local: bool
-
-    def __str__(self) -> str:
-        return ".".join((self.variable, *self.attributes))
 
 
 class BareCall(NamedTuple):
@@ -69,19 +65,11 @@ class SideEffects(NamedTuple):
     ordered: tuple[Use, ...]
 
 
-class _Read(NamedTuple):
-    """A dotted name. It starts at the instruction with the index `start`, and ends before `end`."""
-
-    name: Dotted
-    start: int
-    end: int
-
-
 @functools.lru_cache(maxsize=4096)
 def side_effects_of(code: CodeType) -> SideEffects:
     """Return the side effects of `code` itself."""
     steps = instructions(code)
-    reads = list(_reads(steps))
+    reads = list(reads_in(steps))
     assigned = list(_assigned(steps, reads))
     if is_function(code):  # at the top level of a cell, such a call is repeated instead
         assigned += _set_by_name(steps, reads)
@@ -94,24 +82,7 @@ def side_effects_of(code: CodeType) -> SideEffects:
     )
 
 
-def _reads(steps: Sequence[dis.Instruction]) -> Iterator[_Read]:
-    for start, step in enumerate(steps):
-        is_local = step.opname.startswith(_LOCAL_LOADS)
-        if not is_local and step.opname not in GLOBAL_LOADS:
-            continue
-        end = start + 1
-        while steps[end].opname in ATTRIBUTE_LOADS:
-            end += 1
-        attributes = tuple(each.argval for each in steps[start + 1 : end])
-        yield _Read(Dotted(_last_variable(step), attributes, is_local), start, end)
-
-
-def _last_variable(step: dis.Instruction) -> str:
-    # Since Python 3.13, one instruction may load two local variables.
-    return str(step.argval[-1] if type(step.argval) is tuple else step.argval)
-
-
-def _assigned(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Iterator[Dotted]:
+def _assigned(steps: Sequence[dis.Instruction], reads: Sequence[Read]) -> Iterator[Dotted]:
     for name, _, end in reads:
         following = steps[end]
         if following.opname == "COPY" and steps[end + 1].opname == "LOAD_ATTR":  # as in ``a.b += 1``
@@ -121,7 +92,7 @@ def _assigned(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Itera
         yield name._replace(attributes=(*name.attributes, following.argval))
 
 
-def _set_by_name(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Iterator[Dotted]:
+def _set_by_name(steps: Sequence[dis.Instruction], reads: Sequence[Read]) -> Iterator[Dotted]:
     """Yield the attributes in calls such as ``setattr(Image, "MAX_IMAGE_PIXELS", None)``."""
     for function, owner in itertools.pairwise(reads):
         key = steps[owner.end]
@@ -129,7 +100,7 @@ def _set_by_name(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> It
             yield owner.name._replace(attributes=(*owner.name.attributes, key.argval))
 
 
-def _with_new_items(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Iterator[Dotted]:
+def _with_new_items(steps: Sequence[dis.Instruction], reads: Sequence[Read]) -> Iterator[Dotted]:
     by_start = {read.start: read for read in reads}
     for index, step in enumerate(steps):
         if step.opname in _ITEM_CHANGES:
@@ -149,7 +120,7 @@ def _start_of_operands(steps: Sequence[dis.Instruction], index: int, count: int)
 def _attribute_names(code: CodeType, steps: Sequence[dis.Instruction]) -> frozenset[str]:
     names = set()
     for index, step in enumerate(steps):
-        if step.opname in _ATTRIBUTE_CHANGES and _last_variable(steps[index - 1]) != "self":
+        if step.opname in _ATTRIBUTE_CHANGES and last_variable(steps[index - 1]) != "self":
             names.add(step.argval)
     if not _SETTERS.isdisjoint(code.co_names):
         for constant in code.co_consts:
@@ -158,7 +129,7 @@ def _attribute_names(code: CodeType, steps: Sequence[dis.Instruction]) -> frozen
     return frozenset(names)
 
 
-def _bare_calls(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Iterator[BareCall]:
+def _bare_calls(steps: Sequence[dis.Instruction], reads: Sequence[Read]) -> Iterator[BareCall]:
     loops = _loops(steps)
     for index, step in enumerate(steps):
         if step.opname != "POP_TOP" or steps[index - 1].opname not in _CALLS:
@@ -189,7 +160,7 @@ def _loops(steps: Sequence[dis.Instruction]) -> list[range]:
     return [range(jump.argval, jump.offset) for jump in jumps if not jump.opname.endswith("NO_INTERRUPT")]
 
 
-def _ordered(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Iterator[Use]:
+def _ordered(steps: Sequence[dis.Instruction], reads: Sequence[Read]) -> Iterator[Use]:
     loops = _loops(steps)
     for read in reads:
         if _may_need_order(steps, read):
@@ -197,7 +168,7 @@ def _ordered(steps: Sequence[dis.Instruction], reads: Sequence[_Read]) -> Iterat
             yield Use(read.name.variable, line_of(step), any(step.offset in loop for loop in loops))
 
 
-def _may_need_order(steps: Sequence[dis.Instruction], read: _Read) -> bool:
+def _may_need_order(steps: Sequence[dis.Instruction], read: Read) -> bool:
     if read.name.is_local or steps[read.end].opname == "CONTAINS_OP":
         return False
     before = steps[max(0, read.start - 2) : read.start]

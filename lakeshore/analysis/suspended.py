@@ -18,6 +18,8 @@ from collections.abc import Callable, Iterable, Iterator
 from types import CellType, CodeType, FunctionType, GeneratorType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.bytecode import exception_handlers
+
 IS_KNOWN_PYTHON: Final = sys.implementation.name == "cpython" and sys.version_info < (3, 15)
 """Whether the internals of this Python have been tested. Wrong assumptions can crash the interpreter."""
 _UNIT: Final = 2
@@ -164,7 +166,7 @@ def _depths(code: CodeType) -> dict[int, int]:
     instructions = list(dis.get_instructions(code))
     indexes = {instruction.offset: n for n, instruction in enumerate(instructions)}
     todo = [(_header_bytes(code), 0)]
-    todo += [(entry.target, entry.depth + entry.lasti + 1) for entry in _handlers(code)]
+    todo += [(entry.target, entry.depth + entry.lasti + 1) for entry in exception_handlers(code)]
     depths: dict[int, int] = {}
     while todo:
         offset, depth = todo.pop()
@@ -186,10 +188,6 @@ def _header_bytes(code: CodeType) -> int:
     return next(step.offset for step in dis.get_instructions(code) if step.opname == "RESUME") + _UNIT
 
 
-def _handlers(code: CodeType) -> list[Any]:
-    return dis.Bytecode(code).exception_entries  # type: ignore[attr-defined,no-any-return]
-
-
 def blank(position: Position, namespace: dict[str, Any]) -> GeneratorType[Any, Any, Any]:
     """Return a generator for `fill`. It exists before its values do, since they may refer to it.
 
@@ -201,7 +199,7 @@ def blank(position: Position, namespace: dict[str, Any]) -> GeneratorType[Any, A
         co_code=prologue + original.co_code,
         co_consts=(*original.co_consts, _Values(), _Origin(original, len(prologue))),
         co_linetable=_NO_LINE * (len(prologue) // _UNIT) + original.co_linetable,
-        co_exceptiontable=_exception_table(_handlers(original), shift=len(prologue)),
+        co_exceptiontable=_exception_table(exception_handlers(original), shift=len(prologue)),
         co_stacksize=original.co_stacksize + _count_of_values(position) + 1,
         co_argcount=min(original.co_argcount, 1),  # `super()` needs the first argument
         co_posonlyargcount=0,

@@ -14,10 +14,10 @@ from types import CodeType
 from typing import Any, Final
 
 from lakeshore.analysis import bytecode, parsing, syntax
+from lakeshore.analysis.bytecode import Dotted
 from lakeshore.analysis.modules import is_users_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.scopes import DEFINITIONS
-from lakeshore.analysis.side_effects import Dotted
 from lakeshore.base.integrations.imports import patched
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.patching import Patches, RunCode, tolerating

@@ -7,9 +7,9 @@ import sys
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.bytecode import Dotted
 from lakeshore.analysis.modules import MAIN_MODULES, namespace_of
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.analysis.side_effects import Dotted
 from lakeshore.cells.resume.process.user_code import Code, home_of, ignoring_errors
 
 ABSENT: Final = ...

@@ -10,9 +10,9 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import imports
+from lakeshore.analysis.bytecode import Dotted
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, namespace_of
 from lakeshore.analysis.primitives import PLAIN_TYPES
-from lakeshore.analysis.side_effects import Dotted
 from lakeshore.base.integrations import libraries
 from lakeshore.base.text import some
 from lakeshore.cells import rebuild

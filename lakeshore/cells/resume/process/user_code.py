@@ -12,6 +12,7 @@ from types import CodeType, FunctionType, GetSetDescriptorType, MethodType, Modu
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore.analysis import bytecode, dynamic, imports, parsing
+from lakeshore.analysis.bytecode import Dotted
 from lakeshore.analysis.modules import is_own, is_users_module, namespace_of
 from lakeshore.analysis.parts import (
     CACHED_FUNCTION,
@@ -23,7 +24,7 @@ from lakeshore.analysis.parts import (
     is_of_the_process,
 )
 from lakeshore.analysis.search import DEFINITIONS, Search
-from lakeshore.analysis.side_effects import Dotted, SideEffects, side_effects_of
+from lakeshore.analysis.side_effects import SideEffects, side_effects_of
 from lakeshore.base.integrations import libraries
 
 if TYPE_CHECKING:  # it imports cloudpickle, which `%load_ext lakeshore` should not wait for
