@@ -64,9 +64,7 @@ def is_same_code(a: Any, b: Any) -> bool:
     if type(a) is not type(b):
         return False
     if isinstance(a, CodeType):
-        if _compared(a) != _compared(b) or len(a.co_consts) != len(b.co_consts):
-            return False
-        return all(map(is_same_code, a.co_consts, b.co_consts))
+        return _compared(a) == _compared(b) and is_same_code(a.co_consts, b.co_consts)
     if isinstance(a, tuple):
         return len(a) == len(b) and all(map(is_same_code, a, b))
     if isinstance(a, (int, frozenset)):  # a long integer has no `repr`, and that of a set has no fixed order

@@ -13,7 +13,7 @@ from types import CellType, CodeType, FrameType, FunctionType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.bytecode import nested_codes, suspends
-from lakeshore.analysis.parsing import compile_tree, without_warnings
+from lakeshore.analysis.parsing import compile_tree, try_to_compile, without_warnings
 from lakeshore.analysis.syntax import first_line_of, parsed
 
 _FUTURES: Final = __future__.annotations.compiler_flag
@@ -62,11 +62,8 @@ def _functions_in(node: ast.AST, class_name: str | None) -> Iterator[tuple[ast.F
 
 
 def _compiles_to(statements: list[ast.stmt], code: CodeType) -> bool:
-    try:
-        compiled = _compile(statements, code)
-    except SyntaxError:
-        return False
-    return code in nested_codes(compiled)
+    compiled = try_to_compile(ast.Module(statements, []), code.co_flags & _FUTURES)
+    return compiled is not None and code in nested_codes(compiled)  # the comparison ignores file names
 
 
 def _compile(statements: list[ast.stmt], like: CodeType) -> CodeType:
@@ -180,11 +177,10 @@ def captured_in(elements: list[ast.expr], clauses: list[ast.comprehension]) -> t
     first = ast.comprehension(clauses[0].target, ast.Constant(None), clauses[0].ifs, 0)
     generator = ast.GeneratorExp(ast.Tuple(elements, ast.Load()), [first, *clauses[1:]])
     tree = ast.fix_missing_locations(ast.Module([ast.Expr(generator)], []))
-    try:
-        with without_warnings():
-            return next(nested_codes(compile_tree(tree, 0))).co_cellvars
-    except SyntaxError:  # the user gets it from the original
+    compiled = try_to_compile(tree)
+    if compiled is None:  # the user gets the error from the original
         return ()
+    return next(nested_codes(compiled)).co_cellvars
 
 
 def locals_of(frame: FrameType, without: Collection[str] = ()) -> dict[str, Any]:

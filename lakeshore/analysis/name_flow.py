@@ -192,8 +192,7 @@ class NameFlow:
 
     def _with(self, statement: ast.With | ast.AsyncWith, assigned: set[str]) -> None:
         for item in statement.items:
-            self._expression(item.context_expr, assigned)
-            self._expression(item.optional_vars, assigned)
+            self._expression(item, assigned)
         managers = [item.context_expr for item in statement.items]
         with self._tolerating(any(_CATCHES_NAME_ERROR & loads(each) for each in managers)):
             if "suppress" in map(called_name, managers):  # the block may end early

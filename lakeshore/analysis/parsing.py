@@ -61,6 +61,15 @@ def compile_tree(tree: ast.Module | str | bytes, flags: int, filename: str = "<s
     return code
 
 
+def try_to_compile(tree: ast.Module, flags: int = 0) -> CodeType | None:
+    """Return the result of `compile_tree` without showing its warnings, or None for a syntax error."""
+    try:
+        with without_warnings():
+            return compile_tree(tree, flags)
+    except SyntaxError:
+        return None
+
+
 def is_future_import(statement: ast.stmt) -> TypeGuard[ast.ImportFrom]:
     """Return whether a statement imports from `__future__`."""
     return isinstance(statement, ast.ImportFrom) and statement.module == "__future__"

@@ -103,12 +103,9 @@ def path_of(node: ast.AST) -> Path | None:
     match node:
         case ast.Name(id=name):
             return (name,)
-        case ast.Attribute(value=owner, attr=step):
+        case ast.Attribute(owner, step) | ast.Subscript(owner, ast.Constant(str() | int() as step)):
             start = path_of(owner)
             return None if start is None else (*start, step)
-        case ast.Subscript(value=owner, slice=ast.Constant(value=str() | int() as key)):
-            start = path_of(owner)
-            return None if start is None else (*start, key)
     return None
 
 

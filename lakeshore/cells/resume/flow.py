@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, NoReturn, Protocol
 from lakeshore.analysis import function_copies
 from lakeshore.analysis.function_copies import Definition
 from lakeshore.analysis.modules import is_own
-from lakeshore.analysis.parsing import compile_tree, without_warnings
+from lakeshore.analysis.parsing import try_to_compile
 from lakeshore.cells.resume import contexts
 from lakeshore.cells.resume.loops.base import Loop
 from lakeshore.cells.resume.loops.running import RunningLoops
@@ -225,7 +225,7 @@ class Flow:
         activation = self._activations.pop(0) if self.is_skipping else None
         rewritten = rewrite(tree.body, 0, self._keys, activation.target if activation else None)
         new = ast.Module(list(map(with_fast_flags, rewritten.statements)), [])
-        if _compiles(new):
+        if try_to_compile(new) is not None:  # the added blocks may exceed the limit on nesting
             body.rewritten = rewritten
             tree = new
         self._register(body, activation)
@@ -438,16 +438,6 @@ def _line_in_cell(body: Body, line: int) -> int:
 
 def _lines_of(statement: ast.stmt) -> range:
     return range(statement.lineno, (statement.end_lineno or statement.lineno) + 1)
-
-
-def _compiles(tree: ast.Module) -> bool:
-    """Return False if the added blocks exceed the interpreter's limit on nesting."""
-    try:
-        with without_warnings():
-            compile_tree(tree, 0)
-    except SyntaxError:
-        return False
-    return True
 
 
 def _is_profiled() -> bool:

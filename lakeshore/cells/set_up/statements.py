@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis.scopes import DEFINITIONS
+from lakeshore.analysis.scopes import DEFINITIONS, loads
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.integrations.registry import facts_of, has_trait, package_of
 from lakeshore.cells.resume.process.addresses import Address
@@ -133,8 +133,7 @@ class Arguments:
         self._libraries: dict[str, Address] = {}
         self._values: dict[str, Any] = {}
         self.has_data = False
-        names = {node.id for node in self._nodes if isinstance(node, ast.Name) and type(node.ctx) is ast.Load}
-        for name in sorted(names & namespace.keys()):
+        for name in sorted(loads(part.statement) & namespace.keys()):
             address = locate(name)
             if address is not None:
                 self._libraries[name] = address
