@@ -100,8 +100,8 @@ class Session(Protocol):
         """
         ...
 
-    def save_in_call(self, point: Point, depth: int) -> bool:
-        """Save the cell from within the library's function that a statement has called."""
+    def save_at(self, point: Point, depth: int, *, is_in_call: bool) -> bool:
+        """Save the cell before a statement, or within the library's function that it has called."""
         ...
 
     def save_checkpoint(self, value: Any, number: int, fingerprint: bytes) -> bool:

@@ -176,7 +176,6 @@ class Flow:
         self._counted_at: dict[int, float] = {}
         self._activations: list[Activation] = []
         self._restored: set[int] = set()
-        self._loop_points: dict[int, Point] = {}
         self._loops = RunningLoops(self.held, self._save_in_loop)
 
     @contextlib.contextmanager
@@ -235,7 +234,6 @@ class Flow:
         rewritten = body.rewritten
         self._points.update((key, Point(body, place)) for key, place in rewritten.points.items())
         self._sites.update((key, Site(Point(body, place))) for key, place in rewritten.sites.items())
-        self._loop_points.update((key, Point(body, place)) for key, place in rewritten.loops.items())
         self._loops.add_flags(rewritten.flags)
         self._open.update(rewritten.gates)
         if body.code is not None:
@@ -256,7 +254,7 @@ class Flow:
 
     def _save_in_loop(self, key: int) -> bool:
         """Report a save point between two items of a statement, and return True, if its flag is raised."""
-        body, place = self._loop_points[key]
+        body, place = self._points[key]
         if not vars(builtins).get(DUE[place.depth + 1]):
             return False
         progress = (slot for slot in place.progress if slot.key in self.held)

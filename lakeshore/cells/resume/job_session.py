@@ -210,7 +210,7 @@ class JobSession(Session):
             self._writer.batches.clear()
             self._writer.drop_unused()
 
-    def _save(self, point: Point, depth: int, *, is_in_call: bool) -> bool:
+    def save_at(self, point: Point, depth: int, *, is_in_call: bool) -> bool:
         """Store a snapshot, and return True, unless it would take too long for now."""
         began = time.monotonic()
         self.depth = depth

@@ -27,10 +27,10 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.scopes import DEFINITIONS
 from lakeshore.cells.resume.loops.expressions import GATE, ExpressionRewriter, has_loop
+from lakeshore.cells.resume.loops.phases import iterator_of
 from lakeshore.cells.resume.nodes import (
     FLOW,
     HELD,
-    ISLICE,
     MOST_DEPTH,
     OPEN,
     Slot,
@@ -91,8 +91,7 @@ class Rewritten:
         The statements before and after.
     points, sites : dict
         The places of the save points and of the calls that may get a rewritten function, by their keys.
-    loops : dict
-        The places of the loops within statements, by the keys of their slots.
+        The save point of a loop within a statement has the key of that loop's slot.
     flags : list of str
         The names that are true while an expression should run in the form that can be saved.
     gates : list of int
@@ -107,7 +106,6 @@ class Rewritten:
     statements: list[ast.stmt] = field(default_factory=list)
     points: dict[int, Place] = field(default_factory=dict)
     sites: dict[int, Place] = field(default_factory=dict)
-    loops: dict[int, Place] = field(default_factory=dict)
     flags: list[str] = field(default_factory=list)
     gates: list[int] = field(default_factory=list)
     places: list[Place] = field(default_factory=list)
@@ -303,7 +301,7 @@ class _Rewriter:
 
     def _for(self, loop: ast.For, scope: _Scope) -> list[ast.stmt]:
         slot = self._slot(loop, "iterator")
-        iterator = ast.Call(named(ISLICE), [loop.iter, ast.Constant(None)], [])
+        iterator = iterator_of(loop.iter)
         start: list[ast.stmt] = [at(loop.iter, ast.Assign([held(slot.key, ast.Store)], iterator))]
         body = self.block(loop.body, scope.inside(slot, loops=1), is_loop=True)
         items: ast.expr = held(slot.key)
@@ -375,9 +373,9 @@ class _Rewriter:
                 is_resumed = ast.BoolOp(ast.Or(), [_skipping(), is_held(site.key)])
                 value = at(call, ast.IfExp(is_resumed, resumed, value))
             self.result.sites[site.key] = place._replace(slots=(*place.slots, *operands))
-            self.result.loops[site.key] = place._replace(progress=(*operands, site))
+            self.result.points[site.key] = place._replace(progress=(*operands, site))
         in_loop = place._replace(progress=(*operands, *loops.slots))
-        self.result.loops.update((slot.key, in_loop) for slot in loops.slots if slot.kind == "loop")
+        self.result.points.update((slot.key, in_loop) for slot in loops.slots if slot.kind == "loop")
         self.result.flags += loops.flags
         if is_target:
             self.result.resumes_at = place._replace(progress=(*in_loop.progress, site))

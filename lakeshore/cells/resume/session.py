@@ -130,7 +130,7 @@ class Session(abc.ABC):
         """End this process, since the cell cannot continue from its snapshot."""
 
     @abc.abstractmethod
-    def _save(self, point: Point, depth: int, *, is_in_call: bool) -> bool:
+    def save_at(self, point: Point, depth: int, *, is_in_call: bool) -> bool:
         """Store a snapshot, and return True, unless it would take too long for now."""
 
     def note(self, text: str) -> None:
@@ -208,7 +208,7 @@ class Session(abc.ABC):
             self.sink.leave()
         depth = point.place.depth
         if self._is_due(depth):
-            self.try_to_save(lambda: self._save(point, depth, is_in_call=False), depth)
+            self.try_to_save(lambda: self.save_at(point, depth, is_in_call=False), depth)
         else:
             self._set_flags()
 
@@ -248,10 +248,6 @@ class Session(abc.ABC):
             self._report.note_obstacle(obstacle)
         else:
             self._unreported = obstacle
-
-    def save_in_call(self, point: Point, depth: int) -> bool:
-        """Save the cell from within the library's function that a statement has called."""
-        return self._save(point, depth, is_in_call=True)
 
 
 def described(error: BaseException) -> str:

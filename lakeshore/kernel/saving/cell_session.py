@@ -253,7 +253,7 @@ class CellSession(Session):
             self._image.activity.tolerate_running()
         self._can_repeat = can_repeat
         try:
-            self.try_to_save(lambda: self._save(point, point.place.depth, is_in_call=False), 1)
+            self.try_to_save(lambda: self.save_at(point, point.place.depth, is_in_call=False), 1)
         finally:
             self._can_repeat = None
             self._pace.hurry(0.0)  # the snapshot is useless once the program has finished
@@ -291,7 +291,8 @@ class CellSession(Session):
         self._report.saved_at = save.saved_at
         return save
 
-    def _save(self, point: Point, depth: int, *, is_in_call: bool) -> bool:
+    def save_at(self, point: Point, depth: int, *, is_in_call: bool) -> bool:
+        """Store a snapshot, and return True, unless it is interrupted or would take too long for now."""
         self.depth = depth
         save = self._store_with(functools.partial(self._put, point, is_in_call=is_in_call), SUFFIX)
         if save is None:

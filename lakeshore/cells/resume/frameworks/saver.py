@@ -151,7 +151,7 @@ class Saver:
         self.saving = saved
         try:
             with self.training.picklable():
-                is_stored = self._session.save_in_call(self._point, depth)
+                is_stored = self._session.save_at(self._point, depth, is_in_call=True)
         finally:
             self.saving = None
         if is_stored:  # a later attempt continues from here, and never sees the call's initial inputs

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import abc
 import contextlib
 import inspect
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations import libraries, registry
@@ -14,8 +15,6 @@ from lakeshore.base.patching import Patches
 from lakeshore.cells import arrays, generators
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.features import intercept
-
-_ABSENT: Final = object()
 
 
 class Invocation(NamedTuple):
@@ -76,7 +75,7 @@ class Listener(NamedTuple):
     between_steps: Callable[[], None]
 
 
-class Training:
+class Training(abc.ABC):
     """A running call. A subclass knows one framework.
 
     Attributes
@@ -99,9 +98,9 @@ class Training:
         self.saved: Saved | None = None
         self._patches = Patches()
 
+    @abc.abstractmethod
     def obstacle(self) -> str | None:
         """Return why the call cannot be saved at all, or None."""
-        raise NotImplementedError
 
     def can_be_pickled(self) -> bool:
         """Return whether the framework's objects can be saved with the variables."""
@@ -111,33 +110,33 @@ class Training:
         """Return whether all steps are in one epoch. Only asked if `CAN_SKIP_BATCHES` is set."""
         raise NotImplementedError
 
+    @abc.abstractmethod
     def weights(self) -> list[Any]:
         """Return the model's tensors or arrays."""
-        raise NotImplementedError
 
+    @abc.abstractmethod
     def inputs(self) -> Any:
         """Return the data and the arguments, which must be the same for a checkpoint to be used."""
-        raise NotImplementedError
 
+    @abc.abstractmethod
     def progress(self) -> Any:
         """Return `Saved.progress`."""
-        raise NotImplementedError
 
     def iterators(self) -> list[Any]:
         """Return `Saved.iterators`."""
         raise NotImplementedError
 
+    @abc.abstractmethod
     def checkpoint(self) -> Any:
         """Return `Saved.checkpoint`."""
-        raise NotImplementedError
 
     def picklable(self) -> contextlib.AbstractContextManager[object]:
         """Return a context in which the objects lack the parts that a resumed call makes anew."""
         return contextlib.nullcontext()
 
+    @abc.abstractmethod
     def run(self) -> Any:
         """Make the call, continuing from `saved` if that is set, and return its result."""
-        raise NotImplementedError
 
     def intercept(self, kind: Any, name: str, handler: Callable[..., Any]) -> None:
         """Until `release`, replace a method by `handler`, which gets the original as its first argument."""
@@ -156,16 +155,14 @@ def do_nothing(*args: Any, **kwargs: Any) -> None:
 def replaced(obj: object, **values: Any) -> Iterator[None]:
     """Give an object other attributes in the block, bypassing its ``__setattr__``."""
     attributes = vars(obj)
-    before = {name: attributes.get(name, _ABSENT) for name in values}
+    before = {name: attributes[name] for name in values if name in attributes}
     attributes.update(values)
     try:
         yield
     finally:
-        for name, value in before.items():
-            if value is _ABSENT:
-                attributes.pop(name, None)
-            else:
-                attributes[name] = value
+        attributes.update(before)
+        for name in values.keys() - before.keys():
+            attributes.pop(name, None)
 
 
 def library_class(obj: object, package: str) -> Any:

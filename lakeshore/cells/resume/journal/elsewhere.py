@@ -13,34 +13,25 @@ import functools
 import itertools
 import time
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore.base.patching import Assigned
 from lakeshore.cells.resume.journal import effects
 from lakeshore.cells.resume.journal.effects import Effects, Observer
 from lakeshore.wire.codecs import LoadsAs
 
-
-class _Call(Protocol):
-    """A `series.Call`. A pool's processes would take long to import that module."""
-
-    result: Any
-
-    def begin(self) -> bool: ...
-    def is_recorded(self) -> bool: ...
-    def finish_elsewhere(self, result: object, done: Effects, seconds: float) -> None: ...
-    def abandon(self) -> None: ...
-
+if TYPE_CHECKING:  # a pool's processes would take long to import it
+    from lakeshore.cells.resume.journal.series import Call
 
 _TIMED_EVERY: Final = 50
 """While calls are too short to be recorded, one in this many shows whether they still are."""
 
 _numbers: Final = itertools.count()
-_running: Final[dict[int, _Call]] = {}
+_running: Final[dict[int, Call]] = {}
 _answers: Final[dict[int, Any]] = {}
 
 
-def prepared(call: _Call, function: Callable[..., Any]) -> Callable[..., Any]:
+def prepared(call: Call, function: Callable[..., Any]) -> Callable[..., Any]:
     """Begin a call, and return what another process must call in place of its function."""
     number = next(_numbers)
     if call.begin():

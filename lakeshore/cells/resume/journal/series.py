@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import time
 import weakref
@@ -43,14 +42,13 @@ class Series:
         # Most sequential series are short, so their first call only shows whether this one is.
         self._n_short = 0 if is_concurrent else _MOST_SHORT
         self._wrappers: list[tuple[Any, Callable[..., Any]]] = []
-        self._exits = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
-        self._exits.callback(is_inside.reset, is_inside.set(True))
+        self._token = is_inside.set(True)
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        self._exits.close()
+        is_inside.reset(self._token)
         self.is_open = False
         self._wrappers = []
         self.recorder.rest()

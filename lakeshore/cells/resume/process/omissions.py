@@ -38,8 +38,7 @@ class Omissions(Aspect):
         """Raise `Obstacle` for the first omission."""
         check_pickles(objects)
         code = UserCode.of_cell(self.session)
-        for cached in code.caches:
-            check_cache(cached)
+        check_caches(code.caches)
         if any("id" in bytecode.globals_read(each.code) and "id" not in each.names for each in code.codes):
             self._check_ids(objects)
 
