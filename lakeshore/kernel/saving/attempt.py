@@ -61,6 +61,16 @@ class Interrupts:
             signal.signal(signal.SIGINT, self.handler or signal.SIG_DFL)
 
 
+@contextlib.contextmanager
+def handling_sigurg(handler: Callable[[int, FrameType | None], None]) -> Iterator[None]:
+    """Let another thread interrupt the block with SIGURG. By default, that signal is ignored."""
+    original = signal.signal(signal.SIGURG, handler)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGURG, original or signal.SIG_DFL)
+
+
 class Attempt:
     """One save, which is abandoned as soon as `gives_way` returns True, or the memory runs short."""
 
@@ -74,7 +84,13 @@ class Attempt:
 
     def run(self, save: Callable[[], T]) -> T | None:
         """Return the result of `save`, or None if it has given way. Raise `Obstacle` if it has failed."""
-        with transient_pass() as this_pass, keeping_shown(), silenced(), self._watched():
+        with (
+            transient_pass() as this_pass,
+            keeping_shown(),
+            silenced(),
+            handling_sigurg(self._on_signal),
+            ticking(self._tick),
+        ):
             this_pass.on_step = self._step
             try:
                 with keeping_random_states():
@@ -104,17 +120,8 @@ class Attempt:
             if needed_bytes + _SPARE_BYTES > free:
                 raise _Abandoned(f"saving needs more memory than the {size(max(0, free))} that are free")
 
-    @contextlib.contextmanager
-    def _watched(self) -> Iterator[None]:
-        """Interrupt a ``__reduce__`` that does not return. By default, SIGURG is ignored."""
-        handler = signal.signal(signal.SIGURG, self._on_signal)
-        try:
-            with ticking(self._tick):
-                yield
-        finally:
-            signal.signal(signal.SIGURG, handler or signal.SIG_DFL)
-
     def _tick(self) -> None:
+        """Interrupt a ``__reduce__`` that does not return."""
         waited = time.monotonic() - self._stepped_at
         if waited > _STUCK_SECONDS or (waited > _SLOW_SECONDS and self._gives_way()):
             signal.pthread_kill(self._thread, signal.SIGURG)

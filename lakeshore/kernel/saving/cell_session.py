@@ -287,7 +287,6 @@ class CellSession(Session):
             self.sink.leave()
         save, index_name = written
         self._store.commit(save, index_name, suffix)
-        self._store.wait()
         self._report.saved_at = save.saved_at
         return save
 

@@ -312,7 +312,6 @@ class Saver:
         index_name = image.put(packed, image.aspects)
         save = Save(self._number, None, saved_at, image.missing(packed.losses))
         self._store.commit(save, index_name)
-        self._store.wait()
         return save
 
 

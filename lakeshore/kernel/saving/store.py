@@ -96,8 +96,9 @@ class Store:
         return name
 
     def commit(self, save: Save, index_name: str, suffix: str = SUFFIX) -> None:
-        """Start to make the result of `put` the newest save. It is durable when `wait` has returned."""
+        """Make the result of `put` the newest save, and wait until it is durable."""
         self._submit(self._commit, save, index_name, suffix)
+        self.wait()
 
     def wait(self, n_left: int = 0) -> None:
         """Wait for the writes, and raise the first error."""

@@ -27,6 +27,7 @@ from lakeshore.analysis.syntax import called_name
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.flow import Flow, Point
 from lakeshore.kernel.process.termination import terminate_at_time_limit
+from lakeshore.kernel.saving.attempt import handling_sigurg
 from lakeshore.kernel.saving.repeating import AWAITED, FINISHED
 from lakeshore.tracking import accesses
 from lakeshore.tracking.outside import RUNS_PROGRAM, Outside
@@ -76,13 +77,12 @@ class Waiting:
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
-        """Follow the cell that runs in the block. By default, SIGURG is ignored."""
-        handler = signal.signal(signal.SIGURG, self._on_signal)
-        try:
-            with accesses.watching_events(self._on_event, {*accesses.COMMANDS, accesses.COMMAND_ENDED}):
-                yield
-        finally:
-            signal.signal(signal.SIGURG, handler or signal.SIG_DFL)
+        """Follow the cell that runs in the block."""
+        with (
+            handling_sigurg(self._on_signal),
+            accesses.watching_events(self._on_event, {*accesses.COMMANDS, accesses.COMMAND_ENDED}),
+        ):
+            yield
 
     def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         if event == accesses.COMMAND_ENDED:

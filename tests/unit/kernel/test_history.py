@@ -28,7 +28,6 @@ def save(store, cell, megabytes=2):
     data = os.urandom(megabytes << 20)
     parcel = Parcel([Record("data", [len(data)], [], b"")], [memoryview(data)])
     store.commit(Save(cell, None, 0.0, {}), store.put(parcel, Moment(cell, cell, "", None)))
-    store.wait()
     return data
 
 

@@ -60,7 +60,6 @@ class Saves:
         """Return the number of bytes that the previous save did not have."""
         with transient_pass():
             self.store.commit(Save(1, None, 0.0, {}), self.store.put(self.pack(**values)))
-        self.store.wait()
         index = index_of(next(heads(self.store.folder)))
         self.digests = dict(zip((each.name for each in index.records), index.digests, strict=True))
         before, self.pieces = self.pieces, set(index.pieces)

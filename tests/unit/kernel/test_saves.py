@@ -36,7 +36,6 @@ def pack(store, values, secrets=None):
 
 def save(store, cell=1, **values):
     store.commit(Save(cell, None, 0.0, {}), store.put(pack(store, values)))
-    store.wait()
 
 
 def load(store):
