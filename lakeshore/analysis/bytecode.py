@@ -130,8 +130,11 @@ class Read(NamedTuple):
     end: int
 
 
-def reads_in(steps: Sequence[Instruction]) -> Iterator[Read]:
-    """Yield each variable that instructions load, with the attributes that they then read from it."""
+@functools.lru_cache(maxsize=1024)  # each plain statement needs them twice
+def reads_in(code: CodeType) -> Sequence[Read]:
+    """Return each variable that `code` itself loads, with the attributes that it then reads."""
+    steps = instructions(code)
+    reads = []
     for start, step in enumerate(steps):
         is_local = step.opname.startswith(_LOCAL_LOADS)
         if not is_local and step.opname not in GLOBAL_LOADS:
@@ -140,7 +143,8 @@ def reads_in(steps: Sequence[Instruction]) -> Iterator[Read]:
         while steps[end].opname in ATTRIBUTE_LOADS:
             end += 1
         attributes = tuple(each.argval for each in steps[start + 1 : end])
-        yield Read(Dotted(last_variable(step), attributes, is_local), start, end)
+        reads.append(Read(Dotted(last_variable(step), attributes, is_local), start, end))
+    return reads
 
 
 def last_variable(step: Instruction) -> str:
@@ -151,7 +155,7 @@ def last_variable(step: Instruction) -> str:
 @functools.lru_cache(maxsize=1024)
 def dotted_reads(code: CodeType) -> tuple[tuple[str, ...], ...]:
     """Return each global that `code` itself reads, followed by its attributes, as in ``os.path.join``."""
-    names = (read.name for read in reads_in(instructions(code)) if not read.name.is_local)
+    names = (read.name for read in reads_in(code) if not read.name.is_local)
     return tuple(dict.fromkeys((name.variable, *name.attributes) for name in names))
 
 

@@ -69,7 +69,7 @@ class SideEffects(NamedTuple):
 def side_effects_of(code: CodeType) -> SideEffects:
     """Return the side effects of `code` itself."""
     steps = instructions(code)
-    reads = list(reads_in(steps))
+    reads = reads_in(code)
     assigned = list(_assigned(steps, reads))
     if is_function(code):  # at the top level of a cell, such a call is repeated instead
         assigned += _set_by_name(steps, reads)

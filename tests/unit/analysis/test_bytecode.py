@@ -146,3 +146,8 @@ def test_code_is_rebuilt_with_another_file_name():
     code = function("try:\n    return lambda: a + b\nexcept KeyError:\n    pass", "a, /, *, b")
     copy = CodeType(*constructor_arguments(code, "other.py"))
     assert (copy, copy.co_filename) == (code, "other.py")
+
+
+def test_dotted_reads_have_each_global_once_and_no_local():
+    code = (lambda row: (str.join.__name__, row.name, str(row).upper, str.join.__name__)).__code__
+    assert bytecode.dotted_reads(code) == (("str", "join", "__name__"), ("str",))
