@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from types import CodeType
 from typing import Any, NamedTuple
 
+from lakeshore.base.graphs import reached_from
 from lakeshore.base.locks import RLock
 from lakeshore.base.text import size
 from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
@@ -392,12 +393,7 @@ class HeldVariables:
     def with_needed(self, groups: Iterable[Group]) -> list[Group]:
         """Return groups and those that their bases lead to, from the oldest to the newest."""
         owners = self.owners()
-        found = set(groups)
-        todo = list(found)
-        while todo:
-            new = {owners[key] for key in todo.pop().needs if key in owners} - found
-            found |= new
-            todo += new
+        found = reached_from(groups, lambda group: (owners[key] for key in group.needs if key in owners))
         return [group for group in self.groups.values() if group in found]
 
     def fetchable(self, groups: Iterable[Group]) -> list[Group]:

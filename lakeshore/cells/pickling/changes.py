@@ -8,6 +8,7 @@ import warnings
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.graphs import reached_from
 from lakeshore.cells import arrays
 from lakeshore.cells.bulks.watching import Batch, batches_of
 from lakeshore.cells.pickling.states import Differ, State, can_change, is_same
@@ -200,17 +201,6 @@ def names_holding(numbers: Collection[int], variables: Mapping[str, Any], table:
     """Return the names of the variables that contain one of the numbered objects, at any depth."""
     if not numbers:
         return []
-    found = reached_from(numbers, Watch(table).holders())
+    found = reached_from(numbers, Watch(table).holders().get)
     differ = Differ(table)
     return [name for name, value in variables.items() if differ.numbers_in(value) & found]
-
-
-def reached_from(numbers: Iterable[int], links: Mapping[int, Iterable[int]]) -> set[int]:
-    """Return some numbers, and those that their `links` lead to at any depth."""
-    found = set(numbers)
-    todo = list(found)
-    while todo:
-        new = set(links.get(todo.pop(), ())) - found
-        found |= new
-        todo += new
-    return found

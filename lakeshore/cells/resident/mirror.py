@@ -18,9 +18,10 @@ from dataclasses import dataclass, field
 from types import CellType, FunctionType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.graphs import reached_from
 from lakeshore.cells import arrays
 from lakeshore.cells.parcel import Packer, Parcel
-from lakeshore.cells.pickling.changes import in_update_order, reached_from
+from lakeshore.cells.pickling.changes import in_update_order
 from lakeshore.cells.pickling.hashers import NoHash
 from lakeshore.cells.pickling.states import NAMESPACES, PLAIN_CONTAINERS, State, can_change
 from lakeshore.cells.pickling.table import MISSING, Table
@@ -133,7 +134,9 @@ class ObjectMirror:
     def sweep(self, roots: Iterable[object]) -> None:
         """Forget the objects that neither are one of `roots` nor were parts of them in their last job."""
         parts = {entry.serial: entry.shape.parts for entry in self._entries.values()}
-        alive = reached_from((entry.serial for entry in map(self._entry, roots) if entry is not None), parts)
+        alive = reached_from(
+            (entry.serial for entry in map(self._entry, roots) if entry is not None), parts.get
+        )
         self._entries = {key: entry for key, entry in self._entries.items() if entry.serial in alive}
 
     def plan(
@@ -326,7 +329,7 @@ class _Comparison:
 
     def _copying_holders(self, holders: Mapping[int, list[int]]) -> list[int]:
         """Return the holders of updated objects whose live copies may have only copies of those objects."""
-        found = reached_from(self.updates, holders)
+        found = reached_from(self.updates, holders.get)
         return [n for n in found - self.updates.keys() if self._may_copy_parts(self._objects[n])]
 
     @staticmethod

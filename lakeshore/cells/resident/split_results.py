@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
+from lakeshore.base.graphs import reached_from
 from lakeshore.cells import arrays
 from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.parcel import Packer
@@ -340,22 +341,20 @@ def _groups(
             if piece in keys:
                 keys[piece].add(("result", result.name))
 
-    group_of: dict[Hashable, list[Piece]] = {}
-    keys_of: dict[int, set[Hashable]] = {}
+    # A piece may have millions of keys, so it is only linked to the first piece that has each.
+    first_with: dict[Hashable, Piece] = {}
+    links: dict[Piece, set[Piece]] = {}
     for piece in held:
-        others = {id(group_of[key]): group_of[key] for key in keys[piece] if key in group_of}
-        group = max(others.values(), key=len, default=[])
-        joined = keys[piece] | {piece}
-        for other in others.values():
-            if other is not group:
-                group += other
-                joined |= keys_of.pop(id(other))
-        group.append(piece)
-        keys_of.setdefault(id(group), set()).update(joined)
-        group_of.update(dict.fromkeys(joined, group))
-    position = {piece: index for index, piece in enumerate(held)}
-    groups = {id(group_of[piece]): group_of[piece] for piece in held}
-    return [sorted(group, key=position.__getitem__) for group in groups.values()]
+        links[piece] = {first_with.setdefault(key, piece) for key in keys[piece]} - {piece}
+        for earlier in links[piece]:
+            links[earlier].add(piece)
+    leaders: dict[Piece, Piece] = {}
+    groups: dict[Piece, list[Piece]] = {}
+    for piece in held:
+        if piece not in leaders:
+            leaders |= dict.fromkeys(reached_from([piece], links.get), piece)
+        groups.setdefault(leaders[piece], []).append(piece)
+    return list(groups.values())
 
 
 def _keys(piece: Piece) -> Iterable[Hashable]:

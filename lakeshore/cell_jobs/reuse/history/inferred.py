@@ -21,6 +21,7 @@ from lakeshore.analysis.read_only import only_reads
 from lakeshore.analysis.scopes import DEFINITIONS, FUNCTIONS, as_module, bindings, loads
 from lakeshore.analysis.syntax import Function, first_line_of, source_of
 from lakeshore.analysis.top_values import assigned_values, constant_of
+from lakeshore.base.graphs import reached_from
 from lakeshore.cell_jobs.reuse.derivations import may_share
 from lakeshore.cell_jobs.reuse.history.recorder import History, generator_resource
 from lakeshore.cell_jobs.reuse.history.records import ANY_FILE, STATE, Executed, Execution, literal_of
@@ -56,13 +57,8 @@ class Completed:
 
     def globals_of(self, names: Iterable[str]) -> set[str]:
         """Return the globals that the functions within some variables may read."""
-        found: set[str] = set()
-        waiting = list(names)
-        while waiting:
-            new = self._later.get(waiting.pop(), set()) - found
-            found |= new
-            waiting += new
-        return found
+        direct = (each for name in names for each in self._later.get(name, ()))
+        return reached_from(direct, self._later.get)
 
     def is_redefined(self, name: str) -> bool:
         """Return whether a function or a class has had other code than it has now."""
