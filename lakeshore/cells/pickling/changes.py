@@ -50,7 +50,6 @@ class Watch:
     """
 
     def __init__(self, table: Table, *, portable: bool = False, outdated: Collection[int] = ()) -> None:
-        self._portable = portable
         self._differ = Differ(table, portable=portable)
         self._outdated = frozenset(outdated)
         self._changed: dict[int, Update | None] = {}
@@ -91,7 +90,7 @@ class Watch:
         own = self._differ.table
         if table is None:
             table = own
-        self._differ = Differ(table, portable=self._portable)
+        self._differ = Differ(table, portable=self._differ.portable)
         with warnings.catch_warnings(action="ignore"):
             for batch in self._batches:
                 self._compare(batch)

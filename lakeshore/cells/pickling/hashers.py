@@ -64,13 +64,9 @@ def fast_hash() -> Hasher:
 
 
 def try_to_read(reader: Probe, value: object) -> bool:
-    """Probe a value, and return whether it can be pickled."""
-    try:
-        with warnings.catch_warnings(action="ignore"):
-            reader.dump(value)
-    except Exception:  # noqa: BLE001 - a user's object may raise anything
-        return False
-    return True
+    """Probe a value without showing warnings, and return whether it can be pickled."""
+    with warnings.catch_warnings(action="ignore"):
+        return reader.try_dump(value)
 
 
 def fast_digest(value: object, namespace: dict[str, Any]) -> bytes | None:

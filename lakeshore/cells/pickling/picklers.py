@@ -131,6 +131,14 @@ class VariablePickler(Pickler):
         with stack.safe_depth() if sets_depth else contextlib.nullcontext():
             super().dump(obj)
 
+    def try_dump(self, obj: object) -> bool:
+        """Pickle a value, and return whether that has succeeded."""
+        try:
+            self.dump(obj)
+        except Exception:  # noqa: BLE001 - a user's object may raise anything
+            return False
+        return True
+
     def persistent_id(self, obj: Any) -> object:
         """Return the number of an object of the table, or a bulk; called by the pickler for each object."""
         kind = type(obj)
@@ -251,7 +259,7 @@ class VariablePickler(Pickler):
         if key in self.table.numbers:
             return True
         if key not in self._tried:  # all layers of a model may share one configuration
-            self._tried[key] = value, _Trial(self.table).passes(value)
+            self._tried[key] = value, _Trial(self.table).try_dump([value])
         _, passes = self._tried[key]
         return passes
 
@@ -388,13 +396,6 @@ class _Trial(VariablePickler):
     def __init__(self, table: Table) -> None:
         sink = _Discard()
         super().__init__(sink, table, arrays.Anchors(), sink.write)
-
-    def passes(self, value: object) -> bool:
-        try:
-            self.dump([value])
-        except Exception:  # noqa: BLE001 - a user's object may raise anything
-            return False
-        return True
 
     def reducer_override(self, obj: Any) -> Any:
         kind = type(obj)
@@ -648,10 +649,8 @@ def probe(
 
 
 def _digest_with(table: Table, value: object, limit: float = math.inf) -> bytes | None:
-    try:
-        return probe(value, table, limit=limit).digest
-    except Exception:  # noqa: BLE001 - a user's object may raise anything
-        return None
+    reader = Probe(table, arrays.Anchors(), limit)
+    return reader.digest if reader.try_dump(value) else None
 
 
 def can_pickle(value: object, table: Table) -> bool:

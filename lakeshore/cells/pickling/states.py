@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import collections
-import contextlib
 import copyreg
 import enum
 import operator
@@ -79,7 +78,7 @@ class Differ:
     def __init__(self, table: Table, *, portable: bool = False) -> None:
         self.table = table
         self.anchors = table.anchors()
-        self._portable = portable
+        self.portable = portable
 
     def parts(self, obj: Any) -> Iterable[int]:
         """Return the numbers of the objects that an object refers to directly."""
@@ -91,8 +90,7 @@ class Differ:
     def numbers_in(self, value: object) -> set[int]:
         """Return the numbers by which the pickle of a value refers to the table."""
         reader = Probe(self.table, self.anchors)
-        with contextlib.suppress(Exception):  # keep the parts that were found before pickling failed
-            reader.dump(value)
+        reader.try_dump(value)  # after a failure, it still has the parts that it found before
         return reader.numbered
 
     def _known_items(self, obj: Any) -> list[Any] | None:
@@ -146,7 +144,7 @@ class Differ:
     def state(self, obj: Any) -> State:
         """Return the present state of an object."""
         try:
-            items = None if self._portable else self._known_items(obj)
+            items = None if self.portable else self._known_items(obj)
             if items is None:
                 was_plain = self._is_plain(type(obj))
                 digest = probe(content_of(obj), self.table, self.anchors).digest
@@ -171,7 +169,7 @@ class Differ:
         if isinstance(reduced, str):
             return reduced
         is_only_class = reduced.make is NEW_OBJECT and len(reduced.arguments) == 1
-        if is_only_class and not self._portable:  # the same form as an ordinary object has, without a probe
+        if is_only_class and not self.portable:  # the same form as an ordinary object has, without a probe
             return reduced.arguments[0]
         return probe((reduced.make, reduced.arguments), self.table, self.anchors).digest
 
@@ -196,7 +194,7 @@ class Differ:
         if not arrays.is_any_array(obj):
             return self._update_by_reduction(obj, before, now)
         # In a job, a read-only array can only have changed because the cell has locked it.
-        can_write = obj.flags.writeable or not self._portable
+        can_write = obj.flags.writeable or not self.portable
         if can_write and now.form == before.form:
             return updates.set_array, obj, Copy(obj)
         return None
