@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, cast
 
+from lakeshore.base.patching import Assigned
 from lakeshore.cells import generators
 from lakeshore.cells.first_import import repeat_draws
 from lakeshore.cells.request import Cell, Repeated
@@ -74,16 +75,15 @@ def run_earlier(shell: JobShell, cell: Cell, sink: output.Sink) -> BaseException
 def _apart_from_the_cell(shell: JobShell, sink: output.Sink) -> Iterator[None]:
     """Add no save points in the block, and keep its output out of the cell's log and curves."""
     muted = _Muted(sink)
-    token = output.current.set(cast("output.Sink", muted))
     rewrite = shell.rewrite
     shell.rewrite = None
     try:
-        yield
+        with Assigned(output.current, cast("output.Sink", muted)):
+            yield
     finally:
         shell.rewrite = rewrite
         shell.values = []
         vars(muted)["is_muted"] = False
-        output.current.reset(token)
 
 
 @contextlib.contextmanager

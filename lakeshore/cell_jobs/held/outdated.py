@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import sys
 import threading
+import traceback
 from collections.abc import Iterable, Iterator
 from itertools import compress
 from types import CodeType, FrameType, ModuleType, TracebackType
@@ -148,9 +149,8 @@ def _outside_variables(held_variables: HeldVariables) -> list[Any]:
 def _of_other_threads() -> list[Any]:
     values: list[Any] = []
     for thread, innermost in sys._current_frames().items():
-        frame: FrameType | None = innermost
-        while frame is not None and thread != threading.get_ident():
-            if frame.f_locals is not frame.f_globals:
-                values += frame.f_locals.values()
-            frame = frame.f_back
+        if thread != threading.get_ident():
+            for frame, _ in traceback.walk_stack(innermost):
+                if frame.f_locals is not frame.f_globals:
+                    values += frame.f_locals.values()
     return values

@@ -143,7 +143,7 @@ def compare(
     earlier = Earlier(plane, row, envelope, theirs)
     earlier.unused = unused_by(plane, row["id"], theirs)
     loaded = jobs.inspected.get(row["id"], {})
-    outputs = functools.cache(lambda: _outputs_of(earlier))
+    outputs = functools.cache(lambda: outputs_of(plane, row["id"]))
     earlier.redrawn = compare_variables(theirs, cell, loaded, earlier.unused, outputs, earlier.differences)
     _compare_surroundings(earlier, cell)
     if cell["identity"].get("uses_date") and row["state"] in TERMINAL:  # an unfinished job is of the present
@@ -153,8 +153,9 @@ def compare(
     return earlier
 
 
-def _outputs_of(earlier: Earlier) -> set[str]:
-    stored = StoredFacts.of(earlier.plane, earlier.row["id"], until_ending=True)
+def outputs_of(plane: Plane, id: str) -> set[str]:
+    """Return the files that a job has written, or is still writing."""
+    stored = StoredFacts.of(plane, id, until_ending=True)
     return {path for path, use in stored.uses.items() if use.kind in ("output", "changing")}
 
 

@@ -10,18 +10,17 @@ import re
 import sys
 from collections import Counter
 from types import FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any
 
 from joblib.hashing import NumpyHasher  # type: ignore[import-untyped]
 
 from lakeshore.analysis.modules import is_fixed_module
 from lakeshore.errors import NotSupported
 from lakeshore.functions.reference import by_reference
+from lakeshore.operations.find import rows_of
 from lakeshore.planes.contract import JobRow
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.states import State
-
-_PAGE: Final = 1000
 
 
 class EarlierStudy:
@@ -68,20 +67,15 @@ class EarlierStudy:
 
     def _listed(self, name: str) -> dict[tuple[str, int], JobRow]:
         jobs = {}
-        before = None
-        while True:
-            try:
-                rows = self._queue.invocations(name=name, limit=_PAGE, before=before)
-            except NotSupported:  # a server of the first release, which had no studies
-                return {}
-            for row in rows:
+        try:
+            for row in rows_of(self._queue.plane, self._queue.name, name=name, limit=sys.maxsize):
                 key = self._key.fullmatch(row["key"] or "")
                 if key and row["state"] not in (State.FAILED, State.CANCELLED):
                     digest, number = key.groups()
                     jobs[digest, int(number)] = row
-            if len(rows) < _PAGE:
-                return jobs
-            before = rows[-1]["id"]
+        except NotSupported:  # a server of the first release, which had no studies
+            return {}
+        return jobs
 
 
 def _size_of(value: Any) -> int:

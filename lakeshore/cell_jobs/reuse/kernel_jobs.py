@@ -50,7 +50,7 @@ class KernelJobs:
         self.origins: dict[str, Origin] = {}
         self.has_restored = False
         self._finished_cells: dict[CellKey, str] = {}  # the last job of each, oldest first
-        self._pages: dict[str, str] = {}
+        self._pages: dict[str, str | None] = {}
         self._finished: set[str] = set()
         self._unsuccessful: dict[CellKey, JobRow] = {}  # the last job of a cell, which the user may requeue
         self._detached: set[str] = set()
@@ -99,9 +99,7 @@ class KernelJobs:
 
     def note_page(self, id: str, page: str | None) -> None:
         """Record the page that gets a job's output. None means that the user need not be told of its end."""
-        self._pages.pop(id, None)
-        if page is not None:
-            self._pages[id] = page
+        self._pages[id] = page
 
     def unseen_job(self, key: CellKey, page: str | None) -> str | None:
         """Return a cell's last job if it was shown by another page, which may have been closed by then."""
@@ -109,7 +107,7 @@ class KernelJobs:
         if id is None:  # in a notebook of a format before 4.5, each page gives the cells new ids
             of_code = (id for cell, id in reversed(self._finished_cells.items()) if cell.tag == key.tag)
             id = next(of_code, None)
-        return id if id is not None and self._pages.get(id, page) != page else None
+        return id if id is not None and self._pages.get(id) not in (None, page) else None
 
     def may_have_candidates(self, key: CellKey) -> bool:
         """Return whether `is_candidate` may accept any job, so that listing the jobs is worthwhile."""

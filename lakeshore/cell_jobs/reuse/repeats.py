@@ -15,6 +15,7 @@ from typing import Any, Final, Literal
 from lakeshore.analysis.scopes import names_bound_by
 from lakeshore.analysis.syntax import root_name
 from lakeshore.cells import generators
+from lakeshore.cells.oversized_results import groups_of
 from lakeshore.cells.parcel import PROGRESS_BAR
 from lakeshore.cells.settings import process_settings
 from lakeshore.operations.stored import Ending, StoredFacts
@@ -59,10 +60,8 @@ def _may_set_up(tree: ast.Module, namespace: Mapping[str, Any]) -> bool:
 
 def unstored_by(ending: Ending) -> list[str]:
     """Return the variables that a job has left only in its process."""
-    if "resided" not in ending:
-        return []
     names = []
-    for group in ending["resided"]["groups"]:
+    for group in groups_of(ending):
         names += group["changed_names"]
         for name, variable in group["variables"].items():
             if variable["why_not_stored"] not in (None, PROGRESS_BAR) and not name.startswith("_"):
@@ -93,7 +92,7 @@ def _can_repeat(stored: StoredFacts, ending: Ending) -> bool:
     """Return whether running a finished job again should give later cells the same inputs, at little cost."""
     if stored.written or any(use.kind in _WRITING for use in stored.uses.values()):
         return False
-    if "resided" in ending and any(group["index"] is not None for group in ending["resided"]["groups"]):
+    if any(group["index"] is not None for group in groups_of(ending)):
         return False
     if ending.get("has_entropy") and _has_data(ending):
         return False

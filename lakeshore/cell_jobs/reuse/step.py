@@ -12,7 +12,7 @@ import os
 import re
 import sys
 import time
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from types import ModuleType
 from typing import Any, Final
 
@@ -35,6 +35,7 @@ _CHECKS_FOR_FILES: Final = frozenset({"exists", "isfile", "is_file", "isdir", "i
 _HAS_RANDOM_HASHES: Final = os.environ.get("PYTHONHASHSEED", "random") in ("", "random")
 
 
+@dataclass(slots=True)
 class ModuleStates:
     """What the statements of a notebook have done to modules.
 
@@ -46,9 +47,8 @@ class ModuleStates:
         For each installed package, the digests of the statements that may have changed its settings.
     """
 
-    def __init__(self) -> None:
-        self.own = Trace()
-        self.settings: dict[str, dict[frozenset[str], bytes]] = {}
+    own: Trace = field(default_factory=Trace)
+    settings: dict[str, dict[frozenset[str], bytes]] = field(default_factory=dict)
 
 
 class Step:

@@ -10,6 +10,7 @@ import math
 import sys
 import warnings
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
 from pathlib import Path, PurePath
 from types import FunctionType, ModuleType
 from typing import Any, Final
@@ -114,14 +115,14 @@ def _package(name: str) -> object:
     return libraries.version_of(name), [[stamp.digest] if stamp else [] for stamp in stamps]
 
 
+@dataclass(slots=True)
 class _Found:
     """The strings, modules and packages found while probing one task."""
 
-    def __init__(self) -> None:
-        self.texts: set[str] = set()
-        self.modules: set[str] = set()  # the user's own
-        self.packages: set[str] = set()
-        self.imports = False  # whether the task imports one of `modules` at run time
+    texts: set[str] = field(default_factory=set)
+    modules: set[str] = field(default_factory=set)  # the user's own
+    packages: set[str] = field(default_factory=set)
+    imports: bool = False  # whether the task imports one of `modules` at run time
 
     def module(self, name: object) -> None:
         """Record one of the user's modules with its parents, or else the package of an installed one."""

@@ -10,7 +10,7 @@ from lakeshore.cell_jobs.client.restore import restore_inputs
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.client.submission import Prepared, waits_for_all
 from lakeshore.cell_jobs.returned.own_files import own_files
-from lakeshore.cell_jobs.reuse.earlier_cells import MOST_JOBS, Earlier, compare
+from lakeshore.cell_jobs.reuse.earlier_cells import MOST_JOBS, Earlier, compare, outputs_of
 from lakeshore.cells.pickling.table import without_collections
 from lakeshore.notebook.interrupts import uninterrupted
 from lakeshore.notebook.notes import listed
@@ -97,8 +97,7 @@ class Reuse:
             return
         written: set[str] = set()
         for id in self._same.values():
-            stored = StoredFacts.of(self._plane, id, until_ending=True)
-            written.update(path for path, use in stored.uses.items() if use.kind in ("output", "changing"))
+            written |= outputs_of(self._plane, id)
         for number, earlier in list(self._others.items()):
             found = earlier.differences
             explained = {text for path, text in found.overwritten.items() if path in written}

@@ -161,16 +161,12 @@ class Effect:
                 )
         return False
 
-    def _finder(self, tree: ast.Module) -> UseFinder:
-        namespace = self._shell.user_ns
-
-        def is_data(path: Path) -> bool:
-            return path in self._top_paths or places.is_stored_data(namespace, path)
-
-        return UseFinder(self._path, tree, namespace, is_data)
+    def _is_data(self, path: Path) -> bool:
+        return path in self._top_paths or places.is_stored_data(self._shell.user_ns, path)
 
     def _uses(self, trees: list[Any]) -> list[Use]:
-        return list(self._finder(self._tree).uses_in(trees, self._root))
+        finder = UseFinder(self._path, self._tree, self._shell.user_ns, self._is_data)
+        return list(finder.uses_in(trees, self._root))
 
     def _uses_in_functions(self) -> Iterator[Kind]:
         """Yield how the notebook's functions use the value as a global."""

@@ -16,6 +16,7 @@ from lakeshore.analysis.mutations import Intent
 from lakeshore.analysis.parsing import WORD
 from lakeshore.analysis.scopes import as_module, own_nodes
 from lakeshore.analysis.top_values import Path, name_of
+from lakeshore.base.text import some
 from lakeshore.cell_jobs.client.code import Code, names_in
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
@@ -108,6 +109,7 @@ class Upstream:
         self.statements = self._notebook.statements
         sites = Sites(self.statements, self._namespace, history.outlines)
         self.sites = {path: sites.find(path) for path in values}
+        self._added = {site.record for site in self.sites.values() if site.is_added}
         self._flow = Flow(self._history, self._notebook.statements, self._sweep(values))
         # A function that is built again may read other globals than the kernel's version.
         self._reads |= self._history.globals_of(filter(self._differs, self._reads)) - code.own
@@ -223,7 +225,6 @@ class Upstream:
 
     def reaches_cell(self, path: Path) -> bool:
         """Return whether a value affects the cell through something that an earlier statement makes of it."""
-        added = {site.record for site in self.sites.values() if site.is_added}
         for name in self._needed.wanted:
             version, writer = self._flow.source_of(name)
             is_used = name in self._reads or not name.isidentifier()
@@ -231,7 +232,7 @@ class Upstream:
                 is_used
                 and path in version.causes
                 and writer
-                and writer.record not in added
+                and writer.record not in self._added
                 and path != (name,)
             ):
                 return True
@@ -264,8 +265,7 @@ class Upstream:
 
     def repeated(self) -> list[Executed]:
         """Return the user's statements that the jobs repeat."""
-        added = {site.record for site in self.sites.values() if site.is_added}
-        return [node.record for node in self.plan.nodes if node.record not in added]
+        return [node.record for node in self.plan.nodes if node.record not in self._added]
 
     def is_needed(self) -> bool:
         """Return False if the jobs can start from the kernel's state, with only the swept values replaced."""
@@ -360,8 +360,7 @@ class Upstream:
 
 
 def _titles(records: list[Executed]) -> str:
-    n_more = len(records) - _MOST_NAMED
-    return ", ".join(map(title_of, records[:_MOST_NAMED])) + (f" and {n_more} more" if n_more > 0 else "")
+    return some(list(map(title_of, records)), _MOST_NAMED)
 
 
 def _is_switch(value: object) -> bool:

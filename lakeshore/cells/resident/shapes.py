@@ -195,10 +195,8 @@ class Shapes:
         return None
 
     def is_built_from_parts(self, obj: object) -> bool:
-        """Return whether an object's constructor gets mutable objects, which it may copy."""
+        """Return whether the constructor of an object, other than an array or tensor, gets mutable parts."""
         differ = self.differ
-        if arrays.is_array(obj) or arrays.is_tensor(obj):
-            return False
         reduced = differ.reduction(obj)
         if isinstance(reduced, str):
             return False
