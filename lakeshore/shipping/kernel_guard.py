@@ -348,7 +348,7 @@ class FileGuard:
     # The hooks
 
     def install(self) -> None:
-        """FileGuard this process for the rest of its life."""
+        """Guard this process for the rest of its life."""
         events = {*_NEEDS, *_COMMANDS}
         is_exiting = sys.is_finalizing
 
