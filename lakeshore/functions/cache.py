@@ -16,6 +16,7 @@ from cloudpickle import cloudpickle as engine
 
 from lakeshore.analysis.bytecode import globals_captured
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base import caching
 from lakeshore.base.locks import Lock
 from lakeshore.functions.source import extra_globals
 
@@ -59,9 +60,7 @@ def keep(body: object, described: dict[str, Any], functions: Iterable[FunctionTy
     if not used or used[0][0] is not body or not all(map(_is_fixed, parts)):
         return
     with _lock:
-        if len(_known) >= MOST:
-            _known.clear()
-        _known[id(body)] = _Known(described, used, parts, len(sys.modules))
+        caching.remember(_known, id(body), _Known(described, used, parts, len(sys.modules)), most=MOST)
 
 
 def _globals_of(function: FunctionType) -> set[str]:

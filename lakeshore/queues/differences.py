@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from lakeshore.base.caching import remember
 from lakeshore.operations.mismatch import destinations, mismatch
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
@@ -44,9 +45,7 @@ def new_differences(plane: Plane, queue: str, jobs: Iterable[Requirements]) -> l
         return []
     queues, now = _known.setdefault(plane, {}), time.monotonic()
     if (known := queues.get(queue)) is None:
-        if len(queues) >= _MOST_QUEUES:
-            queues.clear()
-        known = queues[queue] = _Known()
+        known = remember(queues, queue, _Known(), most=_MOST_QUEUES)
     if now >= known.until:
         known.places, known.until = destinations(plane, queue), time.monotonic() + LOOK_SECONDS
     texts = []

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from lakeshore import settings, wire
 from lakeshore.base import hooks
+from lakeshore.base.caching import remember
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.locks import Lock
 from lakeshore.base.patching import Assigned
@@ -775,9 +776,7 @@ def _resolved(
             return body
     body = _checked(fn, rules)
     if module in sys.modules:
-        if len(rules.known) >= KNOWN:
-            rules.known.clear()
-        rules.known[key] = sys.modules[module], body
+        remember(rules.known, key, (sys.modules[module], body), most=KNOWN)
     return body
 
 

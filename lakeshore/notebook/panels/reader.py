@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
 from lakeshore import wire
+from lakeshore.base.caching import remember
 from lakeshore.base.locks import Lock
 from lakeshore.base.text import size
 from lakeshore.errors import (
@@ -372,9 +373,7 @@ class BatchReader:
         """Return whether a panel recently requested the same name. The caller must hold the lock."""
         now = time.monotonic()
         before = self._asked_at.get(name)
-        if len(self._asked_at) > 10_000:
-            self._asked_at.clear()
-        self._asked_at[name] = now
+        remember(self._asked_at, name, now, most=10_000)
         fits = sum(map(len, self._journals)) + sum(map(len, self._rows)) < NAMES_BYTES
         return self.supported and fits and before is not None and now - before < self._memory_seconds()
 
