@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import stat
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import FrameType
 from typing import IO, Any, Final
 
 from lakeshore.errors import LakeshoreError, NotSupported
@@ -45,6 +47,17 @@ def send_signal(pid: int, number: int) -> None:
     """Send a signal to a process, unless it has already exited."""
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, number)
+
+
+@contextlib.contextmanager
+def handling_signals(handler: Callable[[int, FrameType | None], object], *numbers: int) -> Iterator[None]:
+    """Handle signals with `handler` during the block."""
+    old = {number: signal.signal(number, handler) for number in numbers}
+    try:
+        yield
+    finally:
+        for number, previous in old.items():
+            signal.signal(number, previous or signal.SIG_DFL)  # it is None if C code had installed it
 
 
 def try_flock(file: int | IO[Any], operation: int) -> None:

@@ -15,7 +15,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from queue import Empty, SimpleQueue
 from subprocess import PIPE
@@ -24,6 +24,7 @@ from typing import Final
 
 from lakeshore.base.gpus import with_assignment
 from lakeshore.base.locks import Lock
+from lakeshore.base.posix import handling_signals
 from lakeshore.base.retry import poll_until
 from lakeshore.planes import workers
 from lakeshore.worker.launch import Daemon, is_stoppable
@@ -254,14 +255,3 @@ def _stop_requests(take: Callable[[bytes], object]) -> contextlib.AbstractContex
         take(DRAIN_AT_ONCE if count > 1 else DRAIN)
 
     return handling_signals(handle, signal.SIGTERM, signal.SIGINT, signal.SIGUSR1)
-
-
-@contextlib.contextmanager
-def handling_signals(handler: Callable[[int, FrameType | None], object], *numbers: int) -> Iterator[None]:
-    """Handle signals with `handler` during the block."""
-    old = {number: signal.signal(number, handler) for number in numbers}
-    try:
-        yield
-    finally:
-        for number, previous in old.items():
-            signal.signal(number, previous)

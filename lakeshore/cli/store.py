@@ -20,6 +20,7 @@ from typer import Argument, Option
 
 from lakeshore import conformance, settings
 from lakeshore.base.install import install_command
+from lakeshore.base.posix import handling_signals
 from lakeshore.base.text import one_line, parse_duration
 from lakeshore.cli import output
 from lakeshore.cli.options import (
@@ -34,7 +35,6 @@ from lakeshore.cli.options import (
     with_options,
 )
 from lakeshore.cli.output import FAILED, answer, progress_bar
-from lakeshore.cli.processes import handling_signals
 from lakeshore.errors import LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.planes.contract import Plane, check_name
 from lakeshore.planes.default import is_postgres

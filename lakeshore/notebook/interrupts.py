@@ -12,21 +12,17 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
+from lakeshore.base.posix import handling_signals
+
 _DELAY_SECONDS = 0.05
 """Lets the main thread leave the finalizer. If it is in another one by then, the interrupt is repeated."""
 
 
-@contextlib.contextmanager
-def handling_interrupts(handler: Any) -> Iterator[None]:
+def handling_interrupts(handler: Any) -> contextlib.AbstractContextManager[None]:
     """Use another handler of SIGINT in the block. Only the main thread gets interrupts."""
     if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    original = signal.signal(signal.SIGINT, handler)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGINT, original)
+        return contextlib.nullcontext()
+    return handling_signals(handler, signal.SIGINT)
 
 
 def uninterrupted() -> contextlib.AbstractContextManager[None]:

@@ -14,6 +14,7 @@ from typing import Any, Final, cast
 from lakeshore import settings
 from lakeshore.analysis.modules import is_users_module
 from lakeshore.base.locks import RLock
+from lakeshore.base.threads import in_background
 from lakeshore.ids import NEW_ID_EVENT
 from lakeshore.tracking import accesses, inotify, native, network
 from lakeshore.tracking.accesses import Access
@@ -67,7 +68,6 @@ class _Observer:
         self._reads = reads
         self._places = places
         self._lock = RLock()
-        self._is_done = threading.Event()
         self._has_programs = False
         self._has_python_programs = False
         self._has_python_connections = False
@@ -99,23 +99,16 @@ class _Observer:
                 self._poll()
                 self._folders.unread -= added
 
-    @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
+    def running(self) -> contextlib.AbstractContextManager[None]:
         """Collect the accesses that Python does not report, until the block ends."""
-        thread = threading.Thread(target=self._collect, name="lakeshore-files", daemon=True)
-        thread.start()
-        try:
-            yield
-        finally:
-            self._is_done.set()
-            thread.join()
+        return in_background(self._collect, "lakeshore-files")
 
-    def _collect(self) -> None:
+    def _collect(self, is_done: threading.Event) -> None:
         with _unverified_on_error(self._reads), contextlib.ExitStack() as stack:
             stack.callback(self._children.close)
             stack.callback(self._finish)
             for n in count(1):
-                is_last = self._is_done.wait(_POLL_SECONDS)
+                is_last = is_done.wait(_POLL_SECONDS)
                 self._poll()
                 self._pass_on()
                 if is_last or n % _POLLS_PER_FLUSH == 0:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from lakeshore import settings
+from lakeshore.base.posix import handling_signals
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import ClaimSpec, Plane
@@ -389,11 +390,8 @@ class Worker:
                     self.options.grace,
                 )
 
-        signal.signal(signal.SIGINT, on_interrupt)
-        try:
+        with handling_signals(on_interrupt, signal.SIGINT):
             executed = self.run()
-        finally:
-            signal.signal(signal.SIGINT, signal.default_int_handler)
         if interrupted:
             raise KeyboardInterrupt
         return executed

@@ -7,11 +7,12 @@ import contextlib
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn
 
 from lakeshore.base.patching import tolerating
 from lakeshore.base.text import first_line
+from lakeshore.base.threads import in_background
 from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Aspect, Runner
 from lakeshore.cells.resume.databases import Databases
@@ -255,12 +256,10 @@ def described(error: BaseException) -> str:
     return first_line(f"{type(error).__name__}: {error}", 200)
 
 
-@contextlib.contextmanager
-def ticking(*ticks: Callable[[], Any]) -> Iterator[None]:
+def ticking(*ticks: Callable[[], Any]) -> contextlib.AbstractContextManager[None]:
     """Call functions regularly from another thread, until the block ends."""
-    done = threading.Event()
 
-    def repeat() -> None:
+    def repeat(done: threading.Event) -> None:
         while not done.wait(_TICK_SECONDS):
             # Without this thread, no snapshot would become due any more.
             with tolerating("prepare the next snapshot"):
@@ -270,10 +269,4 @@ def ticking(*ticks: Callable[[], Any]) -> Iterator[None]:
                 except ClaimLost:  # the worker has exited
                     return
 
-    thread = threading.Thread(target=repeat, name="lakeshore-snapshots", daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        done.set()
-        thread.join()
+    return in_background(repeat, "lakeshore-snapshots")

@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 from ipykernel.iostream import OutStream
 
+from lakeshore.base.posix import handling_signals
 from lakeshore.base.text import duration, size
 from lakeshore.cells import generators
 from lakeshore.cells.pickling import passes
@@ -61,16 +62,6 @@ class Interrupts:
             signal.signal(signal.SIGINT, self.handler or signal.SIG_DFL)
 
 
-@contextlib.contextmanager
-def handling_sigurg(handler: Callable[[int, FrameType | None], None]) -> Iterator[None]:
-    """Let another thread interrupt the block with SIGURG. By default, that signal is ignored."""
-    original = signal.signal(signal.SIGURG, handler)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGURG, original or signal.SIG_DFL)
-
-
 class Attempt:
     """One save, which is abandoned as soon as `gives_way` returns True, or the memory runs short."""
 
@@ -88,7 +79,7 @@ class Attempt:
             transient_pass() as this_pass,
             keeping_shown(),
             silenced(),
-            handling_sigurg(self._on_signal),
+            handling_signals(self._on_signal, signal.SIGURG),  # by default, this signal is ignored
             ticking(self._tick),
         ):
             this_pass.on_step = self._step

@@ -24,10 +24,10 @@ from lakeshore import settings
 from lakeshore.analysis.modules import is_users_module
 from lakeshore.analysis.scopes import COMPREHENSIONS
 from lakeshore.analysis.syntax import called_name
+from lakeshore.base.posix import handling_signals
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.flow import Flow, Point
 from lakeshore.kernel.process.termination import terminate_at_time_limit
-from lakeshore.kernel.saving.attempt import handling_sigurg
 from lakeshore.kernel.saving.repeating import AWAITED, FINISHED
 from lakeshore.tracking import accesses
 from lakeshore.tracking.outside import RUNS_PROGRAM, Outside
@@ -79,7 +79,7 @@ class Waiting:
     def watching(self) -> Iterator[None]:
         """Follow the cell that runs in the block."""
         with (
-            handling_sigurg(self._on_signal),
+            handling_signals(self._on_signal, signal.SIGURG),  # by default, this signal is ignored
             accesses.watching_events(self._on_event, {*accesses.COMMANDS, accesses.COMMAND_ENDED}),
         ):
             yield

@@ -15,6 +15,7 @@ from typing import Final, NotRequired, TypedDict
 
 from lakeshore.base.integrations.imports import patched
 from lakeshore.base.text import some
+from lakeshore.base.threads import in_background
 from lakeshore.errors import TransportError
 from lakeshore.operations.members import Members
 from lakeshore.operations.stored import WorkspaceReport
@@ -96,16 +97,10 @@ class OwnFolder:
         """Show the files of the cell in the project while it runs in the block."""
         with accesses.unobserved():
             self._writes.expect(texts)
-        is_done = threading.Event()
-        thread = threading.Thread(
-            target=self._show, args=(reads, is_done), name="lakeshore-sweep", daemon=True
-        )
-        thread.start()
         try:
-            yield
+            with in_background(functools.partial(self._show, reads), "lakeshore-sweep"):
+                yield
         finally:
-            is_done.set()
-            thread.join()
             reads.refresh()
             self.tree.written.update(filter(None, map(self.tree.name_of, reads.changed())))
 
