@@ -8,6 +8,7 @@ job or an import.
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
@@ -185,6 +186,38 @@ def keep_pickle_name(obj: T) -> T:
         if isinstance(member, (FunctionType, type)):
             member.__module__ = "lakeshore.worker.patches"
     return obj
+
+
+class Wrapper:
+    """The base of a function's replacement that user code may keep, and so send to another process.
+
+    It is pickled as its `public_name`, such as ``"os:mkdir"``, which means that process's own function.
+    """
+
+    __wrapped__: Callable[..., Any]
+
+    def __init__(self, original: Callable[..., Any], public_name: str) -> None:
+        functools.update_wrapper(self, original)
+        self._public_name = public_name
+
+    def __reduce__(self) -> Any:
+        import pkgutil  # few processes need it
+
+        return pkgutil.resolve_name, (self._public_name,)
+
+
+@contextlib.contextmanager
+def replaced(obj: object, **values: Any) -> Iterator[None]:
+    """Give an object other attributes in the block, bypassing its ``__setattr__``."""
+    attributes = vars(obj)
+    before = {name: attributes[name] for name in values if name in attributes}
+    attributes.update(values)
+    try:
+        yield
+    finally:
+        attributes.update(before)
+        for name in values.keys() - before.keys():
+            attributes.pop(name, None)
 
 
 class Assigned(Generic[T]):

@@ -11,7 +11,6 @@ import contextlib
 import functools
 import genericpath
 import os
-import pkgutil
 import random  # noqa: TID251 - to observe its seeding
 import sys
 from collections.abc import Callable, Iterator
@@ -20,7 +19,7 @@ from typing import Any, Final
 
 from lakeshore.base import posix
 from lakeshore.base.locks import RLock
-from lakeshore.base.patching import Patches
+from lakeshore.base.patching import Patches, Wrapper
 from lakeshore.tracking import accesses
 from lakeshore.tracking.accesses import Access
 
@@ -100,24 +99,18 @@ def _report_look(access: Access, original: Callable[..., Any], given: Any) -> No
 
 
 def _add_entropy(patches: Patches) -> None:
-    _patch(patches, random, "_urandom", _Entropy)  # `numpy.random.default_rng()` takes its seed from here
-    _patch(patches, os, "urandom", _Entropy)  # and `uuid.uuid4()` from here
+    wrap = functools.partial(_Entropy, public_name="os:urandom")
+    _patch(patches, random, "_urandom", wrap)  # `numpy.random.default_rng()` takes its seed from here
+    _patch(patches, os, "urandom", wrap)  # and `uuid.uuid4()` from here
 
 
-class _Entropy:
+class _Entropy(Wrapper):
     """A wrapper for `os.urandom` that reports each call."""
 
-    def __init__(self, urandom: Callable[[int], bytes]) -> None:
-        functools.update_wrapper(self, urandom)
-        self._urandom = urandom
-
-    def __call__(self, size: int, /) -> bytes:
+    def __call__(self, size: int, /) -> Any:
         with contextlib.suppress(Exception):  # an error here would be raised by the user's call
             accesses.report("entropy", "")
-        return self._urandom(size)
-
-    def __reduce__(self) -> Any:
-        return pkgutil.resolve_name, ("os:urandom",)
+        return self.__wrapped__(size)
 
 
 reporting_looks: Final = _SharedPatches(_add_looks).applied

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
-import pkgutil
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -13,7 +12,7 @@ from types import CodeType, FrameType
 from typing import Any, Final
 
 from lakeshore.base.locks import RLock
-from lakeshore.base.patching import Patches, tolerating
+from lakeshore.base.patching import Patches, Wrapper, tolerating
 from lakeshore.base.text import size, some
 from lakeshore.cell_jobs.returned import mentions
 from lakeshore.cell_jobs.returned.download import download
@@ -157,13 +156,12 @@ class Needs:
             _tell(failed, f"could not download from the host ({why})")
 
 
-class _Stat:
+class _Stat(Wrapper):
     """A wrapper for `os.stat` or `os.lstat`. Code that keeps it can still be sent with a job."""
 
     def __init__(self, before: Callable[[Any, FrameType | None], None], original: Callable[..., Any]) -> None:
-        functools.update_wrapper(self, original)
+        super().__init__(original, f"os:{original.__name__}")
         self._before = before
-        self._original = original
         # `shutil` looks functions up in these: https://docs.python.org/3/library/os.html#os.supports_dir_fd
         for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
             if original in functions:
@@ -172,10 +170,7 @@ class _Stat:
     def __call__(self, path: Any, **options: Any) -> Any:
         if options.get("dir_fd") is None:
             self._before(path, sys._getframe().f_back)
-        return self._original(path, **options)
-
-    def __reduce__(self) -> Any:
-        return pkgutil.resolve_name, (f"os:{self._original.__name__}",)
+        return self.__wrapped__(path, **options)
 
 
 def _host_of(url: str | None) -> str | None:

@@ -13,13 +13,13 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.base.integrations.stored_names import stored_as
+from lakeshore.base.patching import replaced
 from lakeshore.cells.resume.frameworks.training import (
     Invocation,
     Listener,
     Training,
     do_nothing,
     plain_attributes,
-    replaced,
     set_plain_attributes,
 )
 from lakeshore.integrations.keras.attributes import uses_tensorflow

@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.base.integrations.stored_names import stored_as
+from lakeshore.base.patching import replaced
 from lakeshore.cells.resume.frameworks.aspect import add_training
 from lakeshore.cells.resume.frameworks.training import (
     Invocation,
@@ -28,7 +29,6 @@ from lakeshore.cells.resume.frameworks.training import (
     do_nothing,
     library_class,
     plain_attributes,
-    replaced,
     set_plain_attributes,
 )
 from lakeshore.cells.resume.obstacles import Obstacle, require

@@ -8,6 +8,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from lakeshore.base.patching import replaced
+
 
 def redirect_magics(shell: Any) -> None:
     """Adapt IPython's magics, which find their environment and their program through `sys`."""
@@ -20,10 +22,5 @@ def redirect_magics(shell: Any) -> None:
 
 
 def _run_in(programs: Path, magic: Callable[[str], None], line: str) -> None:
-    own = sys.prefix, sys.executable
-    try:
-        sys.prefix = str(programs.parent)
-        sys.executable = str(programs / "python")
+    with replaced(sys, prefix=str(programs.parent), executable=str(programs / "python")):
         magic(line)
-    finally:
-        sys.prefix, sys.executable = own

@@ -12,6 +12,7 @@ from typing import Any, Final
 from IPython.core.error import UsageError
 
 from lakeshore import settings
+from lakeshore.base.patching import replaced
 from lakeshore.base.text import first_line, some
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.kernel.saving.head import Head
@@ -55,9 +56,8 @@ class Timeline:
         command = command_in(code)
         with contextlib.ExitStack() as stack:
             if command is not None:
-                usual = self._shell.run_line_magic
-                self._shell.run_line_magic = functools.partial(self._run_magic, usual, command, moment)
-                stack.callback(setattr, self._shell, "run_line_magic", usual)
+                run_magic = functools.partial(self._run_magic, self._shell.run_line_magic, command, moment)
+                stack.enter_context(replaced(self._shell, run_line_magic=run_magic))
             yield
 
     def begin(self, *, is_saved: bool) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import builtins
 import functools
 import importlib
-import pkgutil
 import re
 import sys
 from collections.abc import Callable
@@ -13,7 +12,7 @@ from contextvars import ContextVar
 from types import ModuleType
 from typing import Any, Final
 
-from lakeshore.base.patching import Patches, keep_pickle_name
+from lakeshore.base.patching import Patches, Wrapper, keep_pickle_name
 from lakeshore.worker import display, output
 
 DISPLAY_MODULE: Final = "IPython.display"
@@ -57,7 +56,7 @@ def patch_builtins(patches: Patches) -> None:
 def patch_display(patches: Patches, module: ModuleType) -> None:
     """Redirect what jobs display through `IPython.display`, in a process without a shell."""
     replacements = {
-        "display": (module.display, _Display(module.display)),
+        "display": (module.display, _Display(module.display, f"{DISPLAY_MODULE}:display")),
         "clear_output": (module.clear_output, wrap_clear(module.clear_output)),
     }
 
@@ -130,26 +129,19 @@ def _display_in_job(
     return handle
 
 
-class _Display:
+class _Display(Wrapper):
     """Replaces `IPython.display.display`.
 
     It has `__wrapped__`, so that code that reads its source or sends it to a worker finds the original.
     """
 
-    __wrapped__: Callable[..., Any]
     is_off = False
-
-    def __init__(self, original: Callable[..., Any]) -> None:
-        functools.update_wrapper(self, original)
 
     def __call__(self, *objs: Any, **kwargs: Any) -> Any:
         sink = None if self.is_off else output.sink()
         if sink is None:
             return self.__wrapped__(*objs, **kwargs)
         return _display_in_job(sink, *objs, **kwargs)
-
-    def __reduce__(self) -> Any:
-        return pkgutil.resolve_name, (f"{DISPLAY_MODULE}:display",)
 
 
 class _BuiltinDisplay:

@@ -5,11 +5,9 @@ from __future__ import annotations
 import builtins
 import functools
 import getpass
-import pkgutil
-from collections.abc import Callable
 from typing import Any, Final
 
-from lakeshore.base.patching import Patches
+from lakeshore.base.patching import Patches, Wrapper
 from lakeshore.errors import InputRefused
 from lakeshore.worker import output
 
@@ -36,14 +34,8 @@ def _refuse_kernel_input(public_name: str, found: Any) -> Any:
     return None if found is None else _RefusedInput(found, public_name)
 
 
-class _RefusedInput:
+class _RefusedInput(Wrapper):
     """Wraps a function that prompts the user, and raises if it is called in a job."""
-
-    __wrapped__: Callable[..., Any]
-
-    def __init__(self, original: Callable[..., Any], public_name: str) -> None:
-        functools.update_wrapper(self, original)
-        self._public_name = public_name
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         if output.sink() is None:
@@ -60,6 +52,3 @@ class _RefusedInput:
             f"{call} does not work in a job, because jobs cannot read interactive input. Ask for the value "
             "before submitting and pass it as an argument, or read it from the worker's environment."
         )
-
-    def __reduce__(self) -> Any:
-        return pkgutil.resolve_name, (self._public_name,)

@@ -6,7 +6,6 @@ import contextlib
 import functools
 import json
 import os
-import pkgutil
 import shutil
 import time
 from collections.abc import Callable, Iterator
@@ -14,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final, TypedDict
 
 from lakeshore.base import posix
-from lakeshore.base.patching import Patches
+from lakeshore.base.patching import Patches, Wrapper
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.commits import modified_ns
 from lakeshore.cells.resume.databases import open_databases
@@ -294,17 +293,13 @@ class FileContents(Aspect):
             patches.add(lambda: os, "mkdir", functools.partial(_MakeFolder, self._observer))
 
 
-class _MakeFolder:
+class _MakeFolder(Wrapper):
     """A wrapper for `os.mkdir` that succeeds once for each directory which the lost part has created."""
 
     def __init__(self, observer: Observer, mkdir: Callable[..., None]) -> None:
-        functools.update_wrapper(self, mkdir)
+        super().__init__(mkdir, "os:mkdir")
         self._observer = observer
-        self._mkdir = mkdir
 
     def __call__(self, path: Any, mode: int = 0o777, *, dir_fd: int | None = None) -> None:
         if not self._observer.has_made_folder(path, dir_fd):
-            self._mkdir(path, mode, dir_fd=dir_fd)
-
-    def __reduce__(self) -> Any:
-        return pkgutil.resolve_name, ("os:mkdir",)
+            self.__wrapped__(path, mode, dir_fd=dir_fd)

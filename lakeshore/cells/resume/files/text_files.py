@@ -12,6 +12,7 @@ import io
 from collections.abc import Iterator
 from typing import Any, Final
 
+from lakeshore.base.patching import replaced
 from lakeshore.cells.resume.obstacles import Obstacle
 
 _NEWLINES: Final = ("", "\n", "\r", "\r\n")
@@ -95,11 +96,8 @@ def _ending_at(file: io.TextIOWrapper, end: int) -> Iterator[None]:
             raise _EndOfWindow
         return buffer.read(min(n_bytes, left_bytes))
 
-    buffer.read1 = read1
-    try:
+    with replaced(buffer, read1=read1):
         yield
-    finally:
-        del buffer.read1
 
 
 def _count_characters(file: io.TextIOWrapper) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import abc
 import contextlib
 import inspect
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
@@ -149,20 +149,6 @@ class Training(abc.ABC):
 
 def do_nothing(*args: Any, **kwargs: Any) -> None:
     """Stand in for a method whose work the earlier attempt has done."""
-
-
-@contextlib.contextmanager
-def replaced(obj: object, **values: Any) -> Iterator[None]:
-    """Give an object other attributes in the block, bypassing its ``__setattr__``."""
-    attributes = vars(obj)
-    before = {name: attributes[name] for name in values if name in attributes}
-    attributes.update(values)
-    try:
-        yield
-    finally:
-        attributes.update(before)
-        for name in values.keys() - before.keys():
-            attributes.pop(name, None)
 
 
 def library_class(obj: object, package: str) -> Any:
