@@ -9,6 +9,7 @@ from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.scopes import as_module, own_nodes
+from lakeshore.analysis.syntax import assigned_pairs
 
 Path = tuple[str | int, ...]
 """A variable's name, followed by attributes, keys and indexes. ``cfg.lr`` and ``cfg["lr"]`` are the same."""
@@ -61,28 +62,14 @@ def assigned_values(tree: ast.Module) -> list[TopValue]:
 
 
 def _assigned_by(statement: ast.stmt, owner: Path) -> Iterator[tuple[Path, ast.expr | ast.ClassDef]]:
-    match statement:
-        case ast.Assign(targets=targets, value=value):
-            for target in targets:
-                yield from _paired(target, value, owner)
-        case ast.AnnAssign(target=target, value=ast.expr() as value):
-            yield from _paired(target, value, owner)
-        case ast.ClassDef(name=name):
-            yield (*owner, name), statement
-            for inner in statement.body:
-                yield from _assigned_by(inner, (*owner, name))
-
-
-def _paired(target: ast.expr, value: ast.expr, owner: Path) -> Iterator[tuple[Path, ast.expr]]:
-    if isinstance(target, (ast.Tuple, ast.List)) and isinstance(value, (ast.Tuple, ast.List)):
-        has_star = any(isinstance(each, ast.Starred) for each in (*target.elts, *value.elts))
-        if len(target.elts) == len(value.elts) and not has_star:
-            for inner_target, inner_value in zip(target.elts, value.elts, strict=True):
-                yield from _paired(inner_target, inner_value, owner)
-        return
-    path = path_of(target)
-    if path is not None:
-        yield from _with_entries((*owner, *path), value)
+    for target, value in assigned_pairs(statement):
+        path = path_of(target)
+        if path is not None:
+            yield from _with_entries((*owner, *path), value)
+    if isinstance(statement, ast.ClassDef):
+        yield (*owner, statement.name), statement
+        for inner in statement.body:
+            yield from _assigned_by(inner, (*owner, statement.name))
 
 
 def _with_entries(path: Path, value: ast.expr) -> Iterator[tuple[Path, ast.expr]]:

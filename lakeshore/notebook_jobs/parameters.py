@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import ast
 import keyword
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from inspect import Parameter, Signature
 from typing import Any, Final
 
 from lakeshore.analysis.scopes import as_module, own_nodes
+from lakeshore.analysis.syntax import assigned_pairs
 from lakeshore.notebook_jobs.statements import ANY_NAME, Statement, statements
 
 DEFAULTS: Final = "parameters"
@@ -107,24 +108,9 @@ def signature_of(notebook: Mapping[str, Any]) -> Signature:
     return Signature(parameters)
 
 
-def _assignments(node: ast.AST) -> Iterator[tuple[str, ast.expr]]:
-    """Yield ``(name, expression)`` for each name that an assignment binds to a separate expression."""
-    match node:
-        case ast.Assign(targets=targets, value=value):
-            for target in targets:
-                yield from _paired(target, value)
-        case ast.AnnAssign(target=target, value=ast.expr() as value):
-            yield from _paired(target, value)
-
-
-def _paired(target: ast.expr, value: ast.expr) -> Iterator[tuple[str, ast.expr]]:
-    match target, value:
-        case ast.Name(id=name), _:
-            yield name, value
-        case ((ast.Tuple(elts=names) | ast.List(elts=names)), (ast.Tuple(elts=items) | ast.List(elts=items))):
-            if len(names) == len(items) and not any(isinstance(n, ast.Starred) for n in (*names, *items)):
-                for pair in zip(names, items, strict=True):
-                    yield from _paired(*pair)
+def _assignments(node: ast.AST) -> list[tuple[str, ast.expr]]:
+    """Return ``(name, expression)`` for each name that an assignment binds to a separate expression."""
+    return [(target.id, value) for target, value in assigned_pairs(node) if isinstance(target, ast.Name)]
 
 
 def _class_of(node: ast.expr) -> str | None:

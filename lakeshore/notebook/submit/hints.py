@@ -13,6 +13,7 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
 from lakeshore.analysis.scopes import FUNCTIONS, bindings, leaves_unbound, own_nodes
+from lakeshore.analysis.syntax import root_name
 from lakeshore.notebook.notes import abridged
 
 NAMES_SHOWN = 6
@@ -70,7 +71,7 @@ def changed_copies(cell: ast.Module, namespace: Mapping[str, Any]) -> str | None
         positional = [each.arg for each in (*function.args.posonlyargs, *function.args.args)]
         own = {*positional, *(each.arg for each in function.args.kwonlyargs), *bindings(function)}
         given = _arguments_given(cell, function.name, positional)
-        for name in _changed_in_place(function):
+        for name in filter(None, map(root_name, _changed_in_place(function))):
             if name in own:  # it is a notebook object only if the call passes one
                 passed = [value.id for key, value in given if key == name and isinstance(value, ast.Name)]
                 changed |= dict.fromkeys(passed)
@@ -98,20 +99,14 @@ def _arguments_given(
     return given
 
 
-def _changed_in_place(function: ast.AST) -> Iterator[str]:
-    """Yield the names that have an item or attribute assigned, or a method called for its side effect."""
+def _changed_in_place(function: ast.AST) -> Iterator[ast.expr]:
+    """Yield the objects that have an item or attribute assigned, or a method called for its side effect."""
     for node in own_nodes(function):
         match node:
             case ast.Subscript(ctx=ast.Store() | ast.Del()) | ast.Attribute(ctx=ast.Store() | ast.Del()):
-                base: ast.expr = node.value
-            case ast.Expr(value=ast.Call(func=ast.Attribute(value=base))):
-                pass
-            case _:
-                continue
-        while isinstance(base, (ast.Subscript, ast.Attribute)):
-            base = base.value
-        if isinstance(base, ast.Name):
-            yield base.id
+                yield node.value
+            case ast.Expr(value=ast.Call(func=ast.Attribute(value=owner))):
+                yield owner
 
 
 def variables(assigned: Sequence[str], copied: Sequence[str], id: str, *, keeps: bool) -> str | None:
