@@ -8,10 +8,8 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from lakeshore import wire
-from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import MAX_POINTS, Metric, Progress, add_numbers, yielded_progress
 from lakeshore.metrics.reports import Reported
-from lakeshore.metrics.usage import Usage
 from lakeshore.operations.frames import BEGIN, VALUE, frames_so_far, newest_of, starts_attempt, value_in
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
 
@@ -30,6 +28,8 @@ class JobMetrics:
 
     Attributes
     ----------
+    reported : Reported
+        What the present attempt has reported, such as its goals and its resource use.
     is_behind : bool
         Whether the last poll ran out of time before the newest frame.
     """
@@ -46,7 +46,7 @@ class JobMetrics:
 
     def _restart(self) -> None:
         self._cursors = {"": -1, PROGRESS_SUFFIX: -1}
-        self._reported = Reported(limit=self._limit)
+        self.reported = Reported(limit=self._limit)
         self._forget_yielded()
 
     def _forget_yielded(self) -> None:
@@ -57,37 +57,17 @@ class JobMetrics:
     @property
     def curves(self) -> dict[str, Metric]:
         """The yielded, logged and captured metrics, by key."""
-        return self._reported.with_yielded(self._yielded)
-
-    @property
-    def goals(self) -> dict[str, Goal]:
-        """The goals that the job has stated, by key."""
-        return self._reported.goals
+        return self.reported.with_yielded(self._yielded)
 
     @property
     def progress(self) -> Progress | None:
         """The latest progress. It is meaningful only while the job is running."""
-        return self._reported.progress_or(self._yielded_progress)
-
-    @property
-    def usage(self) -> Usage | None:
-        """The latest resource use, or None if the job has not been measured."""
-        return self._reported.usage
-
-    @property
-    def earlier_seconds(self) -> float:
-        """How long the job had run until the snapshot that this attempt resumes."""
-        return self._reported.earlier_seconds
-
-    @property
-    def waiting(self) -> str | None:
-        """If the job last reported that it is waiting for disk space, that sentence."""
-        return self._reported.waiting
+        return self.reported.progress_or(self._yielded_progress)
 
     @property
     def hint(self) -> str | None:
         """If the job prints numbers but has no curve, why that is and what to change."""
-        return None if self._yielded else self._reported.hint
+        return None if self._yielded else self.reported.hint
 
     def poll(self, seconds: float = math.inf) -> bool:
         """Read whatever is new for about `seconds` at most, and return whether there was anything."""
@@ -100,9 +80,9 @@ class JobMetrics:
         before, deadline, self.is_behind = dict(self._cursors), time.monotonic() + seconds, False
         for frame in self._frames(PROGRESS_SUFFIX, deadline):
             if starts_attempt(frame):
-                self._reported = Reported(limit=self._limit)
+                self.reported = Reported(limit=self._limit)
             else:
-                self._reported.take(value_in(frame))
+                self.reported.take(value_in(frame))
         for frame in self._frames("", deadline):
             if starts_attempt(frame):
                 self._forget_yielded()

@@ -36,7 +36,7 @@ from lakeshore.errors import ClaimLost, DispatchError, JobCancelled, UnknownInvo
 from lakeshore.functions import transport
 from lakeshore.planes.contract import Claimed
 from lakeshore.wire.codecs import plain_packb
-from lakeshore.worker import display, os_process, output, patches
+from lakeshore.worker import os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children import gpu_use, pipe
 from lakeshore.worker.execute import perform
@@ -359,10 +359,6 @@ class Reports:
     def _send_unless_stopped(self, kind: str, field: bytes | str) -> None:
         if self._cancel.reason is None:  # `send` would raise in a function that is cleaning up
             self.send(kind, field)
-
-    def show(self, obj: object, id: str | None = None) -> None:
-        """Format an object and send it as a display."""
-        self.display(display.bundle(obj), id)
 
     def display(self, bundle: dict[str, Any], id: str | None = None) -> None:
         """Send a display that is already formatted."""

@@ -718,7 +718,7 @@ class _Run:
         if self._is_forked():
             print(display.bundle(obj).get("text/plain", ""), flush=True)  # noqa: T201 - it has no sink
         else:
-            self._sink.show(obj)
+            self._sink.display(display.bundle(obj))
 
 
 def _for_pool(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed, Plane
-from lakeshore.worker import display, patches
+from lakeshore.worker import patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.execute import perform
@@ -153,7 +153,3 @@ class _InlineJournals(Journals):
     def leave(self) -> NoReturn:
         """Return the job to its queue. The stack unwinds, because the process belongs to the worker."""
         self._cancel.end_saved()
-
-    def show(self, obj: object, id: str | None = None) -> None:
-        """Format `obj` and write it to the log."""
-        self.display(display.bundle(obj), id)

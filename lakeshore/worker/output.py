@@ -139,11 +139,8 @@ class Sink(Observer, Protocol):
     def write(self, stream: str, text: str) -> None:
         """Write text to the job's stdout or stderr."""
 
-    def show(self, obj: object, id: str | None = None) -> None:
-        """Display an object. It replaces an earlier display with the same `id`."""
-
     def display(self, bundle: dict[str, Any], id: str | None = None) -> None:
-        """Write a display that is already formatted."""
+        """Write a formatted display. It replaces an earlier one with the same `id`."""
 
     def output(self, item: dict[str, Any]) -> None:
         """Write a cell's display to the log in full, at its exact position among the printed text."""

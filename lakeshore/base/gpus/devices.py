@@ -12,7 +12,7 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -185,12 +185,15 @@ def names_in(value: str) -> list[str]:
 
 def has_opened_gpu(pid: int) -> bool:
     """Return whether a process has initialized CUDA or ROCm. This is only known on Linux."""
-    with contextlib.suppress(OSError):
+    return any(path in _RUNTIME_FILES for path in opened_by(pid))
+
+
+def opened_by(pid: int) -> Iterator[str]:
+    """Yield the files that a process has open. Unlike those of psutil, they include devices."""
+    with contextlib.suppress(OSError):  # the process has exited, or this is not Linux
         for file in Path(f"/proc/{pid}/fd").iterdir():
             with contextlib.suppress(OSError):  # it was closed meanwhile
-                if str(file.readlink()) in _RUNTIME_FILES:
-                    return True
-    return False
+                yield str(file.readlink())
 
 
 def nvidia_smi(environment: Mapping[str, str], *arguments: str) -> str:

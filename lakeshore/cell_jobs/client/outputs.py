@@ -149,7 +149,7 @@ class Follower:
                 detail = STARTING
         self._metrics.poll(LOOK_SECONDS)
         if row["state"] == State.RUNNING:
-            detail = detail or self._metrics.waiting or ""
+            detail = detail or self._metrics.reported.waiting or ""
         self._status.show(row, detail)
 
     def show(self, item: dict[str, Any]) -> None:

@@ -180,7 +180,7 @@ class Status:
         if seconds is None:
             return text
         if self.metrics is not None:
-            seconds += self.metrics.earlier_seconds
+            seconds += self.metrics.reported.earlier_seconds
         if state in TERMINAL:
             return f"{text} in {duration(seconds)}"
         return f"{text} for {duration(int(seconds))}"
@@ -219,10 +219,10 @@ class Status:
         panel = PanelState(self._id, state=self._row["state"], started_at=self._row.get("started_at"))
         if self.metrics is not None:
             panel.metrics = self.metrics.curves
-            panel.earlier_seconds = self.metrics.earlier_seconds
+            panel.earlier_seconds = self.metrics.reported.earlier_seconds
             if not self._is_detached:  # these would soon be out of date
                 panel.progress = self.metrics.progress
-                panel.usage = self.metrics.usage
+                panel.usage = self.metrics.reported.usage
         return panel
 
     def detached(self, plane: Plane, *, has_snapshots: bool) -> None:

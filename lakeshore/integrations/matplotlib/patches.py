@@ -12,6 +12,7 @@ from typing import Any, NoReturn
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.base.patching import Patches
 from lakeshore.worker import output
+from lakeshore.worker.display import bundle
 from lakeshore.worker.patches.install import IN_FUNCTIONS
 
 
@@ -27,7 +28,7 @@ class Figures:
         """Display and close all figures, as a notebook does."""
         while self.managers:
             _, manager = self.managers.popitem(last=False)
-            self._sink.show(manager.canvas.figure)
+            self._sink.display(bundle(manager.canvas.figure))
 
     def show_unseen(self) -> None:
         """Close all figures when the job function finishes, and display those that are new or changed."""
@@ -37,7 +38,7 @@ class Figures:
             if id(figure) in self.seen and not figure.stale:
                 continue
             try:
-                self._sink.show(figure)
+                self._sink.display(bundle(figure))
             except Exception as exc:  # noqa: BLE001 - an implicit display must not fail the job
                 error = f"{type(exc).__name__}: {exc}"
                 self._sink.write("stderr", f"[lakeshore: could not display figure {number}: {error}]\n")
@@ -108,7 +109,7 @@ def _backend() -> type:
         def show(self) -> None:
             sink = output.sink()
             if sink is not None:
-                sink.show(self.canvas.figure)
+                sink.display(bundle(self.canvas.figure))
 
     class Canvas(agg.FigureCanvasAgg):  # type: ignore[misc]
         manager_class = Manager

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.gpus.devices import opened_by
 from lakeshore.base.integrations.features import Feature
 from lakeshore.base.patching import tolerating
 from lakeshore.base.text import first_line
@@ -74,12 +73,4 @@ def is_used_under(pid: int) -> bool:
 
 
 def _has_device_file(pid: int) -> bool:
-    try:
-        descriptors = list(Path(f"/proc/{pid}/fd").iterdir())
-    except OSError:  # the process has exited, or this is not Linux
-        return False
-    for descriptor in descriptors:
-        with contextlib.suppress(OSError):  # it was closed meanwhile
-            if str(descriptor.readlink()).startswith(_DEVICE_FILES):
-                return True
-    return False
+    return any(path.startswith(_DEVICE_FILES) for path in opened_by(pid))

@@ -125,7 +125,7 @@ def _display_in_job(
         if kwargs.get("raw") and isinstance(obj, dict):
             sink.display(display.bounded(dict(obj)), id or _area_id())
         else:
-            sink.show(obj, id or _area_id())
+            sink.display(display.bundle(obj), id or _area_id())
     return handle
 
 

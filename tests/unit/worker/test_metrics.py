@@ -264,5 +264,5 @@ def test_a_stated_goal_reaches_the_readers_without_any_metric(q, drain, isolatio
     metrics, sweep = JobMetrics(q.plane, id), Sweep(q.plane, [id])
     metrics.poll()
     sweep.poll()
-    assert metrics.goals == sweep.jobs[id].goals == {"speed": 1}
+    assert metrics.reported.goals == sweep.jobs[id].goals == {"speed": 1}
     assert not metrics.curves

@@ -304,8 +304,8 @@ def test_a_job_that_raised_resumes_its_logged_curve_and_its_run_time(q, plane, i
     assert curves(plane, job) == {"size": ("step", [0, 1, 2, 3], [10, 9, 8, 7])}
     metrics = JobMetrics(plane, job)
     metrics.poll()
-    assert list(metrics.goals) == ["size"]
-    assert metrics.earlier_seconds > 0
+    assert list(metrics.reported.goals) == ["size"]
+    assert metrics.reported.earlier_seconds > 0
 
 
 def test_a_job_resumes_from_a_limited_number_of_crashes(plane):
