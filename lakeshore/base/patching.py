@@ -194,6 +194,7 @@ class Wrapper:
     It is pickled as its `public_name`, such as ``"os:mkdir"``, which means that process's own function.
     """
 
+    __call__: Callable[..., Any]
     __wrapped__: Callable[..., Any]
 
     def __init__(self, original: Callable[..., Any], public_name: str) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
+from lakeshore.base.graphs import reached_from
 from lakeshore.notebook_jobs.parameters import DEFAULTS, INJECTED, has_tag, injection_index, statements_of
 from lakeshore.notebook_jobs.statements import ANY_NAME, Statement
 
@@ -28,12 +29,7 @@ def _steps(notebook: Mapping[str, Any]) -> Iterator[tuple[int, Statement, set[st
         if has_tag(cell, INJECTED):
             continue
         for statement in statements_of(notebook, cell):
-            reads = set(statement.reads)
-            waiting = list(reads)
-            while waiting:
-                new = later.get(waiting.pop(), frozenset()) - reads
-                reads |= new
-                waiting += new
+            reads = reached_from(statement.reads, later.get)
             later |= statement.later
             yield index, statement, reads
 

@@ -85,7 +85,7 @@ class Followed:
                 job.read_at = state if row["state"] in TERMINAL and not job.metrics.is_behind else ()
             read = job.metrics  # another thread may poll it once the lock is released, hence the copies
             curves = {key: metric.copy() for key, metric in read.curves.items()}
-            return Measured(curves, read.goals, read.progress, read.usage, read.is_behind)
+            return Measured(curves, read.reported.goals, read.progress, read.reported.usage, read.is_behind)
 
     def outputs(self, row: Mapping[str, Any], envelope: wire.Envelope | None) -> Outputs:
         """Return the variables and files of the job in `row`, which has none until it finishes."""
