@@ -44,6 +44,8 @@ BIG = "pd.DataFrame({'a': np.arange(600_000), 'b': 0.5})"
 EDITS = {
     "class attribute": Case("class CFG: s = 1\nCFG.s = <1|2>\nw = np.random.rand(3) * CFG.s", "w"),
     "class": Case("class Net:\n    def __init__(self): self.w = random.random() * <1|2>\nw = Net().w", "w"),
+    "global of __new__": Case("S = <1|2>\nclass C:\n    def __new__(cls): return random.random() + S\nw = C()", "w"),
+    "global of __class_getitem__": Case("S = <1|2>\nclass C:\n    def __class_getitem__(cls, i): return random.random() + S\nw = C[0]", "w"),
     "function": Case("def k(): return <1|2>\ndef f(): return random.random() * k()\nw = f()", "w"),
     "global of a module": Case("lib.SCALE = <1|2>\nw = lib.init()\nlib.SCALE = 1", "w"),
     "class of a module": Case(

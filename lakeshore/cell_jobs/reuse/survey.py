@@ -228,7 +228,9 @@ def parts_of_definition(definition: Any) -> dict[str, Any]:
     named = {}
     for name, value in list(vars(definition).items()):
         is_internal = name.startswith(("__", "_abc_")) and type(value) is not FunctionType
-        if not is_internal:
+        # Python wraps ``__new__`` and ``__class_getitem__``. Those of a named tuple are not the user's.
+        is_own_method = issubclass(type(value), (classmethod, staticmethod)) and is_users(value.__func__)
+        if is_own_method or not is_internal:
             named[name] = value
     if type(definition) is not FunctionType:
         return named | {"__bases__": definition.__bases__}
