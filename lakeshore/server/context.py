@@ -22,6 +22,7 @@ from urllib.parse import unquote_to_bytes
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
+from lakeshore.base.caching import remember
 from lakeshore.errors import ClaimLost, DispatchError, LakeshoreError, PlaneUnavailable
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import Claimed, check_name
@@ -217,9 +218,7 @@ class ServerContext:
             return NamespaceStore(self.engine, ns, presence, NO_TOKEN if token is None else token.digest)
         plane = self._planes.get(ns)
         if plane is None:
-            if len(self._planes) > _CACHED_NAMESPACES:
-                self._planes.clear()
-            plane = self._planes[ns] = NamespaceStore(self.engine, ns)
+            plane = remember(self._planes, ns, NamespaceStore(self.engine, ns), most=_CACHED_NAMESPACES)
         return plane
 
     def namespaces(self) -> list[str]:

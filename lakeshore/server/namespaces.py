@@ -15,6 +15,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from lakeshore.base.caching import remember
 from lakeshore.inventory import Inventory
 from lakeshore.operations.followed import Followed
 from lakeshore.planes import protocol
@@ -522,10 +523,7 @@ class RequestMetadata:
             data = self._at(note_name("claim", row), 2 * fence)
             if data is None:
                 return None
-            known = data.decode()
-            if len(self._makers) > _CACHED_MAKERS:
-                self._makers.clear()
-            self._makers[row, fence] = known
+            known = remember(self._makers, (row, fence), data.decode(), most=_CACHED_MAKERS)
         return known
 
     def note_writer(self, row: int, fence: int) -> None:

@@ -6,7 +6,7 @@ import contextlib
 import functools
 import time
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from lakeshore.base import hooks
 from lakeshore.errors import PlaneUnavailable
@@ -22,6 +22,8 @@ from lakeshore.server.job_files import JobFiles
 from lakeshore.server.namespaces import COUNT_SHARE, NamespaceStore
 from lakeshore.server.openapi import content_of
 from lakeshore.states import TERMINAL
+
+T = TypeVar("T")
 
 _QUICK_SECONDS: Final = 0.05
 """A measurement that takes longer than this is cached."""
@@ -62,31 +64,25 @@ class SpaceRoutes(Routes):
     def __init__(self, context: ServerContext, files: FileRoutes) -> None:
         super().__init__(context)
         self._files = files
-        self._shown: dict[str, QueryCache[Space]] = {}
-        self._listings: dict[str, QueryCache[JobFiles]] = {}
+        self._shown = functools.cache(lambda ns: _cached(lambda: self._measure(ns, N_LARGEST)))
+        self._listings = functools.cache(lambda ns: _cached(lambda: self._list(ns)))
 
     @serves(protocol.SPACE, body=SPACE, answers=_SIZES)
     async def space(self, call: Call) -> dict[str, Any]:
         """Return the size of the store, the free space of its disk, and the namespace's largest jobs."""
-        space = await self._context.read(self._measure, call.plane, call.ns, call.body["n_jobs"])
+        space = await self._context.read(self._measure, call.ns, call.body["n_jobs"])
         return space.to_data()
 
-    def shown(self, plane: NamespaceStore, ns: str) -> Space:
+    def shown(self, ns: str) -> Space:
         """Return the space for the web page, which asks every few seconds. Blocks."""
-        if ns not in self._shown:
-            self._shown[ns] = QueryCache(
-                functools.partial(self._measure, plane, ns, N_LARGEST), _cached_seconds
-            )
-        return self._shown[ns].get().value
+        return self._shown(ns).get().value
 
-    def _measure(self, plane: NamespaceStore, ns: str, n_jobs: int) -> Space:
+    def _measure(self, ns: str, n_jobs: int) -> Space:
         """Return the space of a namespace, including its files. Blocks."""
-        if ns not in self._listings:
-            self._listings[ns] = QueryCache(functools.partial(self._list, ns), _cached_seconds)
         files = JobFiles(None, ns)
         with contextlib.suppress(PlaneUnavailable):
-            files = self._listings[ns].get(_PATIENCE_SECONDS).value
-        space = plane.space_with_files(n_jobs, files.sizes)
+            files = self._listings(ns).get(_PATIENCE_SECONDS).value
+        space = self._context.plane(ns).space_with_files(n_jobs, files.sizes)
         return space._replace(
             size_bytes=space.size_bytes + files.size_bytes, large_bytes=space.large_bytes + files.size_bytes
         )
@@ -97,20 +93,20 @@ class SpaceRoutes(Routes):
         known = await self._jobs_with_files(call)
         count = await self._context.write(_prune, call.plane, **call.body)
         if count:
-            await self._in_storage(lambda: self._list(call.ns).remove(_absent(call.plane, known)))
+            await self._in_storage(
+                lambda: self._list(call.ns).remove(_absent(call.plane, known)), default=None
+            )
             await self._context.write(call.plane.compact)
         return {"count": count}
 
     async def _jobs_with_files(self, call: Call) -> set[str]:
         """Return the existing jobs that have files. Other files may belong to a replaced database."""
-        known: set[str] = set()
 
-        def find() -> None:
+        def find() -> set[str]:
             ids = set(self._list(call.ns).sizes)
-            known.update(ids - _absent(call.plane, ids))
+            return ids - _absent(call.plane, ids)
 
-        await self._in_storage(find)
-        return known
+        return await self._in_storage(find, default=set())
 
     @serves(protocol.PRUNABLE, PRODUCERS | WORKERS, body=PRUNABLE, answers=_REMOVAL)
     async def prunable(self, call: Call) -> dict[str, Any]:
@@ -128,7 +124,7 @@ class SpaceRoutes(Routes):
             old = set(filter(is_old, files.sizes))
             return files.freed_by(old - plane.delete(old, dry_run=True).refused.keys())
 
-        return _with_files(removal, await self._in_storage(measure_files))
+        return _with_files(removal, await self._in_storage(measure_files, default=0))
 
     @serves(protocol.DELETE, PRODUCERS, body=DELETE, answers=_REMOVAL, payload=True)
     async def delete(self, call: Call) -> dict[str, Any]:
@@ -144,7 +140,7 @@ class SpaceRoutes(Routes):
                 files.remove(_absent(call.plane, ids))
             return files.freed_by(ids)
 
-        file_bytes = await self._in_storage(free_files)
+        file_bytes = await self._in_storage(free_files, default=0)
         if removal.n_jobs and not is_dry_run:
             await self._context.write(call.plane.compact)
         return _with_files(removal, file_bytes)
@@ -177,11 +173,11 @@ class SpaceRoutes(Routes):
             return JobFiles(self._files.blobs(is_local_only=True), ns)
         return JobFiles(None, ns)
 
-    async def _in_storage(self, work: Callable[[], int | None]) -> int:
-        """Return the bytes that `work` reports, or 0 if it fails. The daily sweep makes up for a failure."""
+    async def _in_storage(self, work: Callable[[], T], *, default: T) -> T:
+        """Return the result of `work`, or `default` if it fails. The daily sweep makes up for a failure."""
         with contextlib.suppress(PlaneUnavailable, OSError):
-            return await self._context.use_storage(work) or 0
-        return 0
+            return await self._context.use_storage(work)
+        return default
 
 
 def _prune(plane: Plane, **options: Any) -> int:
@@ -193,8 +189,8 @@ def _absent(plane: NamespaceStore, ids: set[str]) -> set[str]:
     return {id for id in ids if plane.row_of(id) is None}
 
 
-def _cached_seconds(value: object, took: float) -> float:
-    return 0.0 if took < _QUICK_SECONDS else COUNT_SHARE * took
+def _cached(query: Callable[[], T]) -> QueryCache[T]:
+    return QueryCache(query, lambda _, took: 0.0 if took < _QUICK_SECONDS else COUNT_SHARE * took)
 
 
 def _with_files(removal: Removal, file_bytes: int) -> dict[str, Any]:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from lakeshore.base.locks import Lock
+from lakeshore.base.caching import remember
 from lakeshore.errors import DispatchError
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import check_name
@@ -76,7 +76,6 @@ class Tokens:
         self._cache: dict[str, tuple[float, Token]] = {}
         self._used: dict[str, float] = {}
         self._lent: dict[str, Token] = {}
-        self._lock = Lock()
 
     def create(
         self, *, ns: str, role: str, expires: float | None = None, name: str = ""
@@ -171,10 +170,7 @@ class Tokens:
         token = self._read(digest)
         if token is None or not token.live:
             return None
-        with self._lock:
-            if len(self._cache) > _CACHED:
-                self._cache.clear()
-            self._cache[digest] = (time.monotonic(), token)
+        remember(self._cache, digest, (time.monotonic(), token), most=_CACHED)
         return token
 
     def cached(self, digest: str) -> Token | None:

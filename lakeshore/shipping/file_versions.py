@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from lakeshore.base.caching import remember
 from lakeshore.base.file_version import FileVersion
 from lakeshore.errors import ContentError
 from lakeshore.shipping.manifest import MOST_FILES
@@ -74,9 +75,7 @@ def read_file(
     if keeps_data:
         return file._replace(data=b"".join(kept))
     if is_settled:
-        if len(_known) >= _MOST_REMEMBERED:
-            _known.clear()
-        _known[path] = (version, file)
+        remember(_known, path, (version, file), most=_MOST_REMEMBERED)
     return file
 
 

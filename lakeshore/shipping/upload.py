@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from typing import Final
 
+from lakeshore.base.caching import remember
 from lakeshore.errors import ContentError
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.file_versions import LocalFile
@@ -120,9 +121,7 @@ def _bundle_name(members: list[LocalFile]) -> str:
         for file, piece in zip(members, pieces, strict=True):
             if name_of(Source.of(piece)) != file.content:
                 raise ContentError(f"{file.path} changed while it was being sent. Submit again.")
-        if len(_bundle_names) >= MOST_FILES:
-            _bundle_names.clear()
-        _bundle_names[key] = name_of(Source.of(b"".join(pieces)))
+        return remember(_bundle_names, key, name_of(Source.of(b"".join(pieces))), most=MOST_FILES)
     return _bundle_names[key]
 
 

@@ -215,7 +215,7 @@ class Page(Routes):
         elif any(query[name] for name in ("jobs", "before", *SEARCHED)):
             name, content = "jobs.html", await context.read(jobs, plane, query)
         else:
-            space = await context.read(self._space.shown, plane, ns)
+            space = await context.read(self._space.shown, ns)
             name, content = "overview.html", await context.read(overview, plane, space)
         return template(name).render(
             ns=ns,
