@@ -13,7 +13,7 @@ from starlette.responses import Response
 from starlette.routing import Router
 from starlette.types import Receive, Scope, Send
 
-from lakeshore.errors import DispatchError, LakeshoreError
+from lakeshore.errors import DispatchError
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.store.jobs import Store
@@ -139,16 +139,13 @@ def probe_routes(context: ServerContext, metrics: Metrics, routes: list[ApiRoute
         await queries[0]
 
     async def readyz(request: Request) -> Response:
-        try:
-            if context.moved is not None:
-                message = "the store is closed, because it was moved or a migration into it is in progress."
-                raise Refusal(protocol.PLANE_MOVED, message)
-            if context.draining:
-                raise Refusal("plane_unavailable", "the server is shutting down.", retry_after=1)
-            await query()
-            metrics.start()
-        except (Refusal, LakeshoreError) as exc:
-            return refused(request, exc)
+        if context.moved is not None:
+            message = "the store is closed, because it was moved or a migration into it is in progress."
+            raise Refusal(protocol.PLANE_MOVED, message)
+        if context.draining:
+            raise Refusal("plane_unavailable", "the server is shutting down.", retry_after=1)
+        await query()
+        metrics.start()
         return in_json({"ok": True})
 
     async def openapi(request: Request) -> Response:

@@ -19,11 +19,11 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 from urllib.parse import unquote_to_bytes
 
-from starlette.requests import ClientDisconnect, Request
+from starlette.requests import Request
 from starlette.responses import Response
 
 from lakeshore.base.caching import remember
-from lakeshore.errors import ClaimLost, DispatchError, LakeshoreError, PlaneUnavailable
+from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import Claimed, check_name
 from lakeshore.planes.deadline import in_thread
@@ -31,7 +31,7 @@ from lakeshore.planes.protocol import BODY_LIMIT, MSGPACK, SMALL_LIMIT
 from lakeshore.planes.store.jobs import Store
 from lakeshore.server.commits import GroupCommit
 from lakeshore.server.fields import Fields, Schema, flag
-from lakeshore.server.http import JSON, JSON_BYTES, Bodies, Refusal, packed, refused
+from lakeshore.server.http import JSON, JSON_BYTES, Bodies, Refusal
 from lakeshore.server.namespaces import (
     NO_TOKEN,
     Holder,
@@ -430,8 +430,7 @@ class ServerContext:
     ) -> ApiRoute:
         """Return a route that authorizes the caller, validates the fields, and calls `handler`.
 
-        The handler returns a response, or a map to send as msgpack. A `Refusal`, `ValueError` or
-        `LakeshoreError` becomes an error response. The handler's docstring is the route's OpenAPI summary.
+        See `ApiRoute` for what the handler may return or raise. Its docstring is the OpenAPI summary.
 
         Parameters
         ----------
@@ -451,7 +450,7 @@ class ServerContext:
         has_body, in_path = route.method == "POST", "{ns}" in route.template
         limit = None if payload else JSON_BYTES if media == JSON else SMALL_LIMIT
 
-        async def endpoint(request: Request) -> Response:
+        async def endpoint(request: Request) -> Mapping[str, Any] | Response:
             try:
                 token = await self.caller(request)
                 names = {name: _decode(value, name) for name, value in request.path_params.items()}
@@ -473,14 +472,9 @@ class ServerContext:
                 fields = body.read(sent)
                 values = query.read_query(request.query_params) if query.fields else {}
                 call = Call(request, token, ns, self.plane(ns), names, values, fields, sent)
-                answer = await (handler(call) if older is None else older(self, call, handler))
-            except (Refusal, ValueError, LakeshoreError) as exc:
-                return refused(request, exc)
-            except ClientDisconnect:
-                return Response(status_code=499)  # never delivered
+                return await (handler(call) if older is None else older(self, call, handler))
             finally:
                 self.bodies.release(request)
-            return answer if isinstance(answer, Response) else packed(answer)
 
         operation = Operation(
             (handler.__doc__ or "").partition("\n")[0],

@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, Any, Final
 
-from starlette.requests import ClientDisconnect, Request
+from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from lakeshore import settings
@@ -60,7 +60,7 @@ from lakeshore.server.blobs import (
 from lakeshore.server.context import PRODUCERS, Call, Routes, ServerContext, serves
 from lakeshore.server.fields import Field, Fields, choice, flag, invocation_id, text, whole
 from lakeshore.server.file_notes import FileNotes
-from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json, refused
+from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json
 from lakeshore.server.namespaces import SystemStore
 from lakeshore.server.openapi import ANY_MAP, BYTES, ERRORS, ApiRoute, Operation, error_response
 from lakeshore.shipping.git_trees.git import clean_url
@@ -371,8 +371,6 @@ class FileRoutes(Routes):
                 )
                 raise Refusal("forbidden", message)
             return await (self._put if operation == "put" else self._get)(request, files, grant)
-        except (Refusal, ValueError, LakeshoreError) as exc:
-            return refused(request, exc)
         except OSError as exc:
             if exc.errno not in FULL:
                 raise
@@ -381,9 +379,7 @@ class FileRoutes(Routes):
                 f"the control plane's storage is full ({exc.strerror}), so the file was not stored. Free "
                 "space on the server or prune old jobs, then retry."
             )
-            return refused(request, Refusal("storage_full", message))
-        except ClientDisconnect:
-            return Response(status_code=499)  # never delivered
+            raise Refusal("storage_full", message) from None
         finally:
             request.scope[_ANSWERED] = True
             self._context.bodies.release(request)
@@ -543,10 +539,8 @@ class FileRoutes(Routes):
         """
         sha256, size, buffer = hashlib.sha256(), 0, bytearray()
         self._context.bodies.hold(request, _BUFFER_BYTES)
-        async for part in self._context.bodies.parts(request):
+        async for part in self._context.bodies.parts(request, limit, lambda: _too_large(limit)):
             size += len(part)
-            if size > limit:
-                raise _too_large(limit)
             buffer += part
             if len(buffer) >= _BUFFER_BYTES:
                 await self._context.use_storage(_write, file, sha256, bytes(buffer))

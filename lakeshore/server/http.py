@@ -50,7 +50,7 @@ def in_json(body: Any, status: int = 200, headers: Mapping[str, str] | None = No
     return Response(data, status, {**PROTOCOL, **(headers or {})}, JSON)
 
 
-def refused(request: Request, error: Exception) -> Response:
+def refused(request: Request, error: Refusal | ValueError | LakeshoreError) -> Response:
     """Return the response for an error, as JSON or msgpack according to the Accept header."""
     headers = {}
     if isinstance(error, Refusal):
@@ -60,12 +60,10 @@ def refused(request: Request, error: Exception) -> Response:
             headers["Retry-After"] = str(error.retry_after)
         if status == 401:
             headers["WWW-Authenticate"] = "Bearer"
-    elif isinstance(error, (ValueError, LakeshoreError)):
+    else:
         status, body = protocol.error_answer(error)
         if status == 503:
             headers["Retry-After"] = "1"
-    else:
-        raise error
     if "msgpack" in request.headers.get("accept", ""):
         clean = {name: encodable(text) for name, text in body["error"].items()}
         answer = packed({"error": clean}, status)
@@ -142,13 +140,15 @@ class Bodies:
         if not self._of[owner]:
             del self._of[owner]
 
-    async def parts(self, request: Request) -> AsyncIterator[bytes]:
+    async def parts(
+        self, request: Request, limit: int, too_large: Callable[[], Refusal]
+    ) -> AsyncIterator[bytes]:
         """Yield the parts of a body as they arrive.
 
         Raises
         ------
         Refusal
-            If the body arrives too slowly or stalls (408).
+            If the body arrives too slowly or stalls (408), or `too_large` if it exceeds `limit` bytes.
         ClientDisconnect
             If the client disconnects.
         """
@@ -169,6 +169,8 @@ class Bodies:
                 raise ClientDisconnect
             part, more = message.get("body", b""), message.get("more_body", False)
             size += len(part)
+            if size > limit:
+                raise too_large()
             if part:
                 yield part
 
@@ -182,9 +184,7 @@ class Bodies:
         self.hold(request, min(length or limit, 2 * n_bytes))
         parts: list[memoryview] = []
         size = 0
-        async for part in self.parts(request):
-            if size + len(part) > limit:
-                raise _too_large(limit, None)
+        async for part in self.parts(request, limit, lambda: _too_large(limit, None)):
             rest = memoryview(part)
             while rest:
                 parts.append(rest[: n_bytes - size % n_bytes])
@@ -215,10 +215,8 @@ class Bodies:
         self.hold(request, counted, small=most is not None)
         parts: list[bytes] = []
         size = 0
-        async for part in self.parts(request):
+        async for part in self.parts(request, limit, lambda: _too_large(limit, most)):
             size += len(part)
-            if size > limit:
-                raise _too_large(limit, most)
             if size > counted:
                 self.hold(request, size - counted, small=most is not None)
                 counted = size

@@ -7,14 +7,15 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
-from starlette.routing import BaseRoute, Route
+from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
+from lakeshore.errors import LakeshoreError
 from lakeshore.planes.protocol import MSGPACK, STREAM
 from lakeshore.server.fields import Fields, Schema, invocation_id, name, nested, text
-from lakeshore.server.http import JSON, Refusal, refused
+from lakeshore.server.http import JSON, Refusal, packed, refused
 from lakeshore.version import __version__
 
 ANY_MAP: Final[Schema] = {"type": "object"}
@@ -63,12 +64,16 @@ class Operation:
 
 
 class ApiRoute(Route):
-    """A route that documents its methods, and rejects other methods with a protocol error response."""
+    """A route that documents its methods, and rejects other methods with a protocol error response.
+
+    The endpoint returns a response, or a map to send as msgpack. A `Refusal`, `ValueError` or
+    `LakeshoreError` becomes an error response.
+    """
 
     def __init__(
         self,
         path: str,
-        endpoint: Callable[[Request], Awaitable[Response]],
+        endpoint: Callable[[Request], Awaitable[Mapping[str, Any] | Response]],
         operations: Mapping[str, Operation],
     ) -> None:
         super().__init__(path, endpoint, methods=list(operations))
@@ -84,19 +89,27 @@ class ApiRoute(Route):
             response.headers["Allow"] = allowed
         else:
             scope["lakeshore.route"] = self.path  # for the log and the metrics
-            response = await self.endpoint(request)
+            response = await self._respond(request)
         await response(scope, receive, send)
 
+    async def _respond(self, request: Request) -> Response:
+        try:
+            answer = await self.endpoint(request)
+        except (Refusal, ValueError, LakeshoreError) as exc:
+            return refused(request, exc)
+        except ClientDisconnect:
+            return Response(status_code=499)  # never delivered
+        return answer if isinstance(answer, Response) else packed(answer)
 
-def document(routes: Iterable[BaseRoute], *, auth: bool) -> dict[str, Any]:
+
+def document(routes: Iterable[ApiRoute], *, auth: bool) -> dict[str, Any]:
     """Return the OpenAPI document. `auth` is whether requests require a token."""
     paths: dict[str, Any] = {}
     for route in routes:
-        if isinstance(route, ApiRoute):
-            paths[route.path] = {
-                method.lower(): _described(route.path, method, operation)
-                for method, operation in route.operations.items()
-            }
+        paths[route.path] = {
+            method.lower(): _described(route.path, method, operation)
+            for method, operation in route.operations.items()
+        }
     described: dict[str, Any] = {
         "openapi": "3.1.0",
         "info": {

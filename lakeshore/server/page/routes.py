@@ -38,7 +38,7 @@ from lakeshore.planes import protocol
 from lakeshore.planes.contract import check_id, check_name, check_state
 from lakeshore.server.context import EVERYONE, PRODUCERS, Call, Routes, ServerContext, serves
 from lakeshore.server.fields import Check, Field, Fields, choice, invocation_id, name, text
-from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json, refused
+from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json
 from lakeshore.server.openapi import TEXT, ApiRoute, Operation, content_of
 from lakeshore.server.page.entry import EntryCodes
 from lakeshore.server.page.views import ARRANGED, SEARCHED, comparison, job, jobs, overview
@@ -154,7 +154,7 @@ class Page(Routes):
         token = self._codes.redeem(code.strip())
         if token is None:
             message = "this link has expired or was already used. To get a new link, run: lakeshore open"
-            return refused(request, Refusal("unauthorized", message))
+            raise Refusal("unauthorized", message)
         return in_json({"token": token}, headers={"Cache-Control": "no-store"})
 
     async def shell(self, request: Request) -> Response:
