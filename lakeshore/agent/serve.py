@@ -38,7 +38,7 @@ from lakeshore.planes.ssh.login import Login
 from lakeshore.planes.ssh.protocol import Choices, SlurmOptions, Status, known_fields
 from lakeshore.planes.store import engine
 from lakeshore.server import Options, create_app, middleware, run
-from lakeshore.server.context import Call
+from lakeshore.server.context import Call, Routes, serves
 from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.settings import MAX_BYTES
 from lakeshore.version import __version__
@@ -71,7 +71,7 @@ def serve(layout: Layout, *, depose: int | None) -> int:
     return 0
 
 
-class Agent:
+class Agent(Routes):
     """The server and the workers of a store that this process owns."""
 
     def __init__(self, layout: Layout, owner: Owner, store: Dispatch) -> None:
@@ -92,12 +92,8 @@ class Agent:
             auth=False, storage=str(layout.folder("storage")), body_limit=MAX_BYTES, content_limit=sys.maxsize
         )
         app = create_app(store, options)
-        app.routes.append(app.context.route(protocol.STATUS, self._status, answers={}))
-        app.routes.append(app.context.route(protocol.REGISTER, self._register, answers={}))
-        app.routes.append(app.context.route(protocol.CHECK, self._check, answers={}))
-        app.routes.append(app.context.route(protocol.VARIABLES, self._exchange_variables, answers={}))
-        app.routes.append(app.context.route(REPORT, self._report, answers={}))
-        app.routes.extend(job_file_routes(app.context))
+        super().__init__(app.context)
+        app.routes += self.routes() + job_file_routes(app.context)
         self._server = run.server_of(app)
         self._stops_workers = False
         self._done = threading.Event()
@@ -129,6 +125,7 @@ class Agent:
                 open_gate(self._layout, self._owner, GATE_SIGNALS)
                 self._witness = self._owner.start_witness(ownership.database_of(self._layout, self._owner))
 
+    @serves(protocol.STATUS, answers={})
     async def _status(self, call: Call) -> dict[str, Any]:
         """Return the state of the agent."""
         installed = await asyncio.to_thread(self._environments.installed)
@@ -138,6 +135,7 @@ class Agent:
             Status(__version__, self._code, schema, installed, problems, slurm.delays, slurm.options)
         )
 
+    @serves(protocol.REGISTER, answers={})
     async def _register(self, call: Call) -> dict[str, Any]:
         """Run the jobs of a client's environment in a copy that the client has installed."""
         try:
@@ -199,10 +197,12 @@ class Agent:
         logins = self._kernels.of(queue) or self._logins
         return logins.variables(self._environments.choices(id).setup)
 
+    @serves(protocol.VARIABLES, answers={})
     async def _exchange_variables(self, call: Call) -> dict[str, Any]:
         """Hold or return the environment variables of a kernel."""
         return {"text": self._kernels.exchange(call.sent["kernel"], call.sent.get("text"))}
 
+    @serves(protocol.CHECK, answers={})
     async def _check(self, call: Call) -> dict[str, Any]:
         """Return a note for each framework of a client's environment that does not see the GPUs."""
         return {"notes": await asyncio.to_thread(self._framework_problems, call.ns, call.sent["id"])}
@@ -218,6 +218,7 @@ class Agent:
             self._seeing_gpus.add(spec.share)
         return notes
 
+    @serves(REPORT, answers={})
     async def _report(self, call: Call) -> dict[str, Any]:
         """Record the state of a SLURM allocation, and return what it should do."""
         report = known_fields(Report, call.sent)

@@ -119,7 +119,6 @@ class ServerContext:
         self._queriers: ThreadPoolExecutor | None = None
         self._decoders: ThreadPoolExecutor | None = None
         self._free_storage_threads = asyncio.Semaphore(_STORAGE_THREADS)
-        self._tasks: list[asyncio.Task[None]] = []
         self._was_unavailable, self._grace_lock, self._grace = True, asyncio.Lock(), LeaseGrace(engine)
         self._in_grace = False
 
@@ -137,16 +136,16 @@ class ServerContext:
         self._was_unavailable = True
         with contextlib.suppress(PlaneUnavailable):  # retried before the next write
             await self._grant_grace()
-        for chore in (self._run_chores(), self._watch_for_move(), self._submit_due()):
-            self._tasks.append(asyncio.get_running_loop().create_task(chore))
+        loops = (self._run_chores, self._watch_for_move, self._submit_due, self.waiters.check_regularly)
+        tasks = [asyncio.create_task(each()) for each in loops]
         try:
             yield
         finally:
-            for task in self._tasks:
+            for task in tasks:
                 task.cancel()
                 with contextlib.suppress(asyncio.CancelledError):
                     await task
-            await self.waiters.close()
+            self.waiters.close()
             ending = threading.Thread(target=self._end_threads, name="lakeshore-end", daemon=True)
             # Python 3.12 cannot start a thread while it exits. It then joins the pools' threads itself.
             with contextlib.suppress(RuntimeError):

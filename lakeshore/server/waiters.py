@@ -60,7 +60,6 @@ class Waiters:
         self._subscriptions: dict[str, tuple[Subscription, int]] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._checks: asyncio.Task[None] | None = None
         self.draining = False
 
     @property
@@ -73,15 +72,10 @@ class Waiters:
         self._loop = asyncio.get_running_loop()
         self._notifier = self._engine._notifier
         self._engine._notifier = ObservedNotifier(self._notifier, self._on_commit)
-        self._checks = self._loop.create_task(self._check_regularly())
 
-    async def close(self) -> None:
+    def close(self) -> None:
         """Stop observing commits, and end all subscriptions."""
         self._engine._notifier = self._notifier
-        if self._checks is not None:
-            self._checks.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._checks
         for topic in list(self._waiters.keys() | self._subscriptions.keys()):
             self._unsubscribe(topic)
         self._loop = None
@@ -183,7 +177,8 @@ class Waiters:
             self._loop.remove_reader(fd)
             subscription.close()
 
-    async def _check_regularly(self) -> None:
+    async def check_regularly(self) -> None:
+        """Wake the waiters that have something to respond with, until cancelled."""
         checks = 0
         while True:
             await asyncio.sleep(_CHECK_SECONDS)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import subprocess
 import sys
@@ -93,7 +94,8 @@ def test_the_periodic_check_finds_an_expired_lease_even_after_an_outage(serve, m
     served.plane.submit("gpu", b"e", id="a")
     served.plane.claim("gpu", "dead", lease=3600)
     assert woken(served, lambda: claimed_ids(served), expire) == ["a"]
-    assert not served.app.context.waiters._checks.done()
+    running = asyncio.all_tasks(served.app.context.waiters._loop)
+    assert "check_regularly" in [task.get_coro().__name__ for task in running]
 
 
 @pytest.mark.slow
