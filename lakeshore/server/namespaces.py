@@ -369,8 +369,7 @@ class NamespaceStore(Store):
         rows = tx.rows("journal", {"ns": self._ns, "id": journal})
         if not rows:
             return False
-        jid, trimmed_to = rows[0].jid, rows[0].trimmed_to
-        return seq < trimmed_to or bool(tx.frames({"jid": jid, "since": seq - 1, "last": seq}, 1)[0])
+        return seq < rows[0].trimmed_to or _frame_at(tx, rows[0].jid, seq) is not None
 
     def submitting(
         self, queue: str, item: Submission, metadata: Mapping[str, Any] | None
@@ -397,10 +396,7 @@ class NamespaceStore(Store):
         if marker is None or (state.attempt_seq + pieces + 1, marker + 1) != (marker, state.next_seq):
             return False
         wanted = ((marker, checkpoints.mark(tx, self._ns, id)), (marker - 1, frame))
-        return all(
-            tx.frames({"jid": jid, "since": seq - 1, "last": seq}, 1)[0] == [(seq, body)]
-            for seq, body in wanted
-        )
+        return all(_frame_at(tx, jid, seq) == body for seq, body in wanted)
 
     def _start_claim(self, tx: Transaction, row: Row, until: float) -> Claimed:
         if row.fence > 1 and self._presence is not None and not self._presence.resumes:
@@ -445,8 +441,7 @@ class NamespaceStore(Store):
         if self._maker is not None:
             name, seq = note_name("claim", tx.rows("place", params)[0].seq), 2 * fence
             journal = tx.rows("journal", {"ns": RESERVED, "id": name})
-            bounds = {"jid": journal[0].jid if journal else None, "since": seq - 1, "last": seq}
-            if not journal or tx.frames(bounds, 1)[0] != [(seq, self._maker.encode())]:
+            if not journal or _frame_at(tx, journal[0].jid, seq) != self._maker.encode():
                 return None  # the id was reused, and another token claimed the new job
         job = tx.rows("find_id", params)[0]
         until = tx.rows("row", params)[0].lease_until
@@ -477,6 +472,11 @@ class NamespaceStore(Store):
             if data.startswith(once.nonce):
                 return protocol.unpack(data[len(once.nonce) :])["answer"]
         return None
+
+
+def _frame_at(tx: Transaction, jid: int, seq: int) -> bytes | None:
+    frames, _ = tx.frames({"jid": jid, "since": seq - 1, "last": seq}, 1)
+    return dict(frames).get(seq)
 
 
 def _responses_journal(kind: str, ns: str, about: str) -> str:
@@ -621,8 +621,8 @@ class LeaseGrace:
         state = tx.rows("journal_state", {"ns": RESERVED, "id": _NOTE, "stem": _NOTE})[0]
         if state.jid is None:
             return []
-        frames, _ = tx.frames({"jid": state.jid, "since": state.next_seq - 2, "last": state.next_seq - 1}, 1)
-        leases: list[list[float]] = protocol.unpack(frames[0][1])["leases"] if frames else []
+        frame = _frame_at(tx, state.jid, state.next_seq - 1)
+        leases: list[list[float]] = [] if frame is None else protocol.unpack(frame)["leases"]
         return leases
 
     def _store(self, tx: Transaction, leases: list[list[float]]) -> None:

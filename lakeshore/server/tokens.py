@@ -11,7 +11,7 @@ import hashlib
 import re
 import secrets
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -252,10 +252,7 @@ class FirstToken:
     """The path of this user's token file, and the secret if this is the store's first admin token."""
 
     file: Path
-    text: str | None
-
-    def __repr__(self) -> str:
-        return f"FirstToken({str(self.file)!r})"
+    text: str | None = field(repr=False)
 
 
 def first_token(engine: Store, home: Path, url: str) -> FirstToken:

@@ -320,22 +320,20 @@ class WorkerRoutes(Routes):
         return {"commands": commands, "refused": errors}
 
     def _end(self, call: Call, plane: NamespaceStore, spec: ClaimSpec | None) -> list[dict[str, Any]]:
-        body, id, error = call.body, call.body["invocation_id"], call.body["error"]
-        succeeded = body["state"] == State.SUCCEEDED
-        _, worker, fence = self._context.claim_of(call, id, "ack" if succeeded else "nack")
-        if succeeded:
-            claimed = plane.ack(
-                id, worker, result=body["result_blob"], fence=fence, frame=body["frame"], next=spec
-            )
+        id = call.body["invocation_id"]
+        ending = protocol.read_ending(call.body)
+        _, worker, fence = self._context.claim_of(call, id, ending.verb)
+        if ending.error is None:
+            claimed = plane.ack(id, worker, result=ending.result, fence=fence, frame=ending.frame, next=spec)
         else:
             claimed = plane.nack(
                 id,
                 worker,
-                error=error if error["type"] else str(error["message"] or "Error"),
-                retry=error["retry"],
-                delay=body["delay"],
+                error=ending.error,
+                retry=ending.retry,
+                delay=ending.delay,
                 fence=fence,
-                frame=body["frame"],
+                frame=ending.frame,
                 next=spec,
             )
         return [] if claimed is None else [self._command(call, claimed)]
