@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import time
 
 import psutil
 import pytest
@@ -10,6 +11,7 @@ from running import project
 from waiting import wait_until
 
 from lakeshore import SyncQueue, thunk
+from lakeshore.agent.workers import _FRESH_SECONDS
 
 pytestmark = pytest.mark.slow
 CUDA = "CUDA_VISIBLE_DEVICES"
@@ -74,6 +76,7 @@ def test_two_queues_do_not_share_a_gpu_while_another_is_idle(lab, connect):
 def test_a_gpu_that_a_colleague_has_filled_is_avoided(lab, connect):
     try:
         lab.add_gpus(2, filled=0)
+        time.sleep(_FRESH_SECONDS)  # the agent may still use a measurement of the previous test
         connect(queue="colleague")
         wait_until(lambda: gpus_of_workers(lab, "colleague") == ["1"])
         lab.add_gpus(2, filled=1)
