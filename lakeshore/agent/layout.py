@@ -75,8 +75,5 @@ def open_private(path: str, flags: int) -> int:
 
 def save_json(path: Path, data: object) -> None:
     """Replace a private file atomically."""
-    draft = path.with_suffix(".new")
-    with open(draft, "w", opener=open_private) as file:
-        json.dump(data, file)
-        posix.flush_to_disk(file)
-    draft.replace(path)
+    with posix.replacing(path, path.with_suffix(".new"), open_private) as file:
+        file.write(json.dumps(data).encode())

@@ -215,7 +215,5 @@ def _renew(path: Path) -> None:
     """Replace a file by a copy, which a process that has the file open cannot change."""
     if path.exists():
         copy = path.with_name(f"{path.name}.copy")
-        with path.open("rb") as source, open(copy, "wb", opener=open_private) as target:
+        with path.open("rb") as source, posix.replacing(path, copy, open_private) as target:
             shutil.copyfileobj(source, target)
-            posix.flush_to_disk(target)
-        copy.replace(path)

@@ -9,7 +9,7 @@ import stat
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import FrameType
-from typing import IO, Any, Final
+from typing import IO, Any, BinaryIO, Final
 
 from lakeshore.errors import LakeshoreError, NotSupported
 
@@ -89,6 +89,19 @@ def write_atomically(path: Path, data: bytes, *, suffix: str = ".new") -> None:
     draft = path.with_suffix(suffix)
     draft.write_bytes(data)
     draft.replace(path)
+
+
+@contextlib.contextmanager
+def replacing(path: Path, draft: Path, opener: Callable[[str, int], int] | None = None) -> Iterator[BinaryIO]:
+    """Write the file `draft` in the block. It replaces `path` once it is on the disk, or else is deleted."""
+    try:
+        with open(draft, "wb", opener=opener) as file:
+            yield file
+            flush_to_disk(file)
+        draft.replace(path)
+    except BaseException:
+        draft.unlink(missing_ok=True)
+        raise
 
 
 def flush_to_disk(file: IO[Any]) -> None:

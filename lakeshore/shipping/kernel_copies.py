@@ -65,11 +65,8 @@ class KernelCopies:
     def rewrite(self, without: Set[str]) -> None:
         """Replace the file with one that has only the present pairs. Nobody may `record` meanwhile."""
         pairs = {path: pair for path, pair in self.pairs.items() if path not in without}
-        draft = self._file.with_suffix(".new")
-        with draft.open("w") as file:
-            file.write(f"# {new_id()}\n{json.dumps(pairs)}\n")
-            posix.flush_to_disk(file)
-        draft.replace(self._file)
+        with posix.replacing(self._file, draft=self._file.with_suffix(".new")) as file:
+            file.write(f"# {new_id()}\n{json.dumps(pairs)}\n".encode())
 
     def record(self, changes: Mapping[str, Pair | None]) -> None:
         """Store pairs. None removes one."""

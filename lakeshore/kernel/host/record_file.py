@@ -34,14 +34,8 @@ def _framed(record: object) -> bytes:
 
 def write_records(path: Path, records: Iterable[object]) -> None:
     """Replace a file atomically, or raise `OSError`."""
-    draft = path.with_name(f".{path.name}")
-    try:
-        with draft.open("wb") as file:
-            file.writelines(map(_framed, records))
-            posix.flush_to_disk(file)
-        draft.replace(path)
-    finally:
-        draft.unlink(missing_ok=True)
+    with posix.replacing(path, draft=path.with_name(f".{path.name}")) as file:
+        file.writelines(map(_framed, records))
 
 
 @dataclass(eq=False)

@@ -69,11 +69,8 @@ def write_head(folder: Path, save: Save, index_name: str, suffix: str = SUFFIX) 
     """Make a save whose content is durable the newest one in a directory."""
     serial = 1 + max((int(path.stem) for path in folder.glob("[0-9]*.*")), default=0)
     path = folder / f"{serial:012}{suffix}"
-    draft = folder / "draft"
-    with draft.open("wb") as file:
+    with posix.replacing(path, draft=folder / "draft") as file:
         file.write(encode([save, index_name]))
-        posix.flush_to_disk(file)
-    draft.replace(path)
     sync(folder)
     return path
 
