@@ -299,22 +299,23 @@ def is_fixed_module(name: str) -> bool:
     top = name.partition(".")[0]
     if top == _OURS or top in sys.builtin_module_names:
         return True
-    spec = _find_spec(top)
+    spec = spec_of(top)
     if spec is not None:
         return all(map(is_fixed_path, _location_in(spec).places))
     return top in sys.modules and is_installed(sys.modules[top])
 
 
-def _find_spec(top: str) -> ModuleSpec | None:
+def spec_of(name: str) -> ModuleSpec | None:
+    """Return how a module would be imported, or None. This imports nothing for a top-level name."""
     try:
-        return importlib.util.find_spec(top)  # this imports nothing for a top-level name
-    except (ImportError, ValueError):  # the second is for a loaded module without a spec
+        return importlib.util.find_spec(name)
+    except (ImportError, ValueError, AttributeError):  # a loaded module may have no spec
         return None
 
 
 def is_importable(top: str) -> bool:
     """Return whether this process can import a top-level module, without importing it."""
-    return sys.modules.get(top) is not None or _find_spec(top) is not None
+    return sys.modules.get(top) is not None or spec_of(top) is not None
 
 
 def find_own(top: str, first: Sequence[str] = (), *, before_loaded: bool = False) -> Location | None:
@@ -334,10 +335,10 @@ def find_own(top: str, first: Sequence[str] = (), *, before_loaded: bool = False
     if is_loaded:
         module = sys.modules[top]
         return location_of(module) if is_own(module) else None
-    spec = _find_spec(top)
+    spec = spec_of(top)
     if spec is None:
         PathFinder.invalidate_caches()  # slow, but the file may be new
-        spec = _find_spec(top)
+        spec = spec_of(top)
     if spec is None:  # as in an import, a plain directory counts only if no module has its name
         return nearby
     location = _location_in(spec)

@@ -25,6 +25,7 @@ from blake3 import blake3
 
 from lakeshore import wire
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.search import DEFINITIONS
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.base.text import first_line, size
@@ -49,8 +50,6 @@ from lakeshore.planes.contract import Plane
 from lakeshore.wire.codecs import Buffer
 from lakeshore.wire.parcel_records import Kind, Record, StoredRecords, label_of, records_from_stored
 from lakeshore.wire.pieces import Segmented
-
-_CODE: Final = (type, FunctionType, ModuleType)
 
 UPDATED_SETS: Final = Kind.CELL.name_for("sets")
 """In a snapshot, the sets that get their order after they have been updated in place."""
@@ -155,7 +154,7 @@ class _Attributes:
         return vars, (self._owner,)
 
 
-_BY_NAME: Final = (*_CODE, _Attributes)
+_BY_NAME: Final = (*DEFINITIONS, _Attributes)
 
 
 class _PartsPickler(VariablePickler):
@@ -218,7 +217,6 @@ class Packer:
         self._table = table
         self._hasher = hasher
         self._anchors = table.anchors()
-        self._values: dict[str, Any] = {}
         self._loose: set[str] = set()
         self.probes: dict[str, Probe] = {}
         self.refused: dict[str, str] = {}
@@ -231,7 +229,7 @@ class Packer:
         owners = {}
         for value in list(self._table.namespace.values()):
             with contextlib.suppress(Exception):  # the ``__dict__`` of a proxy may raise anything
-                if type(value).__dictoffset__ and not issubclass(type(value), _CODE):
+                if type(value).__dictoffset__ and not issubclass(type(value), DEFINITIONS):
                     owners[id(object.__getattribute__(value, "__dict__"))] = value
         return owners
 
@@ -264,7 +262,6 @@ class Packer:
     def add_probed(self, name: str, probe: Probe) -> None:
         """Add the value that a probe has read in this pass, with a table of the same objects."""
         self.refused.pop(name, None)
-        self._values[name] = probe.root
         self.probes[name] = probe
 
     def _new_probe(self, limit: float) -> Probe:
@@ -281,11 +278,10 @@ class Packer:
 
     def shared_values(self) -> dict[str, Any]:
         """Return the values that were added, apart from the loose ones."""
-        return {name: self._values[name] for name in self.probes if name not in self._loose}
+        return {name: probe.root for name, probe in self.probes.items() if name not in self._loose}
 
     def drop(self, name: str) -> None:
         """Remove a value that was added."""
-        del self._values[name]
         del self.probes[name]
 
     def pack(
@@ -306,7 +302,7 @@ class Packer:
 
         def place(name: str) -> tuple[int | str, ...]:
             # Loading an object may run its methods, which may need the modules and functions of the notebook.
-            kind = type(self._values[name])
+            kind = type(self.probes[name].root)
             return (
                 name in self._loose,
                 name in last,
@@ -320,7 +316,7 @@ class Packer:
                 name,
             )
 
-        for name in sorted(self._values, key=place):
+        for name in sorted(self.probes, key=place):
             self._append(parcel, name, chosen, carriers)
         return parcel
 
@@ -364,7 +360,7 @@ class Packer:
 
     def _append(self, parcel: Parcel, name: str, anchors: arrays.Anchors, carriers: set[int]) -> None:
         """Pickle one value, and number its objects. `carriers` has the `id` of each of the `anchors`."""
-        value = self._values[name]
+        value = self.probes[name].root
         is_loose = name in self._loose
         if is_loose:  # it can be loaded by itself, so it must not be a view of an anchor that is new
             anchors = self._anchors

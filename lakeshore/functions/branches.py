@@ -5,12 +5,12 @@ from __future__ import annotations
 import functools
 import gc
 from collections.abc import Iterator
-from types import FunctionType, ModuleType
+from types import FunctionType
 from typing import Any, Final
 
+from lakeshore.analysis.search import DEFINITIONS
 from lakeshore.functions import capture
 
-_CODE: Final = (type, FunctionType, ModuleType)
 _HEAVY_BYTES: Final = 64 * 1024
 _OBJECT_BYTES: Final = 16
 """A guess at the pickled size of any object but a text."""
@@ -50,7 +50,7 @@ def _is_heavy(value: object) -> bool:
     while left and size_bytes < _HEAVY_BYTES:
         obj: Any = left.pop()
         size_bytes += len(obj) if type(obj) in (str, bytes) else _OBJECT_BYTES
-        if id(obj) not in seen and not issubclass(type(obj), _CODE):
+        if id(obj) not in seen and not issubclass(type(obj), DEFINITIONS):
             seen.add(id(obj))
             left += gc.get_referents(obj)
     return size_bytes >= _HEAVY_BYTES

@@ -30,8 +30,12 @@ def thread_limits(processes: int, variables: Mapping[str, str] = os.environ) -> 
 
 def usable_cores() -> int:
     """Return how many cores this process may use, given its CPU affinity and the quotas of its cgroups."""
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return min([cores, *_quotas()])
+    return min([allowed_cores(), *_quotas()])
+
+
+def allowed_cores() -> int:
+    """Return the number of cores in this process's CPU affinity."""
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 def _quotas() -> Iterator[int]:

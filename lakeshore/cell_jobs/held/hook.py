@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import sys
 from collections.abc import Iterator
 from types import CodeType
 from typing import TYPE_CHECKING, Any
@@ -13,6 +12,7 @@ from lakeshore.base.patching import Patches, RunCode, tolerating
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.last_job import LastJob
 from lakeshore.notebook.requests import Requests
+from lakeshore.notebook.tables import say
 from lakeshore.shipping.returned import has_pending
 
 if TYPE_CHECKING:
@@ -104,8 +104,7 @@ class StatementHook:
             self._told_cell = result.info
             self._told = set()
         reads, assigns = _statements().variables_of(self.held_variables, code)
-        for note in self._unloaded.notes(reads - self._told):
-            sys.stdout.write(f"lakeshore: {note}\n")
+        say(self._unloaded.notes(reads - self._told))
         self._told |= reads
         return set(assigns)
 

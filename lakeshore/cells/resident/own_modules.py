@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import importlib.util
 import sys
 import time
 from collections.abc import Iterator
@@ -14,7 +13,7 @@ from typing import NamedTuple
 
 from blake3 import blake3
 
-from lakeshore.analysis.modules import is_own_source
+from lakeshore.analysis.modules import is_own_source, spec_of
 from lakeshore.cells.own_modules import module_origins
 
 
@@ -74,19 +73,12 @@ class OwnModules:
             kept = self._kept[name]
             if name in sys.modules:
                 continue
-            spec = _find(name)
+            spec = spec_of(name)
             # A job that does not use a module is sent without its source.
             if spec is not None and _digest(spec) != kept.digest:
                 return False
             sys.modules[name] = kept.module
         return True
-
-
-def _find(name: str) -> ModuleSpec | None:
-    try:
-        return importlib.util.find_spec(name)
-    except (ImportError, ValueError, AttributeError):
-        return None
 
 
 def _digest(spec: ModuleSpec) -> bytes:

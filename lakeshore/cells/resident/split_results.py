@@ -12,9 +12,9 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
-from types import FunctionType, ModuleType
 from typing import Any, Final
 
+from lakeshore.analysis.search import DEFINITIONS
 from lakeshore.base.graphs import reached_from
 from lakeshore.cells import arrays
 from lakeshore.cells.bulks.columns import ids_of
@@ -43,7 +43,6 @@ _BYTES_PER_PART: Final = 640
 """What each container within a bulk counts for. About `MOST_OBJECTS` of them reach the default limit."""
 _BATCHED: Final = (dict.update, set_items, set_vars)
 _MOST_BYTES_PER_BATCHED: Final = 4096
-_DEFINITIONS: Final = (ModuleType, type, FunctionType)
 
 Keep = Collection[str] | int | None
 
@@ -311,7 +310,7 @@ def _kept(results: list[_Result], keep: Collection[str] | int) -> list[_Result]:
     room = keep if isinstance(keep, int) else math.inf
     kept = []
     for result in results:
-        is_definition = all(issubclass(type(piece.value), _DEFINITIONS) for piece in result.pieces)
+        is_definition = all(issubclass(type(piece.value), DEFINITIONS) for piece in result.pieces)
         is_named = isinstance(keep, int) or result.name in keep
         if is_definition or (is_named and result.size_bytes <= room):
             kept.append(result)

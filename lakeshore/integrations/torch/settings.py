@@ -3,7 +3,6 @@
 import contextlib
 import functools
 import operator
-import os
 import sys
 from typing import Any, Final
 
@@ -11,6 +10,7 @@ from lakeshore.cells.generators import GLOBAL_GENERATORS, Generator
 from lakeshore.cells.settings import unread
 from lakeshore.cells.settings.base import RECORDERS, SETTINGS, Setting, used_names
 from lakeshore.integrations.torch.devices import default_device, random_states
+from lakeshore.worker.cores import allowed_cores
 
 _DENORMAL: Final = sys.float_info.min / 2
 _FLAGS: Final = (
@@ -159,16 +159,10 @@ def _put_states(torch: Any, states: list[Any]) -> None:
     random_states.write(on_gpus)
 
 
-def _cores() -> int:
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
-
-
 def _put_threads(torch: Any, value: list[int]) -> None:
     # Sums depend on the number of threads. On a smaller machine, the former number would be very slow.
     threads, cores = value
-    if _cores() >= min(threads, cores):
+    if allowed_cores() >= min(threads, cores):
         torch.set_num_threads(threads)
 
 
@@ -187,7 +181,7 @@ SETTINGS.add(
     ),
 )
 for _setting in (
-    Setting("number of PyTorch's threads", lambda m: [m.get_num_threads(), _cores()], _put_threads),
+    Setting("number of PyTorch's threads", lambda m: [m.get_num_threads(), allowed_cores()], _put_threads),
     Setting("flushing of denormal numbers", _is_flushing, lambda m, value: m.set_flush_denormal(value)),
     Setting("anomaly detection", _get_anomalies, lambda m, value: m.set_anomaly_enabled(*value)),
 ):

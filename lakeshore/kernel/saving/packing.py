@@ -129,7 +129,6 @@ class WholePacker(Packer):
         for name, value in values.items():
             first = first_names.setdefault(id(value), name)
             if first in self.probes:
-                self._values[name] = self._values[first]
                 self.probes[name] = self.probes[first]
             elif first != name:
                 self.refused[name] = self.refused[first]
@@ -154,7 +153,6 @@ class WholePacker(Packer):
             for name in private:
                 self.drop(name)
                 self.refused[name] = "it contains a password or a credential, which is never stored"
-            self._values = self.shared_values()
             self._table.truncate(1)
 
     def numbered(self, number: int) -> Any:
@@ -191,10 +189,10 @@ class WholePacker(Packer):
 
     def _is_plain_data(self, name: str) -> bool:
         """Return whether a value is a table or an array, with nothing in it that may fail to load."""
-        if not any(registry.has_role(type(self._values[name]), role) for role in _DATA):
+        if not any(registry.has_role(type(self.probes[name].root), role) for role in _DATA):
             return False
         return all(always_loads(str(kind.__module__)) for kind in set(map(type, self.objects_of(name))))
 
     def _append(self, parcel: Parcel, name: str, anchors: arrays.Anchors, carriers: set[int]) -> None:
-        with self._crashes.suspecting(name, self._values[name]):
+        with self._crashes.suspecting(name, self.probes[name].root):
             super()._append(parcel, name, anchors, carriers)
