@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from lakeshore.base import posix
 from lakeshore.base.text import age, first_line, nearest, plural, size, some, timestamp
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.kernel.client import specs, transcript
@@ -315,9 +316,8 @@ def export(record: KernelRecord, to: str | None) -> Path:
     transcript.fill(notebook, runs_of(record))
     draft = target.with_name(f".{target.name}.new")  # the target may be the notebook itself
     try:
-        draft.write_text(f"{json.dumps(notebook, indent=1)}\n")
-        draft.replace(target)
+        with posix.replacing(target, draft) as file:
+            file.write(f"{json.dumps(notebook, indent=1)}\n".encode())
     except OSError as error:
-        draft.unlink(missing_ok=True)
         raise ValueError(f"cannot write {target} ({error.strerror}). Pass another path to --to.") from None
     return target

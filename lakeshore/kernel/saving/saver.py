@@ -21,6 +21,7 @@ from lakeshore.base.patching import tolerating
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import CellSource
+from lakeshore.cells.resume.frameworks.training import do_nothing
 from lakeshore.cells.resume.modes import Modes
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.pace import SHARE
@@ -92,7 +93,7 @@ class Saver:
     def _watch(self, shell: Any) -> None:
         for watch in (recording(shell, is_kernel=True), reporting_looks(), native.reporting()):
             self._watches.enter_context(watch)
-        self._watches.enter_context(accesses.watching_events(_ignore, ()))  # for `set_by_imports`
+        self._watches.enter_context(accesses.watching_events(do_nothing, ()))  # for `set_by_imports`
         for aspect in self._image.aspects:
             self._watches.enter_context(aspect.watching())
         # These are no `Patches`, since unloading the extension would remove those together with its own.
@@ -313,10 +314,6 @@ class Saver:
         save = Save(self._number, None, saved_at, image.missing(packed.losses))
         self._store.commit(save, index_name)
         return save
-
-
-def _ignore(*_: object) -> None:
-    pass
 
 
 def _run_code(

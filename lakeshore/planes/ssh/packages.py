@@ -24,6 +24,7 @@ from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name
 
 from lakeshore.base.file_version import FileVersion
+from lakeshore.base.graphs import reached_from
 from lakeshore.base.install import NAME, install_command
 from lakeshore.base.integrations.features import Feature
 from lakeshore.base.text import size
@@ -264,15 +265,13 @@ class Environment:
 
     def own_packages(self) -> set[str]:
         """Return the installed packages that `own_requirements` need, directly or indirectly."""
-        found: set[str] = set()
-        rest = self.own_requirements()
-        while rest:
-            name = canonicalize_name(rest.pop().name)
-            if name in self.packages and name not in found:
-                found.add(name)
-                requirements = self.packages[name].requirements()
-                rest += [r for r in requirements if r.marker is None or r.marker.evaluate({"extra": ""})]
-        return found
+
+        def installed(requirements: Iterable[Requirement]) -> set[str]:
+            needed = (r for r in requirements if r.marker is None or r.marker.evaluate({"extra": ""}))
+            return self.packages.keys() & {canonicalize_name(each.name) for each in needed}
+
+        direct = installed(self.own_requirements())
+        return reached_from(direct, lambda name: installed(self.packages[name].requirements()))
 
     def pins(self, markers: Mapping[str, str]) -> dict[str, str]:
         """Return the versions of the packages from an index that belong on a host.
