@@ -230,3 +230,17 @@ def add_numbers(
 def _is_stuck(axis: str, place: float, previous: float) -> bool:
     """Return whether a counter is unfit for an axis. A step that goes back may only count within an epoch."""
     return place == previous or (place < previous and axis != "epoch")
+
+
+@dataclass(slots=True)
+class Yielded:
+    """The metrics and the latest progress in the values that one attempt of a job has yielded."""
+
+    metrics: dict[str, Metric] = field(default_factory=dict)
+    progress: Progress | None = None
+
+    def take(self, value: dict[Any, Any], index: int, limit: int = MAX_POINTS) -> None:
+        """Add the dict at `index`. The number that gives its progress gets no curve."""
+        progress, key = yielded_progress(value)
+        self.progress = progress or self.progress
+        add_numbers(self.metrics, value, index, key, limit)

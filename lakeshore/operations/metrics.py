@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from lakeshore import wire
-from lakeshore.metrics.numbers import MAX_POINTS, Metric, Progress, add_numbers, yielded_progress
+from lakeshore.metrics.numbers import MAX_POINTS, Metric, Progress, Yielded, add_numbers
 from lakeshore.metrics.reports import Reported
 from lakeshore.operations.frames import BEGIN, VALUE, frames_so_far, newest_of, starts_attempt, value_in
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
@@ -50,24 +50,23 @@ class JobMetrics:
         self._forget_yielded()
 
     def _forget_yielded(self) -> None:
-        self._yielded: dict[str, Metric] = {}
-        self._yielded_progress: Progress | None = None
+        self._yielded = Yielded()
         self._n_values = 0
 
     @property
     def curves(self) -> dict[str, Metric]:
         """The yielded, logged and captured metrics, by key."""
-        return self.reported.with_yielded(self._yielded)
+        return self.reported.with_yielded(self._yielded.metrics)
 
     @property
     def progress(self) -> Progress | None:
         """The latest progress. It is meaningful only while the job is running."""
-        return self.reported.progress_or(self._yielded_progress)
+        return self.reported.progress_or(self._yielded.progress)
 
     @property
     def hint(self) -> str | None:
         """If the job prints numbers but has no curve, why that is and what to change."""
-        return None if self._yielded else self.reported.hint
+        return None if self._yielded.metrics else self.reported.hint
 
     def poll(self, seconds: float = math.inf) -> bool:
         """Read whatever is new for about `seconds` at most, and return whether there was anything."""
@@ -106,11 +105,9 @@ class JobMetrics:
         if type(value) in (wire.Pickled, wire.Stored):
             value = value.numbers
         if type(value) is dict:
-            progress, key = yielded_progress(value)
-            self._yielded_progress = progress or self._yielded_progress
-            add_numbers(self._yielded, value, self._n_values, key, self._limit)
+            self._yielded.take(value, self._n_values, self._limit)
         elif self._reads_scalars:
-            add_numbers(self._yielded, {"value": value}, self._n_values, "", self._limit)
+            add_numbers(self._yielded.metrics, {"value": value}, self._n_values, "", self._limit)
         self._n_values += 1
 
 

@@ -19,7 +19,7 @@ from lakeshore import wire
 from lakeshore.charts.columns import TEXT, argument_columns, result_columns
 from lakeshore.errors import LakeshoreError
 from lakeshore.metrics.names import Goal
-from lakeshore.metrics.numbers import Metric, Progress, add_numbers, number_of, yielded_progress
+from lakeshore.metrics.numbers import Metric, Progress, Yielded, add_numbers, number_of
 from lakeshore.metrics.reports import Reported
 from lakeshore.metrics.usage import Usage
 from lakeshore.operations.definitions import definitions_in
@@ -107,9 +107,8 @@ class SweepJob:
     definitions: str | None = None
     last_changes: dict[str, LastChange] = field(default_factory=dict)
     _settings: dict[str, Any] | None = None
-    _yielded: dict[str, Metric] = field(default_factory=dict)
+    _yielded: Yielded = field(default_factory=Yielded)
     _has_skipped: bool = False
-    _yielded_progress: Progress | None = None
     _reported: Reported = field(default_factory=lambda: Reported(is_coarse=True))
 
     @property
@@ -154,12 +153,12 @@ class SweepJob:
             self.row, self.is_complete = None, True
             return
         if self.row is not None and row["attempt"] < self.row["attempt"]:  # the job was requeued
-            self._yielded, self.cursor, self.progress_cursor = {}, -1, -1
+            self._yielded.metrics, self.cursor, self.progress_cursor = {}, -1, -1
             self._reported = Reported(is_coarse=True)
         if "envelope" in row:
             self._take_envelope(row.pop("envelope"))
         if row["state"] != State.RUNNING:
-            self._yielded_progress = self._reported.progress = None
+            self._yielded.progress = self._reported.progress = None
         self.row = row
 
     def _take_envelope(self, data: bytes | None) -> None:
@@ -181,13 +180,13 @@ class SweepJob:
     def take_frames(self, values: Frames, reports: Frames) -> None:
         """Apply frames from the journal of yielded values, and from the progress journal."""
         for seq, data in values:
-            self._has_skipped |= seq > self.cursor + 1 and bool(self._yielded)
+            self._has_skipped |= seq > self.cursor + 1 and bool(self._yielded.metrics)
             self.cursor = seq
             if data.startswith(VALUE):
                 self._take_value(frame_in(data).body, seq - self.first)
             elif starts_attempt(data):
-                self._yielded, self._yielded_progress, self.first = {}, None, seq + 1
-        for metric in self._yielded.values():
+                self._yielded, self.first = Yielded(), seq + 1
+        for metric in self._yielded.metrics.values():
             metric.is_sample = self._has_skipped
         for seq, data in reports:
             self.progress_cursor = seq
@@ -196,18 +195,18 @@ class SweepJob:
             elif _POINTS not in data[:_HEAD]:
                 self._reported.take(value_in(data))
         reported = self._reported
-        self.metrics, self.usage = reported.with_yielded(self._yielded), reported.usage
-        self.progress = reported.progress_or(self._yielded_progress) if self.state == State.RUNNING else None
+        self.metrics, self.usage = reported.with_yielded(self._yielded.metrics), reported.usage
+        self.progress = reported.progress_or(self._yielded.progress) if self.state == State.RUNNING else None
 
     def complete(self, values: Frames, reports: Frames) -> None:
         """Apply a sample of all frames of the finished job, which includes the last ones, and its result."""
-        before, first, self._yielded = self._yielded, self.first, {}
+        before, first, self._yielded.metrics = self._yielded.metrics, self.first, {}
         self._has_skipped = False
         self._reported = Reported(is_coarse=True)
         self.take_frames(values, _from_last_outline(reports))
         # If `first` has changed, the earlier metrics belong to another attempt.
         for key, metric in before.items() if self.first == first else ():
-            if key not in self._yielded or self._yielded[key].index < metric.index:
+            if key not in self._yielded.metrics or self._yielded.metrics[key].index < metric.index:
                 self.metrics[key] = metric
         self.take_result()
         self.is_complete = True
@@ -216,13 +215,11 @@ class SweepJob:
         if type(value) in (wire.Pickled, wire.Stored):
             value = value.numbers or value
         if type(value) is dict:
-            progress, key = yielded_progress(value)
-            self._yielded_progress = progress or self._yielded_progress
-            add_numbers(self._yielded, value, index, key, POINTS)
+            self._yielded.take(value, index, POINTS)
         elif (number := number_of(value)) is not None:
-            add_numbers(self._yielded, {"value": number}, index, "", POINTS)
+            add_numbers(self._yielded.metrics, {"value": number}, index, "", POINTS)
         elif text := _text(value):
-            self._yielded["value"] = Metric("value", text, place=index, limit=POINTS, index=index)
+            self._yielded.metrics["value"] = Metric("value", text, place=index, limit=POINTS, index=index)
 
     def take_result(self) -> None:
         """Add the numbers or the text of the job's result to the metrics."""

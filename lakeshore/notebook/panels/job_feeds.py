@@ -19,7 +19,7 @@ from lakeshore.analysis.primitives import PLAIN_TYPES
 from lakeshore.base.text import timestamp
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import DispatchError, UnknownInvocation, WireError
-from lakeshore.metrics.numbers import Metric, Progress, add_numbers, yielded_progress
+from lakeshore.metrics.numbers import Yielded, add_numbers
 from lakeshore.metrics.reports import Reported
 from lakeshore.notebook import detached_workers
 from lakeshore.notebook.panels.reader import BatchReader, Cursor, WaitNotes, reader_of
@@ -165,8 +165,7 @@ class JobFeed:
         self._figure_at = 0.0
         self._displays: dict[str | int, dict[str, Any]] = {}  # by id, or by number where it has none
         self._display_keys: set[str | int] = set()
-        self._yielded: dict[str, Metric] = {}
-        self._yielded_progress: Progress | None = None
+        self._yielded = Yielded()
         self._reported = Reported()
         self._counts: deque[tuple[float, int]] = deque()
         self._claims = 0
@@ -286,10 +285,10 @@ class JobFeed:
     def _combine_metrics(self) -> None:
         panel = self.panel
         reported = self._reported
-        panel.metrics = reported.with_yielded(self._yielded)
+        panel.metrics = reported.with_yielded(self._yielded.metrics)
         panel.usage = reported.usage
         panel.earlier_seconds = reported.earlier_seconds
-        panel.progress = reported.progress_or(self._yielded_progress)
+        panel.progress = reported.progress_or(self._yielded.progress)
 
     def _take_variables(self, row: Mapping[str, Any]) -> bool:
         """Check whether a finished job has variables. Return False if that is not known yet."""
@@ -427,8 +426,7 @@ class JobFeed:
         panel.rate = 0.0
         panel.figure = None
         panel.tail = []
-        self._yielded = {}
-        self._yielded_progress = None
+        self._yielded = Yielded()
         self._rich = None
         self._begun = None
         self._counts.clear()
@@ -472,11 +470,10 @@ class JobFeed:
                 self._rich = value
             return
         reported = self._reported.progress
-        key = ""
         if reported is None or reported.is_captured:
-            progress, key = yielded_progress(value)
-            self._yielded_progress = progress or self._yielded_progress
-        add_numbers(self._yielded, value, self.panel.frames - 1, key)
+            self._yielded.take(value, self.panel.frames - 1)
+        else:
+            add_numbers(self._yielded.metrics, value, self.panel.frames - 1, without="")
 
     def _take_log(self, deadline: float) -> bool:
         changed = False
