@@ -12,7 +12,7 @@ from typing import Final
 
 from lakeshore.kernel.host.journal import LIMIT_BYTES, Journal
 from lakeshore.kernel.host.ports import carry
-from lakeshore.kernel.host.recall import Past
+from lakeshore.kernel.host.recall import answer
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.packets import (
     NOTES,
@@ -23,6 +23,7 @@ from lakeshore.kernel.packets import (
     Ping,
     Question,
     Recall,
+    Recalled,
     Request,
     Status,
     receive,
@@ -42,7 +43,7 @@ class Attachment:
         on_hello: Callable[[Hello], object],
         on_request: Callable[[Request], object],
         status: Callable[[], Status],
-        past: Callable[[], Past],
+        past: Callable[[], Recalled],
     ) -> None:
         self._journal = journal
         self._on_hello = on_hello
@@ -102,10 +103,10 @@ class Attachment:
             if writer is self._writer:
                 self._writer = None
 
-    async def _recall(self, writer: asyncio.StreamWriter, recall: Recall, past: Past) -> None:
+    async def _recall(self, writer: asyncio.StreamWriter, recall: Recall, past: Recalled) -> None:
         """Answer a request, while others such as an interrupt are still being served."""
         try:
-            for piece in await asyncio.to_thread(past.answer, recall):
+            for piece in await asyncio.to_thread(answer, past, recall):
                 send(writer, piece)
         finally:
             if writer is self._writer:

@@ -17,13 +17,14 @@ from lakeshore.kernel.host.address import Streams
 from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.ledger import CellLedger
 from lakeshore.kernel.host.ports import dial_keeper
-from lakeshore.kernel.host.recall import Past
+from lakeshore.kernel.host.recall import answer
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.packets import (
     Hello,
     Packet,
     Ping,
     Recall,
+    Recalled,
     Refusal,
     Request,
     Reset,
@@ -119,7 +120,7 @@ class Dock:
         if isinstance(packet, Recall):
             outputs = Journal(self._folder.journal).outputs
             sent = [output for output in outputs if output.seq <= (self._cursor or 0)]
-            for piece in Past(sent, ledger.unanswered() + stored, None).answer(packet):
+            for piece in answer(Recalled(sent, ledger.unanswered() + stored), packet):
                 send(self._to_relay, piece)
         n_cells = len(ledger.unfinished()) + len(stored)
         saving = recovery.saving(ledger, latest(self._folder.saves(ledger.facts.variables)))

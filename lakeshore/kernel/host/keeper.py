@@ -24,12 +24,11 @@ from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.kernel_process import KernelProcess
 from lakeshore.kernel.host.ledger import CellLedger
 from lakeshore.kernel.host.life import Life
-from lakeshore.kernel.host.recall import Past
 from lakeshore.kernel.host.recovery import Death
 from lakeshore.kernel.host.traffic import LOSS, Traffic
 from lakeshore.kernel.host.variables import Variables
 from lakeshore.kernel.options import INCOMING, ORIGIN, KernelFolder, KernelOptions
-from lakeshore.kernel.packets import ORDERS, Hello, Request, Start, Status, packed, values
+from lakeshore.kernel.packets import ORDERS, Hello, Recalled, Request, Start, Status, packed, values
 from lakeshore.kernel.saving import kept, scratch
 from lakeshore.kernel.saving.head import Save, latest
 from lakeshore.kernel.saving.history import History
@@ -271,8 +270,8 @@ class Keeper:
         saving = recovery.saving(self._ledger, latest(self._saves), failure)
         return Status(self._facts.received, self._journal.cursor, list(self._traffic.open), n_cells, saving)
 
-    def _past(self) -> Past:
-        return Past(self._journal.outputs.copy(), self._ledger.unanswered(), self._live_from)
+    def _past(self) -> Recalled:
+        return Recalled(self._journal.outputs.copy(), self._ledger.unanswered(), self._live_from)
 
     def _on_hello(self, hello: Hello) -> None:
         self._variables.take(hello.variables)

@@ -4,47 +4,41 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from lakeshore.kernel.host.thinning import joined, without_superseded
 from lakeshore.kernel.messages import Message
-from lakeshore.kernel.packets import PIECE_BYTES, Output, Recall, Recalled, Request, divided
+from lakeshore.kernel.packets import PIECE_BYTES, Output, Recall, Recalled, divided
 from lakeshore.kernel.runs import latest_runs
 
 _OUTLINE: Final = ("run", "execute_input", "execute_reply", "status")
 """The messages that say what has become of a cell."""
 
 
-class Past(NamedTuple):
-    """A copy of a kernel's journal and open cells, which another thread may read. See `Recalled`."""
+def answer(past: Recalled, recall: Recall) -> list[Recalled]:
+    """Return the packets that answer a request. `past` has a copy of the kernel's whole journal."""
+    ids = {run.id for run in latest_runs(past.outputs, past.unanswered, recall.generation)}
+    if recall.shown is None:
+        outline = (each for each in past.outputs if each.message.kind in _OUTLINE)
+        chosen = [each for each in outline if each.message.parent_id in ids]
+    else:
+        missed = list(_missed(past.outputs, {id: recall.shown.get(id, 0) for id in ids}))
+        chosen = list(joined(without_superseded(missed), recall.breaks, PIECE_BYTES))
+    return [*map(Recalled, divided(chosen)), Recalled([], past.unanswered, past.live_from)]
 
-    outputs: list[Output]
-    unanswered: list[Request]
-    live_from: int | None
 
-    def answer(self, recall: Recall) -> list[Recalled]:
-        """Return the packets that answer a request."""
-        ids = {run.id for run in latest_runs(self.outputs, self.unanswered, recall.generation)}
-        if recall.shown is None:
-            outline = (each for each in self.outputs if each.message.kind in _OUTLINE)
-            chosen = [each for each in outline if each.message.parent_id in ids]
-        else:
-            missed = list(self._missed({id: recall.shown.get(id, 0) for id in ids}))
-            chosen = list(joined(without_superseded(missed), recall.breaks, PIECE_BYTES))
-        return [*map(Recalled, divided(chosen)), Recalled([], self.unanswered, self.live_from)]
-
-    def _missed(self, shown: dict[str, int]) -> Iterator[Output]:
-        widgets = _Widgets()
-        for output in self.outputs:
-            message = output.message
-            is_foreign_update = message.kind == "update_display_data" and message.parent_id not in shown
-            if widgets.need(message) or is_foreign_update:
+def _missed(outputs: list[Output], shown: dict[str, int]) -> Iterator[Output]:
+    widgets = _Widgets()
+    for output in outputs:
+        message = output.message
+        is_foreign_update = message.kind == "update_display_data" and message.parent_id not in shown
+        if widgets.need(message) or is_foreign_update:
+            yield output
+        elif message.kind in _OUTLINE:
+            if message.parent_id in shown:
                 yield output
-            elif message.kind in _OUTLINE:
-                if message.parent_id in shown:
-                    yield output
-            elif output.seq > shown.get(message.parent_id, math.inf) and message.channel != "stdin":
-                yield output
+        elif output.seq > shown.get(message.parent_id, math.inf) and message.channel != "stdin":
+            yield output
 
 
 class _Widgets:
