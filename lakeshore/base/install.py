@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+
+from lakeshore.errors import NotSupported
 
 NAME = "jupyter-lakeshore"
 """The name of the distribution."""
@@ -43,3 +46,14 @@ def install_command(*extras: str, upgrade: bool = False) -> str:
     elif url:
         place += f" @ {url}"
     return f"{pip} {'-U ' if upgrade else ''}{shlex.quote(place)}"
+
+
+@contextlib.contextmanager
+def requiring(extra: str, feature: str) -> Iterator[None]:
+    """Import optional packages in the block. If one is missing, raise `NotSupported` with the command."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        raise NotSupported(
+            f"{feature} requires {error.name}, which is not installed. Run: {install_command(extra)}"
+        ) from None

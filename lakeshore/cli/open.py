@@ -9,10 +9,9 @@ from typing import Final
 
 import typer
 
-from lakeshore.base.install import install_command
+from lakeshore.base.install import requiring
 from lakeshore.cli import output
 from lakeshore.cli.options import Json, with_plane
-from lakeshore.errors import NotSupported
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 
@@ -31,12 +30,8 @@ def open_page(plane: Plane, json: Json = False) -> None:
 
     client = capabilities(plane).remote
     if is_local := client is None:
-        try:
+        with requiring("server", "the web page"):
             from lakeshore.server.local import local_page
-        except ModuleNotFoundError as exc:
-            raise NotSupported(
-                f"the web page requires {exc.name}, which is not installed. Run: {install_command('server')}"
-            ) from None
         client = local_page(plane)  # type: ignore[arg-type]  # a plane without a control plane is a store
     is_open, link = browser.open_page(client), browser.link_to(client)
     output.answer({"url": link, "opened": is_open}, link, json=json)

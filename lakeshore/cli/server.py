@@ -11,7 +11,7 @@ import typer
 from typer import Argument, Option
 
 from lakeshore import settings
-from lakeshore.base.install import install_command
+from lakeshore.base.install import requiring
 from lakeshore.base.text import parse_age, parse_duration, parse_size, timestamp
 from lakeshore.cli import output
 from lakeshore.cli.options import (
@@ -23,7 +23,7 @@ from lakeshore.cli.options import (
     read_address,
     read_value,
 )
-from lakeshore.errors import NotSupported, PlaneUnavailable
+from lakeshore.errors import PlaneUnavailable
 from lakeshore.settings import read_secret
 
 if TYPE_CHECKING:
@@ -118,12 +118,8 @@ def serve(
         raise typer.BadParameter("--admin-token-file cannot be combined with --no-auth. Remove one of them.")
     if log not in ("text", "json", "off"):
         raise typer.BadParameter(f"--log: expected text, json or off, got {log!r}.")
-    try:
+    with requiring("server", "the server"):
         from lakeshore.server import Options, create_app, middleware, run
-    except ModuleNotFoundError as exc:
-        raise NotSupported(
-            f"the server requires {exc.name}, which is not installed. Run: {install_command('server')}"
-        ) from None
     options = Options(
         auth=not no_auth,
         body_limit=read_value(parse_size, max_body, "--max-body"),

@@ -19,7 +19,7 @@ import typer
 from typer import Argument, Option
 
 from lakeshore import conformance, settings
-from lakeshore.base.install import install_command
+from lakeshore.base.install import requiring
 from lakeshore.base.posix import handling_signals
 from lakeshore.base.text import one_line, parse_duration
 from lakeshore.cli import output
@@ -55,13 +55,8 @@ AllowMissing = Annotated[
 
 def _postgres(module: str) -> ModuleType:
     """Import a module of `lakeshore.planes.postgres`, whose driver is an optional dependency."""
-    try:
+    with requiring("postgres", "PostgreSQL support"):
         return import_module(f"lakeshore.planes.postgres.{module}")
-    except ModuleNotFoundError as exc:
-        raise NotSupported(
-            f"PostgreSQL support requires {exc.name}, which is not installed. Run: "
-            f"{install_command('postgres')}"
-        ) from None
 
 
 # db: the schema version of a store

@@ -13,8 +13,7 @@ from urllib.parse import urlsplit
 import ipywidgets
 from IPython.core.getipython import get_ipython
 
-from lakeshore.base.install import install_command
-from lakeshore.errors import NotSupported
+from lakeshore.base.install import requiring
 from lakeshore.notebook.panels.surface import Display, is_colab, widget_bundle
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
@@ -75,12 +74,8 @@ def _local_paragraphs(client: RemotePlane, link: str, words: str, *, is_open: bo
 
 
 def _local_page(plane: Plane) -> RemotePlane:
-    try:
+    with requiring("server", "%lakeshore open"):
         from lakeshore.server.local import local_page
-    except ModuleNotFoundError as error:
-        raise NotSupported(
-            f"%lakeshore open: {error.name} is not installed. Run: {install_command('server')}"
-        ) from None
     return local_page(plane)  # type: ignore[arg-type]  # a plane that is not remote is a store
 
 

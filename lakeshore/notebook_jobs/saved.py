@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from lakeshore import wire
-from lakeshore.base.install import install_command
-from lakeshore.errors import LakeshoreError, NotSupported
+from lakeshore.base.install import requiring
+from lakeshore.errors import LakeshoreError
 from lakeshore.planes.base import existing_row
 from lakeshore.planes.contract import Plane
 from lakeshore.queues.stream import decode
@@ -101,11 +101,6 @@ def exporter() -> Any:
     NotSupported
         If nbconvert is not installed.
     """
-    try:
+    with requiring("notebook-jobs", "exporting a notebook to HTML"):
         from nbconvert import HTMLExporter
-    except ModuleNotFoundError as error:
-        command = install_command("notebook-jobs")
-        raise NotSupported(
-            f"exporting a notebook to HTML requires {error.name}. Install it: {command}"
-        ) from None
     return HTMLExporter()

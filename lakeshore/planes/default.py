@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from lakeshore import settings
-from lakeshore.base.install import install_command
+from lakeshore.base.install import requiring
 from lakeshore.base.locks import Lock
 from lakeshore.errors import NotSupported, PlaneUnavailable
 from lakeshore.planes.base import capabilities
@@ -83,13 +83,8 @@ def open_postgres(dsn: str, ns: str) -> Store:
     NotSupported
         If the ``postgres`` extra is not installed.
     """
-    try:
+    with requiring("postgres", "a postgresql:// store"):
         from lakeshore.planes.postgres import PostgresDispatch  # its driver is an optional package
-    except ModuleNotFoundError as exc:
-        raise NotSupported(
-            f"a postgresql:// store requires {exc.name}, which is not installed. Run: "
-            f"{install_command('postgres')}"
-        ) from None
     return PostgresDispatch(dsn, ns=ns)
 
 
