@@ -12,7 +12,6 @@ import importlib
 import os
 import re
 import sys
-from collections.abc import Callable
 from pathlib import PurePath
 from types import ModuleType
 from typing import Any, Final
@@ -27,9 +26,8 @@ from lakeshore.cells.own_modules.module_origins import Origin, Place, is_same, o
 from lakeshore.cells.own_modules.module_places import ABSENT, is_data, put, survives_copying
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.settings import environment
+from lakeshore.cells.trained.left_behind import CanSend
 from lakeshore.shipping.moved_paths import moved
-
-CanSend = Callable[[object], bool]
 
 _DEVICE: Final = re.compile(r"(cpu|cuda|mps|xpu)(:\d+)?")
 

@@ -360,7 +360,7 @@ class Packer:
 
     def _append(self, parcel: Parcel, name: str, anchors: arrays.Anchors, carriers: set[int]) -> None:
         """Pickle one value, and number its objects. `carriers` has the `id` of each of the `anchors`."""
-        value = self.probes[name].root
+        value: Any = self.probes[name].root
         is_loose = name in self._loose
         if is_loose:  # it can be loaded by itself, so it must not be a view of an anchor that is new
             anchors = self._anchors

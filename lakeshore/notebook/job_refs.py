@@ -23,7 +23,6 @@ from lakeshore.errors import (
     InvocationCancelled,
     InvocationFailed,
     UnknownInvocation,
-    UnpackError,
     WaitTimeout,
 )
 from lakeshore.notebook.notes import abridged
@@ -36,6 +35,7 @@ from lakeshore.planes.contract import JobRow, Plane, check_id
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.place import working_folder
 from lakeshore.queues.stream import Stream, decode
+from lakeshore.wire.envelope import stored_envelope
 
 if TYPE_CHECKING:
     from lakeshore.operations.why import Suggestion, Why
@@ -335,7 +335,4 @@ def log_lines(plane: Plane, id: str) -> Iterator[str]:
 
 def envelope_of(plane: Plane, id: str) -> wire.Envelope | None:
     """Return a job's envelope, or None for a plain payload."""
-    try:
-        return wire.Envelope.from_bytes(plane.envelope(id) or b"", copy=False)
-    except UnpackError:
-        return None
+    return stored_envelope(plane.envelope(id))

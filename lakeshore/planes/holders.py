@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.errors import UnpackError
-from lakeshore.wire.envelope import Envelope
+from lakeshore.wire.envelope import stored_envelope
 
 NOTICED_SECONDS: Final = 0.25
 """The time within which every claim knows of a new holder. Until then, claims may overlook it."""
@@ -102,10 +101,8 @@ class Wish(NamedTuple):
     @classmethod
     def in_envelope(cls, data: bytes | None) -> Wish | None:
         """Read the wish from a serialized job. A plain payload has none."""
-        try:
-            return cls.of(Envelope.from_bytes(data or b"", copy=False).cfg)
-        except UnpackError:
-            return None
+        envelope = stored_envelope(data)
+        return None if envelope is None else cls.of(envelope.cfg)
 
     def holder_among(self, holders: Iterable[Holder]) -> Holder | None:
         """Return the holder that the job names or, failing that, another one with the kernel's process."""

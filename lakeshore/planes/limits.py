@@ -6,8 +6,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from lakeshore.errors import UnpackError
-
 MOST_NAMES: Final = 1000
 """The maximum number of job names with limits in one queue. Every claim reads all of these limits."""
 LEAST_RATE: Final = 1e-6
@@ -78,9 +76,7 @@ def _check(running: object, rate: object) -> None:
 
 def name_in(envelope: bytes | None) -> str:
     """Return the job name that limits apply to, or an empty string for a plain payload."""
-    from lakeshore import wire  # imported lazily to keep submitting fast
+    from lakeshore.wire.envelope import stored_envelope  # imported lazily to keep submitting fast
 
-    try:
-        return wire.Envelope.from_bytes(envelope or b"", copy=False).name
-    except UnpackError:
-        return ""
+    call = stored_envelope(envelope)
+    return "" if call is None else call.name

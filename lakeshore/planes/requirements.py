@@ -6,9 +6,8 @@ import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from lakeshore.errors import UnpackError
 from lakeshore.inventory import Inventory, canonical, is_plain_text, minor
-from lakeshore.wire.envelope import Envelope
+from lakeshore.wire.envelope import stored_envelope
 
 PYTHON: Final = "Python"
 _EXACT: Final = frozenset({"scikit-learn"})
@@ -69,10 +68,8 @@ class Requirements(NamedTuple):
     @classmethod
     def in_envelope(cls, data: bytes | None) -> Requirements:
         """Read the requirements from a serialized job. A plain payload has none."""
-        try:
-            return cls.of(Envelope.from_bytes(data or b"", copy=False).fn)
-        except UnpackError:
-            return cls()
+        envelope = stored_envelope(data)
+        return cls() if envelope is None else cls.of(envelope.fn)
 
     @classmethod
     def like(cls, inventory: Inventory) -> Requirements:

@@ -44,6 +44,7 @@ from lakeshore.queues.job import MISSING, Job, is_call, submission, submissions
 from lakeshore.queues.notice import Notify, submit_with_notice, with_notice
 from lakeshore.queues.stream import Stream, Topic, decode
 from lakeshore.states import State
+from lakeshore.wire.envelope import stored_envelope
 
 if TYPE_CHECKING:
     import pandas
@@ -261,10 +262,8 @@ class SyncQueue:
         data = self.plane.envelope(check_id(id))
         if data is None:
             raise job_not_found(id, "fetch")
-        try:
-            prefix = wire.Envelope.from_bytes(data).prefix
-        except UnpackError:  # a plain payload, for a program that uses `claim`
-            prefix = ""
+        envelope = stored_envelope(data)
+        prefix = "" if envelope is None else envelope.prefix
         full = join(prefix, key, "key")
         remote = capabilities(self.plane).remote
         if remote is None:

@@ -299,3 +299,11 @@ def _fault(table: dict[str, Any]) -> str | None:
             expected = " or ".join("None" if kind is type(None) else kind.__name__ for kind in kinds)
             return f"expected {expected} for {name!r}, got {type(table[name]).__name__}"
     return None
+
+
+def stored_envelope(data: bytes | None) -> Envelope | None:
+    """Decode a stored job without copying its arguments. A plain payload and a missing job give None."""
+    try:
+        return Envelope.from_bytes(data or b"", copy=False)
+    except UnpackError:
+        return None

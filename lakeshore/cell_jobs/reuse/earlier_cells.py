@@ -18,7 +18,6 @@ from lakeshore.cell_jobs.reuse.variables import compare_variables, unused_by
 from lakeshore.cells.request import Cell, GeneratorIdentity, cell_of, replay_digest
 from lakeshore.cells.settings import process_settings
 from lakeshore.cells.settings.environment import incidental
-from lakeshore.errors import UnpackError
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import run_time
@@ -26,6 +25,7 @@ from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import is_this_machine
 from lakeshore.planes.space import has_lost_variables
 from lakeshore.states import TERMINAL, State
+from lakeshore.wire.envelope import stored_envelope
 from lakeshore.wire.parcel_records import Kind
 
 MOST_JOBS: Final = 20
@@ -132,9 +132,8 @@ def compare(
     role: repeats.Role = "work",
 ) -> Earlier | None:
     """Compare a job with the current cell. Return None if ``%%lakeshore run`` did not start the job."""
-    try:
-        envelope = wire.Envelope.from_bytes(plane.envelope(row["id"]) or b"", copy=False)
-    except UnpackError:  # it was pruned meanwhile
+    envelope = stored_envelope(plane.envelope(row["id"]))
+    if envelope is None:  # it was pruned meanwhile
         return None
     theirs = cell_of(envelope)
     if theirs is None:

@@ -9,10 +9,10 @@ from __future__ import annotations
 import ast
 import builtins
 from collections.abc import Mapping
-from types import FunctionType, ModuleType
 from typing import Any, Final, Literal
 
 from lakeshore.analysis.scopes import names_bound_by
+from lakeshore.analysis.search import DEFINITIONS
 from lakeshore.analysis.syntax import root_name
 from lakeshore.cells import generators
 from lakeshore.cells.oversized_results import groups_of
@@ -27,15 +27,14 @@ Role = Literal["work", "output", "set-up"]
 
 LONGEST_SECONDS: Final = 60.0
 """The job of a cell with imports counts as short up to this time, since a new process needs them anyway."""
-_CODE: Final = (ModuleType, FunctionType, type)
 _CODE_WORDS: Final = ("module", "function", "class")
-_DEFINITIONS: Final = (ast.Import, ast.ImportFrom, ast.FunctionDef, ast.ClassDef)
+_DEFINING_STATEMENTS: Final = (ast.Import, ast.ImportFrom, ast.FunctionDef, ast.ClassDef)
 _WRITING: Final = ("output", "changing")
 
 
 def role_of(tree: ast.Module, namespace: Mapping[str, Any], *, is_automatic: bool) -> Role:
     """Return the role of a cell."""
-    if not is_automatic or all(isinstance(statement, _DEFINITIONS) for statement in tree.body):
+    if not is_automatic or all(isinstance(statement, _DEFINING_STATEMENTS) for statement in tree.body):
         return "work"
     return "set-up" if _may_set_up(tree, namespace) else "output"
 
@@ -45,14 +44,14 @@ def _may_set_up(tree: ast.Module, namespace: Mapping[str, Any]) -> bool:
     defined = set()
     for statement in tree.body:
         targets: list[ast.expr] = []
-        if isinstance(statement, _DEFINITIONS):
+        if isinstance(statement, _DEFINING_STATEMENTS):
             defined.update(names_bound_by(statement))
         elif isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Call):
             targets = [statement.value]
         elif isinstance(statement, ast.Assign):
             targets = [target for target in statement.targets if not isinstance(target, ast.Name)]
         for name in (root_name(target, through_calls=True) for target in targets):
-            is_code = name in defined or issubclass(type(namespace.get(name)), _CODE)
+            is_code = name in defined or issubclass(type(namespace.get(name)), DEFINITIONS)
             if is_code and not hasattr(builtins, name):
                 return True
     return False

@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Collection
 
-from lakeshore import wire
 from lakeshore.base.text import age
-from lakeshore.errors import DispatchError, UnpackError
+from lakeshore.errors import DispatchError
 from lakeshore.operations.find import rows_of
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
+from lakeshore.wire.envelope import stored_envelope
 
 COMPARED = 100
 """How many of a queue's newest queued and running jobs are compared."""
@@ -45,8 +45,6 @@ def duplicate_note(plane: Plane, queue: str, fingerprints: Collection[str]) -> s
 
 
 def _fingerprint_in(data: bytes | None) -> str | None:
-    try:
-        found = wire.Envelope.from_bytes(data or b"").cfg.get("fingerprint")
-    except UnpackError:  # a plain payload
-        return None
+    envelope = stored_envelope(data)
+    found = None if envelope is None else envelope.cfg.get("fingerprint")
     return found if isinstance(found, str) else None

@@ -19,6 +19,7 @@ from lakeshore.planes.store import limits
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.jobs import offered
 from lakeshore.planes.workers import Share
+from lakeshore.wire.envelope import stored_envelope
 
 _END_BYTES: Final = 256 * 1024
 """How much of the end of a large envelope is searched for its options before the whole envelope is read."""
@@ -98,9 +99,8 @@ class Selector:
         options = _options_at(end) if len(end) == _END_BYTES else None
         if options is None:
             data = end if len(end) < _END_BYTES else tx.rows("state_and_envelope", {"seq": seq})[0].envelope
-            try:
-                envelope = wire.Envelope.from_bytes(data, copy=False)
-            except UnpackError:  # a plain payload
+            envelope = stored_envelope(data)
+            if envelope is None:  # a plain payload
                 return _UNKNOWN
             if envelope.fn.get("kind") == NOTICE and (needed := tx.rows("first_needed", {"seq": seq})):
                 return _Origin(self._origin(tx, needed[0].seq).environment)
