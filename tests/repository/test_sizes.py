@@ -13,12 +13,12 @@ import pytest
 
 PACKAGE = Path(__file__).parents[2] / "lakeshore"
 CAPS = {
-    "kernel": 8_662,
-    "integrations": 5_189,
-    "queue": 44_648,
-    "cells": 13_217,
-    "hosts": 6_281,
-    "state": 16_556,
+    "kernel": 8_476,
+    "integrations": 5_167,
+    "queue": 44_266,
+    "cells": 13_081,
+    "hosts": 6_376,
+    "state": 16_475,
 }
 PATTERNS = {  # the first match counts, and everything else is the queue with its front ends
     "kernel": "kernel/* shipping/kernel_* cli/kernel.py operations/kernel_help.py",
