@@ -205,7 +205,7 @@ def _is_installed_at(name: str, location: Location) -> bool:
     if top == _OURS:  # every worker has lakeshore, even if it runs from a checkout
         return True
     if is_standard_or_ours(name):  # unless a file of the user's hides the standard module
-        return location.file is None or is_among_packages(location.file)
+        return location.file is None or is_fixed_path(location.file) or is_among_packages(location.file)
     package = sys.modules.get(top)
     package_file = _file_in(namespace_of(package)) or _file_attribute(package)
     if package_file is not None and (name, location.file) != (top, package_file):

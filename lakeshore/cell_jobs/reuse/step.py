@@ -218,7 +218,7 @@ class Step:
         value = self._values[name]
         if is_plain(value) or _is_imported(value):
             return None
-        return content_of(value, survey(value), self._values)
+        return content_of(value, survey(value, only_size=True), self._values)
 
     def _is_large(self, name: str, content: bytes | None) -> bool:
         value = self._values[name]

@@ -84,8 +84,8 @@ def is_users(definition: Any) -> bool:
     return modules.is_users_module(home_of(definition))
 
 
-def survey(value: object) -> Survey:
-    """Examine a value without running any code of the user's."""
+def survey(value: object, *, only_size: bool = False) -> Survey:
+    """Examine a value without running any code of the user's. With `only_size`, stop once it is large."""
     surveyor = _Surveyor()
     surveyor.add_parts(None, [(None, value)])
     if type(value) in ATOMS:
@@ -94,6 +94,8 @@ def survey(value: object) -> Survey:
     for kind, objects in search.by_class([value]):
         if not issubclass(kind, PurePath):
             surveyor.add_objects(kind, objects)
+        if only_size and not surveyor.found.is_small:
+            break
     if not search.is_complete:
         surveyor.found.cost += _BUDGET
     return surveyor.found
