@@ -62,7 +62,8 @@ def _declaration(name: str, value: Any) -> str:
         bases = ", ".join(f"`{base.__name__}`" for base in value.__bases__)
         code = f" Its code is `{value.code}`." if hasattr(value, "code") else ""
         return f"A subclass of {bases}.{code}"
-    if not (inspect.isroutine(value) or inspect.isclass(value)) or getattr(value, "_is_protocol", False):
+    is_function = inspect.isroutine(value) and callable(value)  # unlike a `cached_property`
+    if not (is_function or inspect.isclass(value)) or getattr(value, "_is_protocol", False):
         return ""
     signature = inspect.signature(value)
     parameters = [_parameter(each) for each in signature.parameters.values() if each.name != "self"]

@@ -99,11 +99,13 @@ class StatementHook:
         """Print the notes about unloaded results that a statement reads. Return the names that it assigns."""
         if not self._unloaded or not self._is_users_cell(result):
             return set()
+        from lakeshore.cell_jobs.held import statements  # only needed once a job has run
+
         assert self.held_variables is not None
         if self._told_cell is not result.info:
             self._told_cell = result.info
             self._told = set()
-        reads, assigns = _statements().variables_of(self.held_variables, code)
+        reads, assigns = statements.variables_of(self.held_variables, code)
         say(self._unloaded.notes(reads - self._told))
         self._told |= reads
         return set(assigns)
@@ -115,16 +117,18 @@ class StatementHook:
         if held is None or not held.groups:
             yield
             return
+        from lakeshore.cell_jobs.held import statements  # only needed once a job has run
+
         was_in_cell = self._is_in_cell
         was_in_statement = held.is_in_statement
         try:
             # A magic such as `%%capture` runs further statements, which belong to its cell.
             self._is_in_cell = was_in_cell or self._is_users_cell(result)
             held.is_in_statement = False
-            held.is_in_statement = _statements().prepare(held, code, is_cell=self._is_in_cell)
+            held.is_in_statement = statements.prepare(held, code, is_cell=self._is_in_cell)
             yield
             if result is not None and not result.success:
-                _statements().explain(held, result.error_in_exec)
+                statements.explain(held, result.error_in_exec)
         finally:
             held.unhide()
             self._is_in_cell = was_in_cell
@@ -148,10 +152,3 @@ class StatementHook:
         if result is not None:
             result.error_in_exec = error
         self._shell.showtraceback((type(error), error, None), exception_only=True)
-
-
-def _statements() -> Any:
-    """Import the module that does the work, which is only needed once a job has run."""
-    from lakeshore.cell_jobs.held import statements
-
-    return statements
