@@ -1,7 +1,7 @@
 """Collect garbage less often while a cell imports a large library.
 
-Such an import makes many objects that all stay alive. Not scanning them again and again saves about as much
-time as observing the cells costs.
+Such an import makes many objects that all stay alive. Not scanning them again and again makes up for a part
+of the time that observing the cells takes.
 """
 
 from __future__ import annotations
