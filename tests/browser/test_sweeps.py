@@ -146,8 +146,9 @@ def test_nothing_is_wrong_for_readers_of_any_kind(front: Front, width: int) -> N
     for theme in ("JupyterLab Light", "JupyterLab Dark"):
         front.page.evaluate(THEME, theme)
         wrong[theme] = faults(front)
-        boxes = live.locator(".lakeshore-view").bounding_box(), live.bounding_box()
-        assert all(boxes) and boxes[0]["width"] <= boxes[1]["width"], "it is wider than its cell"
+        # JupyterLab hides its whole shell for a moment when a theme has loaded.
+        panel, cell = (wait_until(each.bounding_box) for each in (live.locator(".lakeshore-view"), live))
+        assert panel["width"] <= cell["width"], "it is wider than its cell"
     front.execute("release.touch()")
     front.page.evaluate(THEME, "JupyterLab Light")
     assert not any(wrong.values()), wrong

@@ -220,6 +220,9 @@ def test_a_suspended_allocation_keeps_its_job_and_a_killed_one_returns_it(lab, q
     id = q.submit(where("resumed"))
     until(lambda: is_running(q, id))
     first = allocation_of(lab, q)
+    # The agent learns of a new worker from the allocation's next report, which takes up to a second.
+    state = lab.home / ".lakeshore/agent/slurm.json"
+    until(lambda: json.loads(state.read_bytes())["live"][first]["workers"])
     lab.admin(f"scontrol suspend {first}")
     # A worker's own lease is 30 s.
     until(lambda: q.plane.get(id)["lease_expires_at"] > time.time() + 45)
