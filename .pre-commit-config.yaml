@@ -4,7 +4,7 @@ repos:
     rev: v5.0.0
     hooks:
       - id: check-added-large-files
-        args: [--maxkb=600]
+        args: [--maxkb=800]
       - id: check-merge-conflict
       - id: check-toml
       - id: check-yaml

@@ -1,4 +1,4 @@
-"""A durable kernel that 43802ecd has saved comes back, with its output.
+"""A durable kernel that a release has saved comes back, with its output and its earlier states.
 
 ``kernels.tar.gz`` has the directory of a stopped kernel that had run these cells::
 
@@ -21,13 +21,31 @@
     client = httpx.Client(base_url='http://localhost/v1', trust_env=False)
 
     print('the stored', 'output')
+
+``history.tar.gz`` has a notebook and its stopped kernel, which was saved after each of these cells::
+
+    import sqlite3, duckdb, numpy as np, pandas as pd
+
+    lite = sqlite3.connect(':memory:')
+    lite.execute('create table t as select 7 n')
+    lite.commit()
+    duck = duckdb.connect()
+    duck.execute('create table t as from range(5)').fetchall()
+
+    df = pd.DataFrame({'a': np.arange(200_000.0), 'city': ['x', None] * 100_000})
+    tags = {'b', 'a', 'c'}
+    order = list(tags)
+
+    df = df.dropna()
 """
 
+import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 from kernel_front import notebooks
-from released.stores import FIFTH, runs_stored_functions
+from released.stores import FIFTH, SIXTH, runs_stored_functions
 
 CELLS = {
     "classes": "scale = 4\nconfig.scaled(), isinstance(config, Config)",
@@ -38,12 +56,41 @@ CELLS = {
 
 @pytest.mark.slow
 @runs_stored_functions
-def test_a_released_kernel_is_restored(home, tmp_path):
-    subprocess.run(["tar", "-xmf", FIFTH / "kernels.tar.gz", "--no-same-owner", "-C", home], check=True)
+@pytest.mark.parametrize("release", [FIFTH, SIXTH], ids=lambda folder: folder.name)
+def test_a_released_kernel_is_restored(release, home, tmp_path):
+    subprocess.run(["tar", "-xmf", release / "kernels.tar.gz", "--no-same-owner", "-C", home], check=True)
     (record,) = home.glob("kernels/*.record")
     with notebooks(tmp_path, home) as open_notebook:
         nb = open_notebook()
         nb.ok(f"%lakeshore kernel restore {record.stem}")
         today = [f"> {name}: {nb.ok(code)}" for name, code in CELLS.items()]
         today.append(f"> output: {'the stored output' in nb.run('%lakeshore kernel output').text}")
-    assert today == (FIFTH / "kernels.txt").read_text("utf-8").splitlines()
+    assert today == (release / "kernels.txt").read_text("utf-8").splitlines()
+
+
+@pytest.fixture
+def history_folder():
+    """A kernel belongs to the path of its notebook, so the archive is unpacked where it was made."""
+    folder = Path("/tmp/lakeshore-released-history")
+    folder.mkdir(exist_ok=True)
+    yield folder
+    shutil.rmtree(folder)
+
+
+@pytest.mark.slow
+@runs_stored_functions
+def test_a_reopened_notebook_has_its_databases_and_its_earlier_states(history_folder, home):
+    pytest.importorskip("duckdb")
+    unpack = ["tar", "-xmf", SIXTH / "history.tar.gz", "--no-same-owner"]
+    subprocess.run([*unpack, "-C", history_folder, "project"], check=True)
+    subprocess.run([*unpack, "-C", home, "--strip-components=1", "home"], check=True)
+    with notebooks(history_folder / "project", home) as open_notebook:
+        nb = open_notebook("clean.ipynb")
+        saved = nb.ok("len(df), int(df.a.sum()), list(tags) == order")
+        databases = nb.ok(
+            "lite.execute('select n from t').fetchall(), duck.execute('select count(*) from t').fetchall()"
+        )
+        nb.ok("%lakeshore kernel restore 3")
+        earlier = nb.ok("len(df), int(df.city.isna().sum())")
+    today = [f"> saved: {saved}", f"> databases: {databases}", f"> earlier state: {earlier}"]
+    assert today == (SIXTH / "history.txt").read_text("utf-8").splitlines()
