@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import os
 import sys
@@ -27,6 +28,7 @@ def main(connection_file: str, socket_path: str, wakeup: str, stop: str) -> None
 
     sys.argv = [ipykernel_launcher.__file__, "-f", connection_file]  # libraries recognize a notebook by these
     gc.freeze()  # the modules loaded so far are permanent, so collections can skip them
+    asyncio.set_event_loop(asyncio.new_event_loop())  # `prepare` needs the loop before ipykernel starts it
     app = IPKernelApp.instance(kernel_class=DurableKernel)
     app.initialize()
     conda.redirect_magics(app.shell)
