@@ -8,10 +8,11 @@ releases, the item is an empty text.
 
 from __future__ import annotations
 
-import os
 from collections import deque
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
+
+from lakeshore.base.text import shared_length
 
 _KEY: Final = "rewind"
 
@@ -128,7 +129,7 @@ class _RepeatedText:
             return text[len(expected) :]
         # The output differs this time, so it is shown from the start of the line that differs.
         self._expected = ""
-        same = os.path.commonprefix([expected, text])  # noqa: RUF071 - these are not paths
+        same = text[: shared_length(expected, text)]
         new = _last_line(self._line + same) + text[len(same) :]
         if expected.endswith("\n") or new.startswith("\r"):
             return new

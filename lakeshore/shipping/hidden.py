@@ -16,7 +16,7 @@ import posixpath
 from pathlib import Path, PurePath
 from typing import Final
 
-from lakeshore.base.text import some
+from lakeshore.base.text import shared_length, some
 from lakeshore.shipping.exclusions import Exclusions
 
 INCLUDE_FILE: Final = ".lakeshoreinclude"
@@ -97,7 +97,7 @@ class HiddenFiles:
     def _target_of(self, name: str) -> list[str]:
         """Return the parts of a path once all links are followed, relative to the project."""
         target = PurePath(os.path.realpath(self._folder / name)).parts
-        n_shared = len(os.path.commonprefix([target, self._real_parts]))  # noqa: RUF071 - of parts
+        n_shared = shared_length(target, self._real_parts)
         n_upward = len(self._real_parts) - n_shared
         return [".."] * n_upward + list(target[n_shared:])
 

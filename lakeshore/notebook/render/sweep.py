@@ -9,10 +9,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from html import escape
 from itertools import islice, zip_longest
-from os.path import commonprefix
 from typing import Any, Final, NamedTuple
 
-from lakeshore.base.text import one_line, precise_duration, size, timestamp
+from lakeshore.base.text import one_line, precise_duration, shared_length, size, timestamp
 from lakeshore.charts.lines import STYLES, Curve
 from lakeshore.charts.numbers import CELL_TEXT, cell_text, column_texts, number
 from lakeshore.charts.picture import key_html
@@ -379,10 +378,10 @@ def _common_words(values: Sequence[Any]) -> tuple[str, str] | None:
     texts = {short_text(value) for value in values if value is not None and not is_number(value)}
     if len(set(map(cell_text, texts))) == len(texts):
         return None
-    start = commonprefix(list(texts))  # noqa: RUF071 - these are not paths
+    start = min(texts)[: shared_length(*texts)]
     start = start[: max(map(start.rfind, " (,")) + 1]  # back to the last whole word
     backwards = [text.removeprefix(start)[::-1] for text in texts]
-    end = commonprefix(backwards)[::-1]  # noqa: RUF071 - as above
+    end = backwards[0][: shared_length(*backwards)][::-1]
     word_ends = [at for at in map(end.find, " ),") if at >= 0]
     return start, end[min(word_ends, default=len(end)) :]
 
