@@ -22,11 +22,8 @@ def test_a_tiny_cell_does_not_copy_an_unrelated_table(notebook):
 
 
 @pytest.mark.parametrize(("kernel", "start"), [("lakeshore", "pass"), ("python3", "%load_ext lakeshore")])
-def test_only_the_import_of_a_library_collects_garbage_less_often(notebook, folder, kernel, start):
-    for name in ("cupy", "mine"):
-        (folder / f"{name}.py").write_text("import gc\nseen = gc.get_threshold()[0]")
+def test_a_library_is_imported_with_the_threshold_of_the_user_s_collector(notebook, folder, kernel, start):
+    (folder / "cupy.py").write_text("import gc\nseen = gc.get_threshold()[0]")
     nb = notebook(kernel=kernel)
-    nb.ok(start)
-    nb.ok("import gc\ngc.set_threshold(900)\nimport mine")
-    assert nb.run("from cupy import seen, typo").error == "ImportError"
-    assert nb.ok("seen > 900, mine.seen, gc.get_threshold()[0]") == "(True, 900, 900)"
+    nb.ok(start, "import gc\ngc.set_threshold(900)")
+    assert nb.ok("from cupy import seen", "seen") == "900"

@@ -28,7 +28,6 @@ from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ig
 from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.set_up import effects, statements
 from lakeshore.cells.set_up.effects import Probe
-from lakeshore.cells.set_up.library_imports import faster_imports
 from lakeshore.cells.set_up.record import current
 from lakeshore.cells.set_up.statements import Arguments, Part
 from lakeshore.cells.settings.base import RECORDERS, loaded_functions, used_names
@@ -71,8 +70,7 @@ def recording(shell: Any, *, is_kernel: bool) -> Iterator[None]:
             with tolerating(_ACTION):
                 watch = _watch(code, shell.user_ns) if is_on else None
             if watch is None:
-                with faster_imports(code):
-                    return await run_code(code, *args, **kwargs)
+                return await run_code(code, *args, **kwargs)
             _running.append(watch)
             try:
                 with accesses.watching_events(watch.note_event):
