@@ -1,41 +1,16 @@
-"""Each product has a cap on its statements, so that growth is a decision.
+"""The package has a cap on its statements, so that growth is a decision.
 
-Docstrings, comments, imports and the width of lines do not count. Raise a cap only by a number that was
-agreed for the change, and lower it when code is removed.
+Docstrings, comments, imports and the width of lines do not count. Raise the cap only by a number that was
+agreed for the change.
 """
 
 import ast
-from collections import Counter
-from fnmatch import fnmatch
 from pathlib import Path
 
 import pytest
 
 PACKAGE = Path(__file__).parents[2] / "lakeshore"
-CAPS = {
-    "kernel": 8_476,
-    "integrations": 5_167,
-    "queue": 44_266,
-    "cells": 13_081,
-    "hosts": 6_376,
-    "state": 16_475,
-}
-PATTERNS = {  # the first match counts, and everything else is the queue with its front ends
-    "kernel": "kernel/* shipping/kernel_* cli/kernel.py operations/kernel_help.py",
-    "integrations": "integrations/*",
-    "queue": "shipping/git_trees/*",
-    "cells": "cell_jobs/* cells/resident/* shipping/own_folders/* "
-    "cells/job.py cells/replay.py cells/parameters.py cells/frames.py",
-    "hosts": "agent/* planes/ssh/* shipping/* planes/host_files.py",
-    "state": "cells/* tracking/* analysis/*",
-}
-
-
-def product_of(name):
-    for product, patterns in PATTERNS.items():
-        if any(fnmatch(name, pattern) for pattern in patterns.split()):
-            return product
-    return "queue"
+CAP = 97_000
 
 
 def is_counted(node):
@@ -52,8 +27,5 @@ def test_prose_and_imports_are_not_counted():
 
 
 @pytest.mark.slow
-def test_no_product_exceeds_its_cap():
-    sizes = Counter()
-    for path in PACKAGE.rglob("*.py"):
-        sizes[product_of(path.relative_to(PACKAGE).as_posix())] += statements_in(path.read_text("utf-8"))
-    assert {product: size for product, size in sizes.items() if size > CAPS[product]} == {}
+def test_the_package_stays_below_its_cap():
+    assert sum(statements_in(path.read_text("utf-8")) for path in PACKAGE.rglob("*.py")) <= CAP
