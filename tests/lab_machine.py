@@ -13,6 +13,7 @@ import random
 import shlex
 import shutil
 import signal
+import stat
 import subprocess
 import sys
 import tempfile
@@ -25,7 +26,6 @@ from waiting import wait_until
 
 SSHD = "/usr/sbin/sshd"
 SBATCH = "/usr/bin/sbatch"
-SYSTEM_PYTHON = "/usr/bin/python3"
 ROOT = Path(__file__).parents[1]
 # The far side uses this machine's package index, and never downloads a Python.
 PASSED_ON = (
@@ -38,6 +38,20 @@ PASSED_ON = (
 )
 
 
+def _is_public(path: Path) -> bool:
+    return all(each.stat().st_mode & stat.S_IXOTH for each in (path, *path.parents))
+
+
+def _host_python() -> str:
+    """Return a Python of this version that the far user may run: this one's base, or else the system's."""
+    base = Path(sys._base_executable).resolve()
+    return str(base) if _is_public(base) else f"/usr/bin/{PYTHON_NAME}"
+
+
+PYTHON_NAME = f"python3.{sys.version_info.minor}"
+SYSTEM_PYTHON = _host_python()
+
+
 @functools.cache
 def missing() -> str | None:
     """Return why a lab machine cannot be started here, or None."""
@@ -47,6 +61,8 @@ def missing() -> str | None:
         return "a lab machine needs root on Linux, for its own user and host name"
     if subprocess.run(["unshare", "--mount", "--uts", "--net", "true"], capture_output=True).returncode:
         return "a lab machine needs namespaces, which this system forbids"
+    if not Path(SYSTEM_PYTHON).exists():
+        return f"a lab machine needs a {PYTHON_NAME} that all users may run"
     return None
 
 
@@ -63,6 +79,7 @@ class LabMachine:
         self.uid = random.SystemRandom().randrange(10**6, 10**8)
         self.home, self.bin = self.folder / "home", self.folder / "bin"
         self.bin.mkdir(mode=0o755)
+        (self.bin / PYTHON_NAME).symlink_to(SYSTEM_PYTHON)
         self.home.mkdir(mode=0o700)
         os.chown(self.home, self.uid, self.uid)
         Path("/run/sshd").mkdir(mode=0o755, exist_ok=True)

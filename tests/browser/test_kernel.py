@@ -54,11 +54,8 @@ CELLS = NOTEBOOK.split("\n\n")
 @pytest.fixture
 def machine(tmp_path, home, monkeypatch):
     """A lab machine that has this environment's packages, so that PyTorch need not be installed there."""
-    version = subprocess.check_output(
-        [SYSTEM_PYTHON, "-c", "import sys; print(sys.version_info[:2])"], text=True
-    )
-    if find_spec("transformers") is None or version.strip() != str(sys.version_info[:2]):
-        pytest.skip(f"needs Transformers for {SYSTEM_PYTHON}")
+    if find_spec("transformers") is None:
+        pytest.skip("needs Transformers")
     machine = LabMachine()
     try:
         environment = machine.folder / "environment"

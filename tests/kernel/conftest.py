@@ -2,7 +2,6 @@
 
 import contextlib
 import subprocess
-import sys
 import sysconfig
 import tempfile
 from pathlib import Path
@@ -33,9 +32,6 @@ def notebook(folder, home):
 def lab_machine():
     if missing():
         pytest.skip(missing())
-    version = [SYSTEM_PYTHON, "-c", "import sys; print(sys.version_info[:2])"]
-    if subprocess.check_output(version, text=True).strip() != str(sys.version_info[:2]):
-        pytest.skip(f"{SYSTEM_PYTHON} is another version of Python")
     machine = LabMachine()
     machine.add_gpus(1)
     yield machine

@@ -1,8 +1,5 @@
 """A lab machine that this process connects to. It uses the host's own Python, so little is installed."""
 
-import subprocess
-import sys
-
 import pytest
 from lab_machine import SYSTEM_PYTHON, LabMachine, missing
 
@@ -14,9 +11,6 @@ from lakeshore.planes.default import set_default_plane
 def lab_machine():
     if missing():
         pytest.skip(missing())
-    version = [SYSTEM_PYTHON, "-c", "import sys; print(sys.version_info[:2])"]
-    if subprocess.check_output(version, text=True).strip() != str(sys.version_info[:2]):
-        pytest.skip(f"{SYSTEM_PYTHON} is another version of Python")
     machine = LabMachine()
     machine.add_gpus(2)
     yield machine
