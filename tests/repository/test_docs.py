@@ -188,7 +188,8 @@ def anchors(page):
 @pytest.mark.slow
 def test_the_links_of_the_guide_lead_to_files_and_headings():
     broken = []
-    for page in filter(Path.is_file, [*PAGES, ROOT / "CHANGELOG.md", ROOT / "benchmarks/README.md"]):
+    others = ["CHANGELOG.md", "SECURITY.md", "benchmarks/README.md"]
+    for page in filter(Path.is_file, [*PAGES, *(ROOT / name for name in others)]):
         for name, anchor in re.findall(r"\]\(([^)#:\s]*)(?:#([^)]*))?\)", page.read_text("utf-8")):
             target = page.parent / name if name else page
             if not target.exists() or (anchor and anchor not in anchors(target)):
@@ -202,7 +203,7 @@ def test_the_readme_links_to_every_page_of_the_guide():
 
 
 def test_the_guide_has_at_most_26000_words():
-    reference = {"cli.md", "magics.md", "reference.md", "settings.md", "limits.md"}
+    reference = {"cli.md", "magics.md", "reference.md", "settings.md", "limits.md", "upgrading.md"}
     names = {page.name for page in (ROOT / "docs").glob("*.md")} - reference
     assert sum(len(guide_page(name).split()) for name in names) <= 26_000
 

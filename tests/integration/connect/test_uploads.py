@@ -72,11 +72,11 @@ def test_a_cell_gets_the_outside_files_that_it_opens(study, lab):
     assert reply.ename == "FileNotFoundError"
 
 
-def test_the_program_of_the_changelog_lists_what_was_sent(study):
+def test_the_program_of_the_upgrade_page_lists_what_was_sent(study):
     began = time.time()
     study.write({"../listed.txt": "text"})
     study.run("open('../listed.txt').close()")
-    program = re.search(r"```python\n(.*?)```", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.DOTALL)[1]
+    program = re.search(r"```py\n(.*?)```", (ROOT / "docs/upgrading.md").read_text("utf-8"), re.DOTALL)[1]
     program = program.replace("invocations(", f"invocations(since={began}, ")  # other tests share the host
     listing = study.ok(program.replace('"gpubox"', f'"gpubox", python="{SYSTEM_PYTHON}"'))
     assert f"{study.value('_lakeshore')} ../listed.txt" in listing
