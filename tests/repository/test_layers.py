@@ -233,15 +233,14 @@ def test_the_rule_of_cycles(
     assert cycles(import_graph((tmp_path / "lakeshore").glob("*.py"))) == found
 
 
-@pytest.mark.parametrize("path", LIBRARY, ids=name)
-def test_every_import_goes_down(path: Path) -> None:
-    assert not list(upward(path))
+def test_every_import_goes_down() -> None:
+    assert not [problem for path in LIBRARY for problem in upward(path)]
 
 
-@pytest.mark.parametrize("path", LIBRARY + WIDGETS, ids=name)
-def test_heavy_libraries_are_imported_in_one_place(path: Path) -> None:
+def test_heavy_libraries_are_imported_in_one_place() -> None:
     broken = [
         f"{name(path)}:{line} imports {module}; only {', '.join(IMPORTED_IN[package])} may"
+        for path in LIBRARY + WIDGETS
         for line, module in imports(path)
         for package in [module.split(".")[0]]
         if package in IMPORTED_IN and not name(path).startswith(IMPORTED_IN[package])
@@ -269,12 +268,15 @@ def is_allowed_in_init(node: ast.stmt, *, is_top: bool) -> bool:
     return False
 
 
-@pytest.mark.parametrize("path", [path for path in LIBRARY + WIDGETS if path.name == "__init__.py"], ids=name)
-def test_init_files_contain_no_implementation(path: Path) -> None:
-    is_top = name(path) == "lakeshore/__init__.py"
-    body = ast.parse(path.read_text("utf-8")).body
-    lines = [node.lineno for node in body if not is_allowed_in_init(node, is_top=is_top)]
-    assert not lines, f"move lines {lines} of {name(path)} into a named module"
+def test_init_files_contain_no_implementation() -> None:
+    misplaced = [
+        f"move line {node.lineno} of {name(path)} into a named module"
+        for path in LIBRARY + WIDGETS
+        if path.name == "__init__.py"
+        for node in ast.parse(path.read_text("utf-8")).body
+        if not is_allowed_in_init(node, is_top=name(path) == "lakeshore/__init__.py")
+    ]
+    assert not misplaced
 
 
 @pytest.mark.parametrize(

@@ -110,9 +110,7 @@ def test_terminal_states_are_left_by_requeue_alone():
         assert not ended or name == "requeue"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("path", sorted(ROOT.rglob("*.py")), ids=lambda path: str(path.relative_to(ROOT)))
-def test_no_statement_hides_in_python(path):
+def statements_in(path):
     tree = ast.parse(path.read_text("utf-8"))
     docstrings = {
         id(node.body[0].value)
@@ -124,7 +122,7 @@ def test_no_statement_hides_in_python(path):
     pattern = re.compile(
         r"\b(UPDATE\s+\w+\s+SET|INSERT\s+INTO|DELETE\s+FROM|SELECT\b.+\bFROM\s+(?!sqlite_))\b", re.DOTALL
     )
-    statements = [
+    return [
         f"{path}:{node.lineno}: {node.value[:60]!r} belongs in planes/sql/"
         for node in ast.walk(tree)
         if isinstance(node, ast.Constant)
@@ -132,4 +130,8 @@ def test_no_statement_hides_in_python(path):
         and id(node) not in docstrings
         and pattern.search(node.value)
     ]
-    assert not statements
+
+
+@pytest.mark.slow
+def test_no_statement_hides_in_python():
+    assert not [statement for path in ROOT.rglob("*.py") for statement in statements_in(path)]
