@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import jupyter_client
+import psutil
 import pytest
 from jupyter_client.manager import KernelManager
 from waiting import wait_until
@@ -97,7 +98,11 @@ class Kernel:
         While a cell is computing or waiting for a core, at least one thread of the kernel is runnable.
         Several samples are needed, since the threads cannot be read atomically.
         """
-        tasks = Path(f"/proc/{self.manager.provisioner.pid}/task")
+        process = psutil.Process(self.manager.provisioner.pid)
+        tasks = Path(f"/proc/{process.pid}/task")
+        if not tasks.exists():  # only Linux shows the states of threads
+            wait_until(lambda: process.cpu_percent(interval=0.5) < 2)
+            return
         for _ in range(15):
             time.sleep(0.005)
             wait_until(lambda: all(_state(task) in ("S", None) for task in tasks.iterdir()))
@@ -174,14 +179,17 @@ def daemon_once(home: Path, cwd: Path, queue: str = "gpu") -> None:
     subprocess.run(command, env=env, cwd=cwd, check=True, capture_output=True, timeout=60)
 
 
-def _state(process: Path) -> str | None:
-    """Return the state letter of a process or thread in /proc, or None if it has exited."""
+def _state(thread: Path) -> str | None:
+    """Return the state letter of a thread in /proc, or None if it has exited."""
     try:
-        return (process / "stat").read_text().rpartition(")")[2].split()[0]
+        return (thread / "stat").read_text().rpartition(")")[2].split()[0]
     except (FileNotFoundError, ProcessLookupError):
         return None
 
 
 def alive(pid: int) -> bool:
     """Return whether a process is running. A zombie counts as dead."""
-    return _state(Path(f"/proc/{pid}")) not in ("Z", None)
+    try:
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
