@@ -12,16 +12,11 @@ repos:
         exclude: \.ipynb$
       - id: trailing-whitespace
         exclude: \.ipynb$
-  - repo: https://github.com/astral-sh/ruff-pre-commit
-    rev: v0.8.4
-    hooks:
-      - id: ruff
-      - id: ruff-format
   - repo: local
     hooks:
-      - id: mypy
-        name: mypy --strict
-        entry: python -m mypy
+      - id: lint
+        name: ruff and mypy, in the versions of pyproject.toml
+        entry: python3 tasks.py lint
         language: system
         types: [python]
         pass_filenames: false

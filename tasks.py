@@ -2,7 +2,7 @@
 
     python3 tasks.py demo        run the tutorial's training job and watch it stream
     python3 tasks.py test        run the quick tests, which cover every feature; `test all` runs all tests
-    python3 tasks.py test SUITE  run the slower tests of cells, libraries, hosts, browser or queue
+    python3 tasks.py test SUITE  run the slower tests of cells, libraries, hosts, browser, versions or queue
     python3 tasks.py lint        run ruff and mypy --strict
     python3 tasks.py extension   check the types and the format of the JupyterLab extension; this needs npm
     python3 tasks.py docs        build the guide into build/docs
@@ -10,6 +10,7 @@
     python3 tasks.py lab         open the notebooks in JupyterLab
     python3 tasks.py notebooks   run the notebooks afresh and save their outputs
     python3 tasks.py programs    as root on Debian, install the programs that `test all` uses
+    python3 tasks.py libraries   install PyTorch and the other large libraries that `test all` uses
 
 A command creates `.venv` if it is missing, installs the packages that it needs there, and runs in it.
 This file avoids new syntax, so that an old interpreter can report that it is too old.
@@ -35,6 +36,7 @@ STAMP = VENV / "lakeshore-installed.json"
 EXTRAS = {
     "demo": "notebooks",
     "test": "dev",
+    "libraries": "dev",
     "lint": "dev",
     "docs": "docs",
     "reference": "notebooks",
@@ -42,6 +44,8 @@ EXTRAS = {
     "notebooks": "notebooks",
 }
 NBVAL = ("--nbval", "--nbval-current-env", "--nbval-sanitize-with", "notebooks/sanitize.cfg")
+# Sorting the files by size would undo the order that tests/conftest.py gives them.
+BY_FILE = ("--dist", "loadfile", "--no-loadscope-reorder")
 PROGRAMS = {  # each program that some tests use, with its Debian packages
     "chromium": ["chromium", "fonts-dejavu-core"],
     "nginx": ["nginx-light"],
@@ -51,7 +55,7 @@ PROGRAMS = {  # each program that some tests use, with its Debian packages
     "/usr/sbin/slurmctld": ["slurm-wlm", "munge"],
     "ip": ["iproute2"],
 }
-SUITES = ("cells", "libraries", "hosts", "browser", "queue", "core")  # tests/suites.py has their files
+SUITES = ("cells", "libraries", "hosts", "browser", "versions", "queue", "core")  # see tests/suites.py
 NO_TESTS = 5  # the exit code of pytest if it has selected nothing
 TORCH = "2.13.0"
 TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"
@@ -294,11 +298,18 @@ def install_torch():
     return False
 
 
+def libraries(_):
+    """Install PyTorch and the other large libraries of the tests. Fail if there is no PyTorch."""
+    if not install_torch():  # the other libraries would install a CUDA build of several GB
+        return 1
+    install("test-libraries")
+    return 0
+
+
 def run_in_parallel(env, markers, *options):
     """Run the tests and notebooks that `markers` select in one run, so that waiting overlaps computing."""
     processes = min(2 * (os.cpu_count() or 1), 16)
-    # Sorting the files by size would undo the order that tests/conftest.py gives them.
-    parallel = ["-n", str(processes), "--dist", "loadfile", "--no-loadscope-reorder", *options]
+    parallel = ["-n", str(processes), *BY_FILE, *options]
     return run(
         [PYTHON, "-m", "pytest", "-q", *parallel, *NBVAL, "-m", markers, "tests", "notebooks"], env=env
     )
@@ -387,6 +398,7 @@ TASKS = {
     "lab": lab,
     "notebooks": notebooks,
     "programs": programs,
+    "libraries": libraries,
 }
 STARTED = time.time()
 

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import hypothesis
+import outcomes
 import pytest
 import suites
 from released.test_pickled_names import LOOKED_UP, PICKLED, pairs
@@ -83,6 +84,12 @@ hypothesis.settings.register_profile(
 hypothesis.settings.load_profile("lakeshore")
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Record the outcomes for CI's table. The tests' own calls of pytest must not replace the record."""
+    if path := os.environ.pop("TEST_OUTCOMES", None):
+        config.pluginmanager.register(outcomes.Recorder(Path(path)))
+
+
 def pytest_unconfigure() -> None:
     """Remove the session's home."""
     shutil.rmtree(_HOME, ignore_errors=True)
@@ -110,6 +117,7 @@ def chromium() -> str | None:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", choices=suites.NAMES, help="run only the files of this suite")
+    parser.addoption("--only", type=Path, help="run only the tests and files whose ids this file lists")
 
 
 def _is_in_suite(path: str, config: pytest.Config) -> bool:
@@ -168,6 +176,9 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Order the tests, mark the quick ones, and skip the browser tests where there is no browser."""
     items[:] = [item for item in items if _is_in_suite(_path(item), config)]
+    if listing := config.getoption("only"):
+        listed = set(listing.read_text("utf-8").splitlines())
+        items[:] = [item for item in items if item.nodeid in listed or _path(item) in listed]
     items.sort(key=_place)
     for item in filter(_is_quick, items):
         item.add_marker(pytest.mark.quick)

@@ -8,24 +8,36 @@ PATHS = {  # the first match counts
     "libraries": ("tests/libraries/",),
     "hosts": ("tests/kernel/", "tests/integration/connect/", "tests/unit/kernel/"),
     "browser": ("tests/browser/",),
+    "versions": ("tests/versions/",),
     "queue": ("tests/", "notebooks/"),
 }
-CORE = (
-    "tests/released/",
-    "tests/repository/",
-    "tests/conformance/",
-    "tests/browser/test_main_path.py",
-    "tests/libraries/test_main_path.py",
-    "tests/integration/connect/test_uploads.py",
-    "tests/kernel/test_recovery.py",
-    "tests/kernel/test_far_files.py",
-)
-"""The selection from these suites that ``.ci/run fast`` adds to the quick tests."""
-NAMES = (*PATHS, "core")
+SELECTIONS = {
+    # What `.ci/run fast` adds to the quick tests.
+    "core": (
+        "tests/released/",
+        "tests/repository/",
+        "tests/conformance/",
+        "tests/browser/test_main_path.py",
+        "tests/libraries/test_main_path.py",
+        "tests/integration/connect/test_uploads.py",
+        "tests/kernel/test_recovery.py",
+        "tests/kernel/test_far_files.py",
+    ),
+    # What runs on every Python.
+    "smoke": ("tests/versions/test_main_paths.py",),
+    # The tests of the code that reads bytecode, syntax and frames. Their quick ones run on every Python.
+    "language": tuple(
+        f"tests/unit/{name}/" for name in ("analysis", "cells", "functions", "kernel", "reuse", "tracking")
+    ),
+    # What runs with the libraries of tests/oldest.txt.
+    "tables": ("tests/unit/cells/test_round_trip.py",),
+}
+"""Files from several suites, which CI runs for a purpose of their own."""
+NAMES = (*PATHS, *SELECTIONS)
 
 
 def includes(suite, path):
-    """Return whether a suite has the tests of a file, apart from its quick ones."""
-    if suite == "core":
-        return path.startswith(CORE)
+    """Return whether a suite or a selection has the tests of a file."""
+    if suite in SELECTIONS:
+        return path.startswith(SELECTIONS[suite])
     return suite == next(name for name, starts in PATHS.items() if path.startswith(starts))

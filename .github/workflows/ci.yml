@@ -6,36 +6,64 @@ on:
 permissions:
   contents: read
 jobs:
+  # Lint, types, docs, the wheel and a selection of the tests.
   fast:
     runs-on: ubuntu-latest
     timeout-minutes: 45
+    env:
+      CHROMIUM: /usr/bin/google-chrome
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # tests/released/ runs the code of earlier releases
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
-      - run: sudo apt-get -q update && sudo apt-get -q install -y --no-install-recommends chromium-browser fonts-dejavu-core
+          python-version: |
+            3.15
+            3.11
       - run: bash .ci/run fast
-  suite:
-    runs-on: ubuntu-latest
+  # The two commands of the README, as an ordinary user.
+  readme:
+    runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     strategy:
       fail-fast: false
       matrix:
-        suite: [cells, libraries, hosts, browser, queue]
+        os: [ubuntu-latest]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        include:
+          - { os: macos-latest, python: "3.13" }
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
-      - run: sudo apt-get -q update && sudo apt-get -q install -y --no-install-recommends chromium-browser fonts-dejavu-core
-      - run: python3 tasks.py test ${{ matrix.suite }}
-  macos:
-    runs-on: macos-latest
-    timeout-minutes: 45
-    steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.13"
+          python-version: ${{ matrix.python }}
+      - run: python3 tasks.py demo
       - run: python3 tasks.py test
+  # Each suite on the Pythons that .ci/spread.py gives it. The tests of ssh and SLURM need root and namespaces.
+  suite:
+    runs-on: ubuntu-latest
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        suites: [hosts, browser, libraries, cells, queue, tables versions language smoke timing]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: python3 tasks.py programs
+      - run: python3 .ci/environments.py /opt/pythons 3.11
+      - run: python3 tasks.py libraries
+      - run: python3 .ci/environments.py /opt/pythons
+      - run: python3 .ci/spread.py /opt/pythons --strict ${{ matrix.suites }}

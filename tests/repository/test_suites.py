@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 import suites
-import yaml
 
 ROOT = Path(__file__).parents[2]
 FILES = [
@@ -22,14 +21,12 @@ def test_each_file_belongs_to_one_suite():
 
 
 def test_each_path_has_tests():
-    starts = [start for starts in (*suites.PATHS.values(), suites.CORE) for start in starts]
+    starts = [start for starts in (suites.PATHS | suites.SELECTIONS).values() for start in starts]
     assert not [start for start in starts if not any(file.startswith(start) for file in FILES)]
 
 
-def test_the_tasks_and_the_workflow_know_all_suites():
-    assert runpy.run_path(ROOT / "tasks.py")["SUITES"] == suites.NAMES
-    workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text("utf-8"))
-    assert workflow["jobs"]["suite"]["strategy"]["matrix"]["suite"] == list(suites.PATHS)
+def test_the_tasks_know_all_suites():
+    assert runpy.run_path(ROOT / "tasks.py")["SUITES"] == (*suites.PATHS, "core")
 
 
 @pytest.mark.slow

@@ -1,0 +1,74 @@
+"""Create an environment for each supported Python, with lakeshore and the packages of its tests.
+
+    python3 .ci/environments.py FOLDER 3.11 3.15
+
+The environment of the oldest Python is `.venv`, which tasks.py fills. The others are created in FOLDER.
+A missing interpreter is installed there from conda-forge, and it is an error if that is not possible.
+"""
+
+import os
+import shutil
+import stat
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+VERSIONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
+OLDEST, NEWEST = VERSIONS[0], VERSIONS[-1]
+WITH_OLD_LIBRARIES = "3.12"
+INSTALLERS = ("micromamba", "mamba", "conda")
+
+
+def python_of(folder: Path, version: str) -> Path:
+    """Return the path of the interpreter in a version's environment."""
+    environment = ROOT / ".venv" if version == OLDEST else folder / version
+    return environment / "bin" / "python"
+
+
+def has_version(program: Path, version: str) -> bool:
+    """Return whether a program is this Python, and can create environments."""
+    check = f"import ensurepip, sys; sys.exit('%d.%d' % sys.version_info[:2] != '{version}')"
+    return program.exists() and subprocess.run([program, "-c", check], capture_output=True).returncode == 0
+
+
+def suits_lab_machines(program: Path) -> bool:
+    """Return whether the user of a lab machine may run a program. Only root can create such a machine."""
+    real = program.resolve()
+    return os.geteuid() != 0 or all(each.stat().st_mode & stat.S_IXOTH for each in (real, *real.parents))
+
+
+def interpreter(folder: Path, version: str) -> Path:
+    """Find or install a Python. The system's comes first, since it starts faster than pyenv's build."""
+    prefix = folder / f"python-{version}"
+    installed = prefix / "bin" / f"python{version}"
+    on_path = shutil.which(installed.name)
+    for program in (Path("/usr/bin", installed.name), Path(on_path or installed), installed):
+        if has_version(program, version) and suits_lab_machines(program):
+            return program
+    installer = next(filter(None, map(shutil.which, INSTALLERS)), None)
+    if installer is None:
+        sys.exit(f"Python {version} is missing. Put {installed.name} or micromamba on the PATH.")
+    options = ["--quiet", "--yes", "--prefix", prefix, "--override-channels", "--channel", "conda-forge"]
+    subprocess.run([installer, "create", *options, f"python={version}"], check=True)
+    return installed
+
+
+def create(folder: Path, version: str) -> None:
+    """Create a version's environment, or bring it up to date."""
+    python = python_of(folder, version)
+    if not python.exists():
+        subprocess.run([interpreter(folder, version), "-m", "venv", python.parents[1]], check=True)
+    if not has_version(python, version):
+        sys.exit(f"{python} is not Python {version}. Delete its environment, and try again.")
+    if version == OLDEST:
+        return
+    uv = shutil.which("uv") or ROOT / ".venv" / "bin" / "uv"
+    pins = ["--requirement", "tests/oldest.txt"] if version == WITH_OLD_LIBRARIES else []
+    install = [uv, "pip", "install", "--quiet", "--compile-bytecode", "--python", python]
+    subprocess.run([*install, "--editable", ".[dev]", *pins], cwd=ROOT, check=True)
+
+
+if __name__ == "__main__":
+    for name in sys.argv[2:] or VERSIONS:
+        create(Path(sys.argv[1]).resolve(), name)

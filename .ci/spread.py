@@ -1,0 +1,215 @@
+"""Run the test suites side by side, each on its own Python, and print a table of the results.
+
+    python3 .ci/spread.py FOLDER            all suites
+    python3 .ci/spread.py FOLDER hosts      only these suites
+
+FOLDER keeps the environments, the logs and the outcomes. A failed test is never rerun. A skipped test runs on
+another Python instead: on the oldest, which has PyTorch and made the released stores, or on the newest, which
+has all syntax. The run fails if a whole suite was skipped.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import re
+import subprocess
+import sys
+import time
+from collections import Counter
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from dataclasses import dataclass
+from pathlib import Path
+
+import environments
+from environments import NEWEST, OLDEST, ROOT, VERSIONS, WITH_OLD_LIBRARIES
+
+sys.path.append(str(ROOT))
+import tasks
+
+REST = "not timing and not quick"
+ALL = "not timing"
+PROCESSES = min(2 * (os.cpu_count() or 1), 16)
+"""The number of processes in all. There are two for each core, so that waiting overlaps computing."""
+HALF = PROCESSES // 2
+MISSING_SET_UP = re.compile(r"sshd|lab machine|slurm|chromium|history|other Python|torch", re.IGNORECASE)
+"""Matches the reasons for a skip that a better prepared machine would remove."""
+
+
+@dataclass(frozen=True)
+class Run:
+    """One call of pytest. It runs a suite of tests/suites.py, or else the `tests` that are listed."""
+
+    suite: str
+    python: str
+    markers: str = REST
+    processes: int = 1
+    tests: tuple[str, ...] = ()
+
+    @property
+    def name(self) -> str:
+        """The name of the run's files."""
+        return f"{self.suite}-{self.python}"
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """What tests/conftest.py records of a run. `skipped` maps the ids of tests or files to their reasons."""
+
+    suite: str
+    python: str
+    passed: list[str]
+    failed: list[str]
+    skipped: dict[str, str]
+    seconds: float
+    exit_code: int
+
+
+PLAN = (  # the longest come first, so that the short ones fill the gaps at the end
+    Run("hosts", "3.14", processes=HALF),
+    Run("browser", "3.13"),
+    Run("libraries", OLDEST),
+    Run("cells", "3.14", processes=HALF),
+    Run("queue", NEWEST, processes=HALF),
+    Run("tables", WITH_OLD_LIBRARIES, ALL),
+    *(Run("versions", version) for version in (NEWEST, "3.14", WITH_OLD_LIBRARIES)),
+    *(Run("language", version, "quick") for version in reversed(VERSIONS[1:])),
+    *(Run("smoke", version, ALL) for version in reversed(VERSIONS)),
+    Run("timing", OLDEST, "timing", PROCESSES, tuple(tasks.timing_files())),  # it has the machine to itself
+)
+FAST = (Run("core", OLDEST, processes=PROCESSES), Run("smoke", NEWEST, ALL))
+
+
+def file_of(test: str) -> str:
+    """Return the file in the id of a test. The id of a whole file is its path."""
+    return test.partition("::")[0]
+
+
+def read_outcome(folder: Path, suite: str, python: str) -> Outcome:
+    """Read the record of a run. A pytest that has crashed leaves none."""
+    path = folder / f"{suite}-{python}.json"
+    if not path.exists():
+        return Outcome(suite, python, passed=[], failed=[], skipped={}, seconds=0, exit_code=1)
+    return Outcome(suite, python, **json.loads(path.read_text("utf-8")))
+
+
+def arguments_of(run: Run, folder: Path) -> list[str]:
+    """Return the arguments of pytest for a run."""
+    arguments = ["-q", "-rfE", "-p", "no:cacheprovider", *tasks.NBVAL, "-m", run.markers]
+    if run.processes > 1 and run.markers != "timing":
+        arguments += ["-n", str(run.processes), *tasks.BY_FILE]
+    if not run.tests:
+        return [*arguments, f"--suite={run.suite}", "tests", "notebooks"]
+    listing = folder / f"{run.name}.txt"
+    listing.write_text("\n".join(run.tests), "utf-8")
+    return [*arguments, f"--only={listing}", *sorted({file_of(test) for test in run.tests})]
+
+
+def execute(run: Run, folder: Path) -> Outcome:
+    """Run pytest, and print its output once it has ended."""
+    record = folder / f"{run.name}.json"
+    record.unlink(missing_ok=True)
+    log = folder / f"{run.name}.log"
+    pythons = [environments.python_of(folder, version) for version in VERSIONS]
+    command = [environments.python_of(folder, run.python), "-m", "pytest", *arguments_of(run, folder)]
+    print(f"--- {run.suite} starts on Python {run.python}", flush=True)
+    with tasks.isolated() as env, log.open("wb") as output:
+        env["TEST_OUTCOMES"] = str(record)
+        env["TEST_PYTHONS"] = os.pathsep.join(str(python) for python in pythons if python.exists())
+        tasks.run(command, env=env, stdout=output, stderr=subprocess.STDOUT)
+    print(f"--- {run.suite} on Python {run.python}\n{log.read_text('utf-8', 'replace')}", flush=True)
+    return read_outcome(folder, run.suite, run.python)
+
+
+def execute_all(runs: list[Run], folder: Path) -> list[Outcome]:
+    """Start each run as soon as enough processes are free. Return the outcomes in the order of the runs."""
+    futures: dict[Run, Future[Outcome]] = {}
+    with ThreadPoolExecutor(PROCESSES) as pool:
+        while len(futures) < len(runs):
+            active = {run: future for run, future in futures.items() if not future.done()}
+            n_free = PROCESSES - sum(run.processes for run in active)
+            run = next(run for run in runs if run not in futures)
+            if run.processes <= n_free:
+                futures[run] = pool.submit(execute, run, folder)
+            else:
+                wait(active.values(), return_when=FIRST_COMPLETED)
+    return [futures[run].result() for run in runs]
+
+
+def runs_of_skipped(outcomes: list[Outcome]) -> list[Run]:
+    """Return the runs that try the skipped tests and files on another Python."""
+    ran = {test for outcome in outcomes for test in (*outcome.passed, *outcome.failed)}
+    skipped = {test for outcome in outcomes for test in outcome.skipped if test.startswith("tests/")} - ran
+    on_oldest = {test for outcome in outcomes if outcome.python == OLDEST for test in outcome.skipped}
+    runs = [
+        Run("skipped", OLDEST, ALL, max(PROCESSES - 1, 1), tuple(sorted(skipped - on_oldest))),
+        Run("skipped", NEWEST, ALL, 1, tuple(sorted(skipped & on_oldest))),
+    ]
+    return [run for run in runs if run.tests]
+
+
+def never_run(outcomes: list[Outcome]) -> dict[str, str]:
+    """Return the tests and files that were skipped and ran nowhere else, with the reasons."""
+    ran = {test for outcome in outcomes for test in (*outcome.passed, *outcome.failed)}
+    ran |= {file_of(test) for test in ran}
+    skipped = {test: reason for outcome in outcomes for test, reason in outcome.skipped.items()}
+    return {test: reason for test, reason in skipped.items() if test not in ran}
+
+
+def problems_of(outcomes: list[Outcome], *, is_strict: bool) -> list[str]:
+    """Return the reasons why the whole run has failed."""
+    problems = []
+    for outcome in outcomes:
+        run = f"{outcome.suite} on Python {outcome.python}"
+        problems += [f"{run}: {test} failed" for test in outcome.failed]
+        if outcome.exit_code not in (0, tasks.NO_TESTS) and not outcome.failed:
+            problems.append(f"{run}: pytest ended with the status {outcome.exit_code}")
+        elif not (outcome.passed or outcome.failed or outcome.suite == "skipped"):
+            problems.append(f"{run}: the whole suite was skipped")
+    if is_strict:
+        reasons = set(never_run(outcomes).values())
+        problems += [f"tests were skipped: {each}" for each in sorted(reasons) if MISSING_SET_UP.search(each)]
+    return problems
+
+
+def report(outcomes: list[Outcome]) -> None:
+    """Print the table of the runs, and why some tests ran nowhere."""
+    print("| Suite | Python | Passed | Failed | Skipped | Minutes |\n|---|---|---|---|---|---|")
+    for each in outcomes:
+        counts = f"{len(each.passed):,} | {len(each.failed):,} | {len(each.skipped):,}"
+        print(f"| {each.suite} | {each.python} | {counts} | {each.seconds / 60:.1f} |")
+    for reason, count in Counter(never_run(outcomes).values()).most_common():
+        print(f"{count:4} ran on no Python: {reason}")
+
+
+def main() -> int:
+    """Run the suites that the command line names, and return the exit code."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("folder", type=lambda text: Path(text).resolve())
+    parser.add_argument("suites", nargs="*")
+    parser.add_argument("--fast", action="store_true", help="run only a selection, on two Pythons")
+    parser.add_argument("--strict", action="store_true", help="fail if a test lacks a program or a library")
+    options = parser.parse_args()
+    plan = FAST if options.fast else PLAN
+    if unknown := set(options.suites) - {run.suite for run in plan}:
+        parser.error(f"unknown suites: {', '.join(sorted(unknown))}")
+    runs = [run for run in plan if run.suite in options.suites or not options.suites]
+    for version in (OLDEST, NEWEST) if options.fast else VERSIONS:
+        if not environments.python_of(options.folder, version).exists():
+            parser.error(f"Python {version} is missing. Run .ci/environments.py first.")
+    started = time.monotonic()
+    outcomes = execute_all(runs, options.folder)
+    if (options.folder / f"quick-{OLDEST}.json").exists():  # .ci/run has called the README's command
+        outcomes.insert(0, read_outcome(options.folder, "quick", OLDEST))
+    outcomes += execute_all(runs_of_skipped(outcomes), options.folder)
+    report(outcomes)
+    print(f"The suites took {(time.monotonic() - started) / 60:.1f} minutes together.")
+    problems = problems_of(outcomes, is_strict=options.strict)
+    for problem in problems:
+        print(f"error: {problem}")
+    return 1 if problems else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,34 @@
+"""A plugin of pytest that writes which tests passed, failed or were skipped, for .ci/spread.py."""
+
+import json
+import time
+
+
+class Recorder:
+    def __init__(self, path):
+        self.path = path
+        self.started = time.monotonic()
+        self.passed, self.failed, self.skipped = set(), set(), {}
+
+    def pytest_collectreport(self, report):
+        if not report.passed:  # a whole file was skipped, or could not be imported
+            self.pytest_runtest_logreport(report)
+
+    def pytest_runtest_logreport(self, report):
+        if report.failed:
+            self.failed.add(report.nodeid)
+        elif report.skipped and not hasattr(report, "wasxfail"):
+            _, _, reason = report.longrepr
+            self.skipped[report.nodeid] = reason.removeprefix("Skipped: ")
+        elif report.when == "call":
+            self.passed.add(report.nodeid)
+
+    def pytest_sessionfinish(self, exitstatus):
+        record = {
+            "passed": sorted(self.passed - self.failed),
+            "failed": sorted(self.failed),
+            "skipped": self.skipped,
+            "seconds": time.monotonic() - self.started,
+            "exit_code": int(exitstatus),
+        }
+        self.path.write_text(json.dumps(record), "utf-8")
