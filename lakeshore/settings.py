@@ -41,6 +41,7 @@ SLOTS: Final = "LAKESHORE_SLOTS"
 KERNEL_HOST: Final = "LAKESHORE_KERNEL_HOST"
 """The variable that holds the name of the host, in a durable kernel that runs there."""
 HOLD: Final = "LAKESHORE_HOLD"
+NO_INTERNALS: Final = "LAKESHORE_NO_INTERNALS"
 
 DESCRIPTIONS: Final = {
     "LAKESHORE_HOME": "The directory for `dispatch.sqlite`, code and files. The default is `~/.lakeshore`.",
@@ -67,6 +68,10 @@ DESCRIPTIONS: Final = {
         f"{_HISTORY_BYTES // 2**30} GiB."
     ),
     "LAKESHORE_NO_INOTIFY": "Set to `1` if the file system of a cell's directory does not support inotify.",
+    NO_INTERNALS: (
+        "Set to `1` to keep lakeshore from using [CPython's memory](patches.md#cpythons-memory). Generators, "
+        "some iterators and the order of sets are then not saved, and a note names them."
+    ),
     "LAKESHORE_MAX_PAYLOAD": (
         "The maximum size of a job, such as `512 MiB`. On a worker, it limits each result, yielded value and "
         "checkpoint. There is no limit by default."
@@ -220,6 +225,16 @@ def uses_inotify() -> bool:
     return os.environ.get("LAKESHORE_NO_INOTIFY", "") in ("", "0")
 
 
+def uses_internals() -> bool:
+    """Return whether lakeshore may use CPython's memory, which LAKESHORE_NO_INTERNALS forbids."""
+    return (_text(NO_INTERNALS) or "0").lower() in ("0", "false", "no", "off")
+
+
+def home() -> Path:
+    """Return LAKESHORE_HOME as an absolute path."""
+    return _folder(_text("LAKESHORE_HOME") or "~/.lakeshore")
+
+
 def max_payload() -> int:
     """Return the maximum size in bytes of a value that is not stored as content."""
     return min(payload_limit() or MAX_BYTES, MAX_BYTES)
@@ -306,7 +321,7 @@ def read() -> Settings:
     """Read the current environment without touching any file. Raise `ValueError` for an invalid value."""
     max_payload()  # only validated here; each submit reads the variable again
     return Settings(
-        home=_folder(_text("LAKESHORE_HOME") or "~/.lakeshore"),
+        home=home(),
         cache=_parsed("LAKESHORE_CACHE", _folder, None),
         cache_bytes=_parsed("LAKESHORE_CACHE_SIZE", parse_size, _CACHE_BYTES),
         url=_text(_URL),

@@ -4,30 +4,46 @@ A frame is a position in the code, the local variables, and a stack with the ite
 and the ``__exit__`` methods of the open `with` blocks. The new generator has the same instructions behind a
 prologue that puts these values in place and jumps to the `yield`. Nothing before that `yield` runs again.
 
-See https://github.com/python/cpython/tree/3.14/InternalDocs for frames, exception tables and line tables.
+Python cannot copy or pickle a generator. Running it again up to the same item would repeat its side effects
+and random numbers. Rewriting generator functions as classes would miss those of libraries, and slow down all
+others. Writing the new frame's memory would depend on much more of its layout than a prologue does.
+
+Wrong bytecode crashes the interpreter, so call this module only after `suspended_trial` has passed in another
+process. A generator that is running, or whose `yield` is an argument of a call, cannot be read.
+
+See https://github.com/python/cpython/tree/3.15/InternalDocs for frames, exception tables and line tables.
 """
 
 from __future__ import annotations
 
+import ctypes
 import dis
 import functools
 import gc
 import inspect
-import sys
+import opcode
 from collections.abc import Callable, Iterable, Iterator
 from types import CellType, CodeType, FunctionType, GeneratorType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.bytecode import exception_handlers
 
-IS_KNOWN_PYTHON: Final = sys.implementation.name == "cpython" and sys.version_info < (3, 15)
-"""Whether the internals of this Python have been tested. Wrong assumptions can crash the interpreter."""
+_Stack = tuple[bool, ...]
+"""For each slot of a stack, whether it is the *index slot* of a loop.
+
+Since Python 3.15, each `for` and `yield from` takes two slots. They have an iterator and nothing, or else a
+built-in sequence and the index of its next item. The garbage collector reports only the first slot.
+"""
+
 _UNIT: Final = 2
 """The bytes of one instruction. Jumps and tables count in these units."""
 _JUMPS: Final = frozenset(dis.hasjrel)
 _NEVER_CONTINUE: Final = ("RETURN_VALUE", "RETURN_CONST", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACK")
 _NO_LINE: Final = b"\xf8"
 """The entry of a line table for one unit without a location."""
+_TAG_BITS: Final = 2
+_INTEGER_TAG: Final = 0b11
+"""The lowest bits of a slot that has a number instead of an address (``pycore_stackref.h`` in CPython)."""
 
 
 class Unreadable(Exception):
@@ -44,7 +60,7 @@ class Position(NamedTuple):
     slots : tuple of int
         The indexes of the local variables that are set.
     depth : int
-        The number of values on the stack.
+        The number of values on the stack, without its index slots.
     is_handling : bool
         Whether the `yield` is in a block that handles an exception.
     """
@@ -83,8 +99,6 @@ class _Origin(NamedTuple):
 
 def read(generator: GeneratorType[Any, Any, Any]) -> Frame:
     """Return the frame of a generator that has not finished, without running it."""
-    if not IS_KNOWN_PYTHON:
-        raise Unreadable("this version of Python is not supported")
     if generator.gi_running:
         raise Unreadable("it is running")
     code = generator.gi_code
@@ -99,7 +113,8 @@ def read(generator: GeneratorType[Any, Any, Any]) -> Frame:
     assigned = _assigned_in(frame)
     # An unstarted generator has already created its cells.
     slots = tuple(slot for slot, name in enumerate(names) if name in assigned or name in shared)
-    depth = 0 if offset is None else _depths(code)[offset] - 1  # the yielded value has left the stack
+    layout = _stack_at(code, offset)
+    depth = layout.count(False)
 
     # Only the garbage collector sees the stack. It visits the function, the code, each variable that is
     # set, the stack, and the exception that is being handled (``_PyFrame_Traverse`` in CPython).
@@ -110,6 +125,8 @@ def read(generator: GeneratorType[Any, Any, Any]) -> Frame:
     stack, handled = _split_stack(values[len(slots) :], depth)
     if any(type(variables.get(name)) is not CellType for name in shared):
         raise Unreadable("its variables cannot be read")
+    if any(layout):
+        _make_iterators(stack, layout, _raw_stack(generator, len(names), len(layout)))
     position = Position(code, offset, slots, depth, is_handling=handled is not None)
     return Frame(function, position, variables, stack, handled)
 
@@ -160,32 +177,78 @@ def _split_stack(values: list[Any], depth: int) -> tuple[list[Any], BaseExceptio
     return values, None
 
 
+def _raw_stack(generator: object, n_variables: int, depth: int) -> list[int]:
+    """Return the words of a generator's stack. Its variables and its stack follow its basic size."""
+    start = id(generator) + GeneratorType.__basicsize__
+    return list((ctypes.c_size_t * (n_variables + depth)).from_address(start))[n_variables:]
+
+
+def _make_iterators(stack: list[Any], layout: _Stack, words: list[int]) -> None:
+    """Replace each sequence that a loop reads by its index with an iterator at that index."""
+    for slot, word in enumerate(words):
+        if layout[slot] and word & _INTEGER_TAG == _INTEGER_TAG:
+            place = layout[:slot].count(False) - 1
+            stack[place] = iter(stack[place])
+            stack[place].__setstate__(word >> _TAG_BITS)
+
+
+def _stack_at(code: CodeType, offset: int | None) -> _Stack:
+    """Return the stack of a generator that waits at a `yield`, or that has not started."""
+    if offset is None:  # since Python 3.15, a generator expression starts with its iterator on the stack
+        return _stacks(code)[_start_of(code)]
+    return _stacks(code)[offset][:-1]  # the yielded value has left the stack
+
+
 @functools.lru_cache(maxsize=256)
-def _depths(code: CodeType) -> dict[int, int]:
-    """Return the depth of the stack before each instruction, by its offset."""
+def _stacks(code: CodeType) -> dict[int, _Stack]:
+    """Return the stack before each instruction, by its offset."""
     instructions = list(dis.get_instructions(code))
     indexes = {instruction.offset: n for n, instruction in enumerate(instructions)}
-    todo = [(_header_bytes(code), 0)]
-    todo += [(entry.target, entry.depth + entry.lasti + 1) for entry in exception_handlers(code)]
-    depths: dict[int, int] = {}
+    handlers = {
+        offset: entry for entry in exception_handlers(code) for offset in range(entry.start, entry.end)
+    }
+    todo: list[tuple[int, _Stack]] = [(0, ())]
+    stacks: dict[int, _Stack] = {}
     while todo:
-        offset, depth = todo.pop()
-        if offset in depths:
+        offset, stack = todo.pop()
+        if offset in stacks:
             continue
-        depths[offset] = depth
+        stacks[offset] = stack
         index = indexes[offset]
         step = instructions[index]
+        if entry := handlers.get(offset):
+            todo.append((entry.target, _resized(stack, entry.depth) + (False,) * (entry.lasti + 1)))
         if step.opcode in _JUMPS:
-            todo.append((step.argval, depth + dis.stack_effect(step.opcode, step.arg, jump=True)))
+            todo.append((step.argval, _after(step, stack, jump=True)))
         if not step.opname.startswith(_NEVER_CONTINUE):
-            effect = dis.stack_effect(step.opcode, step.arg, jump=False)
-            todo.append((instructions[index + 1].offset, depth + effect))
-    return depths
+            todo.append((instructions[index + 1].offset, _after(step, stack, jump=False)))
+    return stacks
 
 
-def _header_bytes(code: CodeType) -> int:
-    """Return the length of the instructions that create the generator, including the first RESUME."""
-    return next(step.offset for step in dis.get_instructions(code) if step.opname == "RESUME") + _UNIT
+def _after(step: dis.Instruction, stack: _Stack, *, jump: bool) -> _Stack:
+    if step.opname == "RETURN_GENERATOR":  # before Python 3.13, its effect omits the first value that is sent
+        return (*stack, False)
+    effect = dis.stack_effect(step.opcode, step.arg, jump=jump)
+    if step.opname == "GET_ITER":
+        return stack + (True,) * effect
+    if step.opname == "SWAP":  # a `return` within a loop moves its value below the iterator
+        swapped = list(stack)
+        swapped[-1], swapped[-step.argval] = stack[-step.argval], stack[-1]
+        return tuple(swapped)
+    return _resized(stack, len(stack) + effect)
+
+
+def _resized(stack: _Stack, depth: int) -> _Stack:
+    return stack[:depth] + (False,) * (depth - len(stack))
+
+
+def _start_of(code: CodeType) -> int:
+    """Return the offset at which a new generator continues, after ``RETURN_GENERATOR`` and ``POP_TOP``."""
+    return _first(code, "RETURN_GENERATOR") + 2 * _UNIT
+
+
+def _first(code: CodeType, *names: str) -> int:
+    return next(step.offset for step in dis.get_instructions(code) if step.opname in names)
 
 
 def blank(position: Position, namespace: dict[str, Any]) -> GeneratorType[Any, Any, Any]:
@@ -235,30 +298,46 @@ def _count_of_values(position: Position) -> int:
 
 def _prologue(position: Position) -> bytes:
     code = position.code
-    header = _header_bytes(code)
     steps = [
-        code.co_code[:header],
+        code.co_code[: _first(code, "RETURN_GENERATOR", "RESUME")],  # these instructions create the cells
+        *map(_instruction, ("RETURN_GENERATOR", "POP_TOP", "RESUME")),
         _instruction("LOAD_CONST", len(code.co_consts)),
         _instruction("UNPACK_SEQUENCE", _count_of_values(position)),
-        _instruction("CACHE"),
         *(_instruction("STORE_FAST", slot) for slot in position.slots),
     ]
     if code.co_argcount and 0 not in position.slots:
         steps.append(_instruction("DELETE_FAST", 0))
     if position.is_handling:
         steps += map(_instruction, ("PUSH_EXC_INFO", "POP_TOP", "POP_TOP"))
+    steps += _empty_index_slots(_stack_at(code, position.offset))
     if position.offset is None:
         # The generator waits at a `yield` of the prologue, so that it can be read like any other.
-        steps += [_bare_yield(), _instruction("JUMP_FORWARD", header // _UNIT)]
+        body = _start_of(code) + len(_instruction("RESUME"))
+        steps += [_bare_yield(), _instruction("JUMP_FORWARD", body // _UNIT)]
     else:
         steps.append(_instruction("JUMP_FORWARD", position.offset // _UNIT))
     return b"".join(steps)
 
 
+def _empty_index_slots(layout: _Stack) -> Iterator[bytes]:
+    """Yield the instructions that insert the index slots into a stack whose top is the value to yield."""
+    for slot, is_index in enumerate(layout):
+        if is_index:
+            n_above = layout[slot:].count(False) + 1
+            yield _instruction("PUSH_NULL")
+            yield from (_instruction("SWAP", distance) for distance in range(n_above + 1, 1, -1))
+
+
 def _instruction(name: str, argument: int = 0) -> bytes:
     *extensions, last = argument.to_bytes(4).lstrip(b"\0") or b"\0"
     prefix = b"".join(bytes([dis.EXTENDED_ARG, byte]) for byte in extensions)
-    return prefix + bytes([dis.opmap[name], last])
+    return prefix + bytes([dis.opmap[name], last]) + bytes(_UNIT * _cache_units(name))
+
+
+def _cache_units(name: str) -> int:
+    """Return how many empty units must follow an instruction. Before Python 3.13, the table is a list."""
+    table = opcode._inline_cache_entries  # type: ignore[attr-defined]
+    return int(table[dis.opmap[name]] if isinstance(table, list) else table.get(name, 0))
 
 
 def _bare_yield() -> bytes:

@@ -15,6 +15,7 @@ from cloudpickle import cloudpickle as engine
 
 from lakeshore.analysis.modules import names_installed_module
 from lakeshore.base.integrations.stored_names import aliases
+from lakeshore.functions import iterators
 from lakeshore.functions.reference import by_reference
 
 __getattr__ = aliases(__name__)
@@ -60,6 +61,7 @@ def _weak_dictionary(value: Any) -> Any:
 _TYPE_ALIAS: Any = getattr(typing, "TypeAliasType", typing.NewType)  # Python 3.11 has no `type` statement
 
 BY_TYPE: dict[type, Callable[[Any], Any]] = {
+    **iterators.REDUCERS,
     type(functools.lru_cache(lambda: None)): _lru_cache,
     functools.cached_property: _cached_property,
     functools.partialmethod: _partial_method,

@@ -87,6 +87,7 @@ PICKLED = {
     "executor": "_call_each",
     "functions.bundles": "load_bundled",
     "functions.columns": "fill_objects load_atoms",
+    "functions.iterators": "_Keys _branch _continued _within_group",
     "functions.pickler": "loads",
     "functions.reducers": "make_row make_tensor set_enum_state",
     "functions.results": "find_class",

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells.bulks.scalars import is_scalar
+from lakeshore.functions.self_checks import SelfCheck, expect
 
 CONTAINERS: Final[frozenset[type]] = frozenset(
     {list, tuple, dict, set, collections.defaultdict, collections.Counter, collections.OrderedDict}
@@ -18,6 +19,8 @@ CONTAINERS: Final[frozenset[type]] = frozenset(
 SETS: Final = (set, frozenset)
 _ATOM: Final = 0
 _FOREIGN: Final = 1
+_MANY_OBJECTS: Final = 1000
+"""For fewer objects, `ids_of` gains too little to be worth a self-check."""
 
 
 class Group(NamedTuple):
@@ -82,14 +85,29 @@ def _joined(iterables: Iterable[Iterable[Any]]) -> list[Any]:
 
 
 def ids_of(objects: Iterable[object]) -> list[int]:
-    """Return the `id` of each object. Calling `id` takes ten times as long, since it runs the audit hooks.
+    """Return the `id` of each object. Calling `id` takes ten times as long, since it runs the audit hooks."""
+    items = tuple(objects)
+    if len(items) >= _MANY_OBJECTS and CHECK.passes():
+        return _addresses_in(items)
+    return list(map(id, items))
+
+
+def _addresses_in(items: tuple[object, ...]) -> list[int]:
+    """Read the addresses of a tuple's items.
 
     An id is an address (https://docs.python.org/3/library/functions.html#id), and those of a tuple's items
     follow its basic size (https://docs.python.org/3/c-api/typeobj.html#c.PyTypeObject.tp_basicsize).
     """
-    items = tuple(objects)
     addresses = ctypes.cast(id(items) + tuple.__basicsize__, ctypes.POINTER(ctypes.c_size_t))
     return addresses[: len(items)]
+
+
+def _trial() -> None:
+    items = (None, 1, 0.5, "a", [], object(), *range(_MANY_OBJECTS))
+    expect(_addresses_in(items), list(map(id, items)))
+
+
+CHECK: Final = SelfCheck("use its fast way to read large containers", _trial)
 
 
 def divide(column: list[Any], kinds: Collection[type], inner: Collection[type]) -> ByType:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import collections
 import copyreg
 import dataclasses
+import functools
 import gc
 import io
 import marshal
@@ -30,6 +31,7 @@ from lakeshore.cells.bulks.transfer import FOR_MARSHAL, BulkUnpickler, Loaded, l
 from lakeshore.cells.pickling import passes, set_order
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE
+from lakeshore.functions.self_checks import counts_references
 
 __getattr__ = aliases(__name__)
 
@@ -49,8 +51,6 @@ _MOST_KINDS: Final = 250
 _FOREIGN_ITEMS: Final = 128
 _FOREIGN_SHARE: Final = 0.02
 """With more foreign items than the sum of these two allows, a container is not read in slices."""
-_OWN_REFERENCES: Final = 4
-"""The owner of an object, the two lists of its `_Level`, and the argument of `sys.getrefcount`."""
 
 
 class _Level:
@@ -76,11 +76,16 @@ class _Level:
             return ()
         return compress(self.objects, map(wanted.__contains__, self._types))
 
+    def reference_counts(self) -> list[int]:
+        """Return the reference count of each inner object."""
+        return list(map(sys.getrefcount, self.inner))
+
     def shared(self) -> Iterator[Any]:
         """Yield the objects that are not private, if their identity matters."""
-        counts = list(map(sys.getrefcount, self.inner))
-        if max(counts, default=0) > _OWN_REFERENCES:
-            for obj in compress(self.inner, map(_OWN_REFERENCES.__lt__, counts)):
+        counts = self.reference_counts()
+        private = _private_count()
+        if max(counts, default=0) > private:
+            for obj in compress(self.inner, map(private.__lt__, counts)):
                 if not (type(obj) is tuple and len(obj) <= LONG_TUPLE and _ATOMS.issuperset(map(type, obj))):
                     yield obj
         yield from filter(weakref.getweakrefcount, self.select(self.classes))
@@ -101,6 +106,14 @@ class _Level:
             for name in copyreg._slotnames(kind):  # type: ignore[attr-defined]
                 contents += map(getattr, self.select({kind}), repeat(name), repeat(None))
         return contents
+
+
+@functools.cache
+def _private_count() -> int:
+    """Measure the count of a private object: its owner, the lists of its level, and what the call adds."""
+    owner: list[Any] = [[]]
+    (count,) = _Level(list(owner)).reference_counts()
+    return count
 
 
 def _has_only_slots(kind: type) -> bool:
@@ -130,7 +143,7 @@ def read(
 
 
 def _is_suitable(root: Any) -> bool:
-    return type(root) in _ROOTS and not getattr(root, "__dict__", None)
+    return type(root) in _ROOTS and not getattr(root, "__dict__", None) and counts_references()
 
 
 def _items_of(root: Any) -> Iterator[Any]:

@@ -29,7 +29,9 @@ class Pass:
     loaded : dict
         The results of `load_once`.
     reordered : list
-        The loaded sets that could not get their order back.
+        The loaded sets that could not get their order back, since their items have new hashes.
+    unarranged : list
+        Those that could not, since the saving or the loading process may not use CPython's memory.
     at_end : ExitStack
         What to do when the pass ends.
     on_step : callable or None
@@ -43,6 +45,7 @@ class Pass:
     structured: dict[int, object] = field(default_factory=dict)
     loaded: dict[object, Any] = field(default_factory=dict)
     reordered: list[Any] = field(default_factory=list)
+    unarranged: list[Any] = field(default_factory=list)
     at_end: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
     on_step: Callable[[int], None] | None = None
     is_transient: bool = False

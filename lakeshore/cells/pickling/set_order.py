@@ -1,7 +1,14 @@
 """Give loaded sets the order that they had when they were saved.
 
 The order depends on the hashes, and also on each earlier insertion and removal, which no method can repeat.
-So each item is moved to its former slot. The structure is that of CPython's public header ``setobject.h``.
+So the loaded set gets a new table, with each item in its former slot. The structure is that of CPython's
+public header ``setobject.h``. A wrong assumption would corrupt memory, so `CHECK` must pass first.
+
+Inserting the items in their order does not give that order, since the table may be smaller and has no removed
+items. A subclass that remembers the order would differ from `set` in its type, and in later changes.
+
+A set cannot be arranged if its items have new hashes, as objects that are hashed by address do, or if either
+process lacks the feature. `has_reordered` then tells the caller to name it.
 """
 
 from __future__ import annotations
@@ -17,10 +24,9 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import is_users_definition
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.analysis.suspended import IS_KNOWN_PYTHON
 from lakeshore.cells.pickling import passes
+from lakeshore.functions.self_checks import SelfCheck, expect
 
-_IS_SUPPORTED: Final = IS_KNOWN_PYTHON and object.__basicsize__ == 16  # a 64-bit build with the GIL
 _SLOT_BYTES: Final = 16
 """A slot has the address of an item, and its hash."""
 _REMOVED: Final = -1
@@ -49,6 +55,18 @@ class Layout(NamedTuple):
     hashes: array[int]
 
 
+_UNKNOWN: Final = Layout(0, 0, array("q"), array("q"))
+"""The layout of a set that was saved without the feature."""
+
+
+def _layout_of(items: object) -> Layout:
+    header = _Set.from_address(id(items))
+    passes.step(2 * header.mask * _SLOT_BYTES)
+    addresses, hashes = _table_of(header)
+    slots = array("q", compress(count(), addresses))
+    return Layout(len(hashes), header.finger, slots, array("q", compress(hashes, addresses)))
+
+
 def _table_of(header: _Set) -> tuple[memoryview, memoryview]:
     """Return the addresses and the hashes in the slots of a set."""
     # This statement has no call, so no other thread can resize the set within it.
@@ -62,16 +80,12 @@ def append(pickler: pickle.Pickler, objects: list[Any], reference: object = None
 
     If the pickler cannot refer to each of them, `reference` must load as their list.
     """
+    sets = {index: obj for index, obj in enumerate(objects) if issubclass(type(obj), (set, frozenset))}
+    can_read = bool(sets) and CHECK.passes()
     layouts = {}
-    for index, obj in enumerate(objects):
-        if issubclass(type(obj), (set, frozenset)) and _IS_SUPPORTED and not _loads_in_order(obj):
-            header = _Set.from_address(id(obj))
-            passes.step(2 * header.mask * _SLOT_BYTES)
-            addresses, hashes = _table_of(header)
-            slots = array("q", compress(count(), addresses))
-            layouts[index] = Layout(
-                len(hashes), header.finger, slots, array("q", compress(hashes, addresses))
-            )
+    for index, items in sets.items():
+        if not _loads_in_order(items) or (can_read and _has_history(items)):
+            layouts[index] = _layout_of(items) if can_read else _UNKNOWN
     if layouts:
         pickler.dump((reference or {index: objects[index] for index in layouts}, layouts))
 
@@ -81,34 +95,45 @@ def _loads_in_order(items: Any) -> bool:
     if type(items) not in (set, frozenset) or len(items) > _FEW_ITEMS or set(map(type, items)) - {str, int}:
         return False
     loaded = set(iter(items))
-    has_same_table = sys.getsizeof(loaded) == sys.getsizeof(items) and list(loaded) == list(items)
+    return sys.getsizeof(loaded) == sys.getsizeof(items) and list(loaded) == list(items)
+
+
+def _has_history(items: object) -> bool:
+    """Return whether earlier removals affect where a set puts new items, or which one it pops."""
     header = _Set.from_address(id(items))
-    return has_same_table and header.fill == header.used and not header.finger
+    return bool(header.fill != header.used or header.finger)
 
 
 def restore(loader: pickle.Unpickler, file: io.BytesIO) -> None:
-    """Apply what `append` has written. The sets whose items now have other hashes go to `Pass.reordered`."""
+    """Apply what `append` has written. The current pass collects the sets that cannot be arranged."""
     this_pass = passes.current() or passes.Pass()
     while file.read(1):
         file.seek(-1, io.SEEK_CUR)
         objects, layouts = loader.load()
+        can_write = CHECK.passes()
         for index, layout in layouts.items():
             items = objects[index]
-            if issubclass(type(items), (set, frozenset)) and not (_IS_SUPPORTED and _arrange(items, layout)):
+            if not issubclass(type(items), (set, frozenset)):
+                continue
+            if not (can_write and layout.n_slots):
+                this_pass.unarranged.append(items)
+            elif not _arrange(items, layout):
                 this_pass.reordered.append(items)
 
 
 def has_reordered(value: object) -> bool:
     """Return whether the value that was just loaded has a set of the user's whose order is lost.
 
-    The sets that libraries keep of their own objects do not count, since their order was always arbitrary.
+    New hashes do not count in the sets that libraries keep of their own objects, whose order was arbitrary.
     """
     this_pass = passes.current() or passes.Pass()
-    sets = [items for items in this_pass.reordered if len(items) > 1]
+    unarranged = [items for items in this_pass.unarranged if len(items) > 1]
+    sets = [items for items in this_pass.reordered if len(items) > 1] + unarranged
     this_pass.reordered.clear()
+    this_pass.unarranged.clear()
     kinds = {type(item) for items in sets for item in items}
     is_container = type(value) in (set, frozenset, list, tuple, dict, defaultdict)
-    has_data = is_container and not kinds.isdisjoint({*ATOMS, tuple})
+    has_data = bool(unarranged) or (is_container and not kinds.isdisjoint({*ATOMS, tuple}))
     return has_data or any(items is value for items in sets) or any(map(is_users_definition, kinds))
 
 
@@ -142,3 +167,22 @@ def _arrange(items: object, layout: Layout) -> bool:
     if former != id(items) + ctypes.sizeof(_Set):  # a small table is a part of the set itself
         ctypes.pythonapi.PyMem_Free(ctypes.c_void_p(former))
     return True
+
+
+def _trial() -> None:
+    """Give new sets the layouts of small and large ones, and compare both through further changes."""
+    for size in (3, 40, 1000):
+        saved = {*range(0, 8 * size, 8), "a", 0.5}
+        saved -= set(range(0, 6 * size, 8))
+        saved.pop()
+        loaded = set(sorted(saved, key=repr))  # noqa: C414 - this gives it another order
+        expect(_has_history(saved), True)
+        expect(_arrange(loaded, _layout_of(saved)), True)
+        for number in range(60):
+            expect(list(loaded), list(saved))
+            expect(loaded.pop(), saved.pop())
+            for items in (saved, loaded):
+                items.update((16 * number, str(number)))
+
+
+CHECK: Final = SelfCheck("keep the order of sets", _trial)

@@ -9,14 +9,10 @@ from typing import Any, Final
 from lakeshore.base.integrations.imports import patched
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.features import PATCHES, REDUCERS, Reducer
-from lakeshore.cells.resume.iterators import containers, frames, structs, wrappers
+from lakeshore.cells.resume.iterators import containers, frames, wrappers
 from lakeshore.cells.resume.obstacles import Obstacle
 
-_BY_TYPE: Final[dict[type, Reducer]] = {
-    **containers.REDUCERS,
-    **structs.REDUCERS,
-    **wrappers.REDUCERS,
-}
+_BY_TYPE: Final[dict[type, Reducer]] = {**containers.REDUCERS, **wrappers.REDUCERS}
 
 
 class Reducers(Aspect):

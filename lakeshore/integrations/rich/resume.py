@@ -12,7 +12,7 @@ from lakeshore.analysis import suspended
 from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import SUPPORT, Support
-from lakeshore.cells.resume.iterators.wrappers import advanced
+from lakeshore.functions.iterators import advanced
 
 
 def _reduce_track(generator: Any) -> Rebuild | None:

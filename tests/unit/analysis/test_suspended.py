@@ -60,6 +60,29 @@ def delegates():
     return "result"
 
 
+def nests():
+    for row in [(1, 2), "aé", b"b", range(2), {"key": 0}]:
+        for item in row:
+            try:
+                with Block():
+                    yield item
+                    yield from (item, item)
+                    if item == "key":
+                        return "early"
+            finally:
+                EVENTS.append(item)
+
+
+def returns_from_a_loop():
+    for n in [1, 2]:
+        try:
+            for m in (3, 4):
+                return n + m
+        finally:
+            with contextlib.suppress(GeneratorExit):
+                yield "leaving"
+
+
 def shares(total):
     def add():
         nonlocal total
@@ -124,6 +147,8 @@ def finish(generator, ending):
         blocks,
         handles,
         delegates,
+        nests,
+        returns_from_a_loop,
         lambda: shares(0),
         receives,
         expression,

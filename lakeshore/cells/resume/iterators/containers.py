@@ -20,7 +20,9 @@ def _reduce_dict_iterator(iterator: Any, *, view: str, is_reversed: bool) -> Reb
     remaining = operator.length_hint(iterator)
     if not remaining:
         return None
-    mapping = next(obj for obj in gc.get_referents(iterator) if issubclass(type(obj), dict))
+    mapping = next((obj for obj in gc.get_referents(iterator) if issubclass(type(obj), dict)), None)
+    if mapping is None:  # a `frozendict` cannot change
+        return None
     keys = list(dict.keys(mapping))
     if is_reversed:
         keys.reverse()

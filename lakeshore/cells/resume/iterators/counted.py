@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from lakeshore.analysis import suspended
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import PATCHES, intercept
-from lakeshore.cells.resume.iterators.wrappers import advanced
+from lakeshore.functions.iterators import advanced
 
 
 class _Source(NamedTuple):

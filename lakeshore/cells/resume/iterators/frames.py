@@ -9,14 +9,16 @@ from collections.abc import Callable, Iterator
 from types import BuiltinMethodType, FunctionType, MethodDescriptorType, MethodType, ModuleType
 from typing import Any, Final
 
-from lakeshore.analysis import suspended
+from lakeshore.analysis import suspended, suspended_trial
 from lakeshore.base.integrations import libraries
 from lakeshore.cells.resume import contexts
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import SUPPORT
 from lakeshore.cells.resume.iterators import counted
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
+from lakeshore.functions.self_checks import SelfCheck
 
+CHECK: Final = SelfCheck("save generators", suspended_trial.trial)
 _LISTS_DIRECTORIES: Final = frozenset({"glob", "os", "pathlib"})
 """Modules whose generators read a whole directory before they yield, and keep the closed `os.scandir`."""
 
@@ -25,13 +27,15 @@ def reduce_generator(generator: Any, namespace: dict[str, Any]) -> Rebuild:
     """Reduce a generator in any state. `namespace` is that of the cell."""
     if generator.gi_frame is None:
         return Rebuild(_finished, ())
+    subject = f"the generator `{generator.__qualname__}`"
+    if problem := CHECK.problem():
+        raise Obstacle(f"{subject} cannot be saved, since {problem}. Put its items in a `list(...)`")
     module = str(generator.gi_frame.f_globals.get("__name__"))
     of_library = [each.reduce_generator for each in SUPPORT.for_module(module) if each.reduce_generator]
     for reduce in (counted.reduce, *of_library):
         rebuild: Rebuild | None = reduce(generator)
         if rebuild is not None:
             return rebuild
-    subject = f"the generator `{generator.__qualname__}`"
     try:
         frame = suspended.read(generator)
     except suspended.Unreadable as error:
@@ -80,6 +84,8 @@ def _home_of(function: Callable[..., Any], namespace: dict[str, Any]) -> Any:
 def _blank(position: suspended.Position, home: Any, bytecode_version: bytes) -> Any:
     if bytecode_version != importlib.util.MAGIC_NUMBER:
         raise CannotResume("it was saved by another version of Python")
+    if problem := CHECK.problem():
+        raise CannotResume(f"the generator `{position.code.co_qualname}` cannot be loaded, since {problem}")
     if inspect.ismodule(home):
         return suspended.blank(position, vars(home))
     if inspect.isfunction(home):

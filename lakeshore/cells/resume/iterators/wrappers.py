@@ -2,21 +2,14 @@
 
 from __future__ import annotations
 
-import collections
 import functools
 import itertools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from types import FunctionType
 from typing import Any, Final
 
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.started import Started
-
-
-def advanced(iterator: Iterator[Any], count: int) -> Iterator[Any]:
-    """Skip some items of an iterator, and return it."""
-    collections.deque(itertools.islice(iterator, count), maxlen=0)
-    return iterator
 
 
 def _reduce(wrapper: Any, sources: slice) -> Rebuild | None:
@@ -34,7 +27,7 @@ def _reduce(wrapper: Any, sources: slice) -> Rebuild | None:
 
 def _make(make: Callable[..., Any], arguments: list[Any], state: list[Any]) -> Any:
     wrapper = make(*arguments)
-    if state:
+    if state and state[0] is not None:  # as in a pickle, None means that there is no state
         wrapper.__setstate__(*state)
     return wrapper
 

@@ -1,5 +1,6 @@
 """An iterator that is saved at any position yields the remaining items when it is loaded."""
 
+import builtins
 import collections
 import contextlib
 import glob
@@ -109,6 +110,15 @@ def noisy(count):
         yield n + random.random()
 
 
+def coin(_):
+    return random.random() < 0.5
+
+
+def distant_tee():
+    behind, ahead = itertools.tee(noisy(200))
+    return zip(itertools.islice(behind, 50, None), itertools.islice(ahead, 165, None), strict=False)
+
+
 BUILT_IN = {
     "generator": lambda: noisy(3),
     "expression": lambda: (a * b for a in noisy(2) for b in (1, 2)),
@@ -125,6 +135,24 @@ BUILT_IN = {
     "combinations": lambda: itertools.combinations("aabc", 2),
     "permutations": lambda: itertools.permutations("abc"),
     "batched": lambda: getattr(itertools, "batched", itertools.islice)(noisy(5), 2),
+    "long batches": lambda: getattr(itertools, "batched", itertools.islice)(range(700), 300),
+    "accumulate": lambda: itertools.accumulate(Restarting()),
+    "accumulate from": lambda: itertools.accumulate(noisy(3), max, initial=1.5),
+    "with replacement": lambda: itertools.combinations_with_replacement("aab", 2),
+    "compress": lambda: itertools.compress(Restarting(), [1, 0, 0, 1, 1]),
+    "dropwhile": lambda: itertools.dropwhile(lambda n: n % 3, Restarting()),
+    "filterfalse": lambda: itertools.filterfalse(None, [0, 1, "", 2, ()]),
+    "takewhile": lambda: itertools.takewhile(lambda n: n < 4, Restarting()),
+    "starmap": lambda: itertools.starmap(pow, enumerate(noisy(3))),
+    "pairwise": lambda: itertools.pairwise(Restarting()),
+    "zip_longest": lambda: itertools.zip_longest("a", noisy(4), "bc", fillvalue=[]),
+    "zip_longest of one": lambda: itertools.zip_longest(*[noisy(5)] * 2),
+    "groupby": lambda: (key for key, _ in itertools.groupby("aabccca")),
+    "groups": lambda: ((key, n) for key, group in itertools.groupby(noisy(7), coin) for n in group),
+    "tee": lambda: zip(*itertools.tee(noisy(4), 3), strict=True),
+    "distant tee": distant_tee,
+    "loop over a list": lambda: (n for items in ([1, 2], (3, 4), "é€", b"ab") for n in items),
+    "frozendict": lambda: getattr(builtins, "frozendict", dict)(a=1, b=2).items(),
     "set": lambda: set("abcde"),
     "deque": lambda: collections.deque("abc"),
     "array": lambda: np.eye(3),
@@ -157,9 +185,35 @@ def test_the_generators_that_list_files_continue(job, tmp_path):
         (tmp_path / name).touch()
     continues(job, lambda: tmp_path.glob("*/*.txt"))
     continues(job, lambda: tmp_path.rglob("*.txt"))
+    continues(job, lambda: tmp_path.glob("**"))
+    continues(job, lambda: tmp_path.glob("a/*"))
+    continues(job, lambda: tmp_path.glob("**/b/*.txt"))
+    continues(job, getattr(tmp_path, "walk", tmp_path.iterdir))
+    continues(job, lambda: os.walk(tmp_path, topdown=False))
     continues(job, tmp_path.iterdir)
     continues(job, lambda: os.walk(tmp_path))
     continues(job, lambda: glob.iglob(f"{tmp_path}/**/*.txt", recursive=True))
+
+
+def test_a_generator_sees_what_is_appended_to_the_list_in_its_loop(job):
+    todo = [1, 2]
+    doubled = (2 * n for n in todo)
+    next(doubled)
+    todo, doubled = job.copy((todo, doubled))
+    todo.append(3)
+    assert list(doubled) == [4, 6]
+
+
+@pytest.mark.parametrize("name", ["chain", "cycle", "accumulate", "pairwise", "groups", "tee"])
+def test_an_iterator_does_not_grow_with_each_copy(job, name):
+    iterator = BUILT_IN[name]()
+    next(iterator)
+    sizes = []
+    for _ in range(8):
+        parcel, table = job.pack(iterator)
+        sizes.append(sum(map(len, parcel.parts)))
+        iterator = job.load(parcel, table)
+    assert sizes[-1] <= sizes[3]
 
 
 def test_a_generator_keeps_sharing_objects_and_runs_nothing_twice(job):
