@@ -106,4 +106,7 @@ class KeeperLink:
 
 
 def _is_readable(descriptor: int) -> bool:
-    return bool(select.select([descriptor], [], [], 0)[0])
+    # A pickler calls this at any depth. `select.select` needs more stack than Python keeps in reserve.
+    poll = select.poll()
+    poll.register(descriptor, select.POLLIN)
+    return bool(poll.poll(0))
