@@ -20,6 +20,7 @@ from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.base.integrations.registry import facts_of
 from lakeshore.base.text import duration, some
+from lakeshore.cells.ending import variables_in
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.features import SUPPORT
 from lakeshore.cells.resume.process.addresses import address_of
@@ -101,12 +102,13 @@ class Caveats(Aspect):
     def _sets_in_use(self, code: UserCode) -> set[str]:
         """Return the variables that are sets, and whose order the rest of the cell may depend on."""
         namespace = self.session.namespace
+        variables = variables_in(namespace)  # a snapshot has no others, such as the compiler's own sets
         line = _running_line(namespace)
         names = set()
         for each in code.codes:
             for use in each.effects.ordered if each.names is namespace else ():
                 is_past = each.code.co_name == "<module>" and use.line < line and not use.is_in_loop
-                if not is_past and type(namespace.get(use.variable)) in (set, frozenset):
+                if not is_past and type(variables.get(use.variable)) in (set, frozenset):
                     names.add(use.variable)
         return names
 
