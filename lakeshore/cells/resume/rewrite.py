@@ -25,6 +25,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.known_syntax import is_all_known, is_known
 from lakeshore.analysis.scopes import DEFINITIONS
 from lakeshore.cells.resume.loops.expressions import GATE, ExpressionRewriter, has_loop
 from lakeshore.cells.resume.loops.phases import iterator_of
@@ -148,7 +149,7 @@ def with_fast_flags(statement: ast.stmt) -> ast.stmt:
 
 def can_be_saved(statements: list[ast.stmt], depth: int) -> bool:
     """Return whether statements have a loop with a save point, or a call that may lead to one."""
-    for statement in statements:
+    for statement in filter(_is_understood, statements):
         if isinstance(statement, _LOOPS):
             if _gets_point(statement, depth):
                 return True
@@ -169,8 +170,16 @@ def timed_magic(statement: ast.stmt) -> str | None:
     return method if method in ("run_line_magic", CELL_MAGIC) else None
 
 
+def _is_understood(statement: ast.stmt) -> bool:
+    """Return whether a statement has only known syntax, apart from the statements within it."""
+    parts = (part for part in ast.iter_child_nodes(statement) if isinstance(part, (ast.expr, ast.withitem)))
+    return is_known(statement) and all(map(is_all_known, parts))
+
+
 def _blocks_of(statement: ast.stmt) -> list[list[ast.stmt]]:
     """Return the blocks of a statement in which code can resume. An exception's handler is not among them."""
+    if not _is_understood(statement):
+        return []
     if isinstance(statement, ast.If):
         return [statement.body, statement.orelse]
     if isinstance(statement, (*_LOOPS, *_WITHS, ast.Try)):

@@ -8,6 +8,7 @@ from types import CodeType
 from typing import Any
 
 from lakeshore.analysis.bytecode import inner_codes
+from lakeshore.analysis.known_syntax import is_known
 from lakeshore.analysis.parsing import compile_tree, future_flags, is_future_import
 from lakeshore.analysis.scopes import SCOPES, as_module, awaits, bindings, has_star_import, yields
 from lakeshore.notebook.whole import RESULT
@@ -60,7 +61,7 @@ class _ModuleToFunction(ast.NodeTransformer):
         self.filename = filename
 
     def visit(self, node: ast.AST) -> Any:
-        return node if isinstance(node, SCOPES) else super().visit(node)
+        return node if isinstance(node, SCOPES) or not is_known(node) else super().visit(node)
 
     def visit_Return(self, node: ast.Return) -> Any:
         place = self.filename, node.lineno, node.col_offset + 1, None
@@ -73,10 +74,13 @@ class _ModuleToFunction(ast.NodeTransformer):
             return ast.copy_location(ast.Pass(), node)
         return ast.copy_location(ast.Assign([node.target], self.visit(node.value)), node)
 
-    def visit_ImportFrom(self, node: ast.ImportFrom) -> Any:
-        if not has_star_import(node):
+    def visit_Import(self, node: ast.Import | ast.ImportFrom) -> Any:
+        if not has_star_import(node) and not getattr(node, "is_lazy", False):
             return node
         return _statement_at(f"exec({ast.unparse(node)!r}, globals())", node)
+
+    def visit_ImportFrom(self, node: ast.ImportFrom) -> Any:
+        return self.visit_Import(node)
 
 
 def _statement_at(source: str, place: ast.AST) -> ast.stmt:

@@ -93,6 +93,13 @@ class Comprehension(Loop):
         method: Callable[..., None] = getattr(self._done, name)
         return method
 
+    def add_all(self, items: Any) -> None:
+        """Take the list or the dict into which an item was unpacked."""
+        if self._kind == "list":
+            self._done += items
+        else:
+            self._done |= items
+
     def items(self, depth: int, new: itertools.islice[Any] | None = None) -> Iterator[Any]:
         """Return the items of a clause in the first phase, with a save point before each."""
         if new is not None:

@@ -184,7 +184,7 @@ class ExpressionRewriter:
         new = self._on_loop("comprehension", key, next(self._keys), kind, names, iterator)
         loop = ast.IfExp(is_held(key), self._on_loop("continued", key), new)
         self._n_around += 1
-        addition = self.rewrite(at(node, method_call(held(key), "add", *phases.elements_of(node))))
+        addition = self.rewrite(at(node, phases.addition_of(node, key)))
         self._n_around -= 1
         result = method_call(loop, "result", *phases.phases_of(node, key, addition))
         return at(node, _loops("release", key, result))

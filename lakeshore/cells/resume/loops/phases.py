@@ -23,9 +23,16 @@ _ITEMS: Final = "__lakeshore_items__"
 
 def is_supported(node: Any) -> bool:
     """Return whether a comprehension is synchronous, and its targets are only variables."""
+    if isinstance(node, ast.SetComp) and _unpacks(node):  # single items would give the set another order
+        return False
     parts = (part for clause in node.generators for part in ast.walk(clause.target))
     has_other_target = any(isinstance(part, (ast.Attribute, ast.Subscript)) for part in parts)
     return not has_other_target and not any(clause.is_async for clause in node.generators)
+
+
+def _unpacks(node: Any) -> bool:
+    """Return whether a comprehension is ``[*items for ...]`` or ``{**mapping for ...}`` (PEP 798)."""
+    return node.value is None if isinstance(node, ast.DictComp) else isinstance(node.elt, ast.Starred)
 
 
 def variables_of(node: ast.AST) -> list[str]:
@@ -34,9 +41,18 @@ def variables_of(node: ast.AST) -> list[str]:
     return [name for target in targets for name in bindings(target)]
 
 
-def elements_of(node: Any) -> list[ast.expr]:
-    """Return the expression of an item, or those of its key and its value."""
+def _elements_of(node: Any) -> list[Any]:
+    """Return the expression of an item, or those of its key and its value. ``**mapping`` has no value."""
     return [node.key, node.value] if isinstance(node, ast.DictComp) else [node.elt]
+
+
+def addition_of(node: Any, key: int) -> ast.expr:
+    """Return an expression that adds the next item to the comprehension in slot `key`."""
+    if not _unpacks(node):
+        return method_call(held(key), "add", *_elements_of(node))
+    is_dict = isinstance(node, ast.DictComp)
+    items = ast.Dict([None], [node.key]) if is_dict else ast.List([node.elt], ast.Load())
+    return method_call(held(key), "add_all", items)
 
 
 def iterator_of(iterable: ast.expr) -> ast.expr:
@@ -52,7 +68,7 @@ def phases_of(node: Any, key: int, addition: ast.expr) -> list[ast.expr]:
         if isinstance(node, ast.SetComp):
             middle = ast.DictComp(node.elt, ast.Constant(None), clauses)
         else:
-            middle = type(node)(*elements_of(node), clauses)
+            middle = type(node)(*_elements_of(node), clauses)
         phases.append(method_call(held(key), "extend", middle))
     return [*phases, _last_phase(node, key)]
 
@@ -73,7 +89,7 @@ def _saving_clauses(node: Any, key: int) -> list[ast.comprehension]:
         conditions = [*_unless_repeating(key, clause.ifs), entering]
         clauses.append(changed(clause, iter=method_call(held(key), "items", depth, *new), ifs=conditions))
     if any(isinstance(each, (ast.Lambda, ast.GeneratorExp)) for each in ast.walk(node)):
-        captured = captured_in(elements_of(node), node.generators)
+        captured = captured_in(list(filter(None, _elements_of(node))), node.generators)
         own = [name for clause in node.generators for name in bindings(clause.target) if name in captured]
         variables = ast.Tuple(list(map(named, own)), ast.Load())
         closure = ast.Lambda(ast.arguments([], [], None, [], [], None, []), variables)
@@ -117,7 +133,10 @@ def _last_phase(node: Any, key: int) -> ast.expr:
         items = named(_ITEMS) if clause is outer else ast.IfExp(is_earlier, once, clause.iter)
         conditions = [ast.BoolOp(ast.Or(), [is_earlier, each]) for each in clause.ifs]
         clauses.append(changed(clause, iter=items, ifs=conditions))
-    elements = [ast.IfExp(is_earlier, ast.Call(earlier, [], []), each) for each in elements_of(node)]
+    part = ast.Call(earlier, [], [])
+    if _unpacks(node):
+        return ast.DictComp(ast.IfExp(is_earlier, ast.Dict([part], [part]), node.key), node.value, clauses)
+    elements = [ast.IfExp(is_earlier, part, each) for each in _elements_of(node)]
     phase: ast.expr = type(node)(*elements, clauses)
     return phase
 
@@ -130,6 +149,6 @@ def _blank(target: ast.expr) -> ast.expr:
 def _without_items(node: Any, clauses: list[ast.comprehension], action: ast.expr) -> ast.expr:
     """Return a comprehension of the same kind that only evaluates `action`, whose value is false."""
     *outer, last = clauses
-    nothing = [ast.Constant(None) for _ in elements_of(node)]
+    nothing = [ast.Constant(None) for _ in _elements_of(node)]
     empty: ast.expr = type(node)(*nothing, [*outer, changed(last, ifs=[*last.ifs, action])])
     return at(node, empty)
