@@ -9,7 +9,7 @@ import functools
 import inspect
 from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from dis import Bytecode, Instruction, get_instructions
+from dis import Bytecode, Instruction, get_instructions, hasname
 from types import CodeType
 from typing import Any, Final, NamedTuple
 
@@ -24,13 +24,32 @@ _RUN_AT_ONCE: Final = ("<listcomp>", "<setcomp>", "<dictcomp>", "<genexpr>", "<g
 """The names of the functions that the compiler creates and immediately calls."""
 _TAKE_NAMES: Final = frozenset({"IMPORT_NAME", "CALL_KW"})
 """Instructions whose last operand is a constant with identifiers, rather than a value of the user's."""
+_SHORT_CONSTANTS: Final = frozenset({"LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"})
+_NAMED_OPCODES: Final = frozenset(hasname)
+_WITH_NAME: Final = frozenset({
+    *GLOBAL_LOADS, *ATTRIBUTE_LOADS, "LOAD_SUPER_ATTR", "IMPORT_NAME", "IMPORT_FROM",
+    "STORE_NAME", "STORE_GLOBAL", "STORE_ATTR", "DELETE_NAME", "DELETE_GLOBAL", "DELETE_ATTR",
+})  # fmt: skip
+"""The known instructions whose argument is the name of a global, an attribute or a module."""
 _SET_BY_COMPILER: Final = frozenset({"__doc__", "__qualname__", "__static_attributes__"})
 
 
 @functools.lru_cache(maxsize=128)  # decoding is slow, and callers ask several questions in a row
 def instructions(code: CodeType) -> tuple[Instruction, ...]:
-    """Return the instructions of `code` itself, without the prefixes that only extend an argument."""
-    return tuple(step for step in get_instructions(code) if step.opname != "EXTENDED_ARG")
+    """Return the instructions of `code` itself, without the prefixes that only extend an argument.
+
+    Each that loads a constant is named ``LOAD_CONST``. An unknown one that has a name is taken for
+    ``LOAD_NAME``, since it may read a global.
+    """
+    return tuple(_normalized(step) for step in get_instructions(code) if step.opname != "EXTENDED_ARG")
+
+
+def _normalized(step: Instruction) -> Instruction:
+    if step.opname in _SHORT_CONSTANTS:
+        return step._replace(opname="LOAD_CONST")
+    if step.opcode in _NAMED_OPCODES and step.opname not in _WITH_NAME:
+        return step._replace(opname="LOAD_NAME")
+    return step
 
 
 def exception_handlers(code: CodeType) -> list[Any]:
@@ -223,9 +242,9 @@ def globals_required(code: CodeType) -> tuple[str, ...]:
 
 @functools.lru_cache(maxsize=1024)
 def globals_of_class_bodies(code: CodeType) -> tuple[str, ...]:
-    """Return the part of `globals_read` that cloudpickle misses: what the bodies of classes read."""
-    bodies = [each for each in nested_codes(code) if not is_function(each)]
-    return arguments_of(bodies, _READS - _SKIP_CLASS)
+    """Return the part of `globals_read` that cloudpickle misses: what is read in the scope of a class."""
+    scopes = all_codes(code) if is_function(code) else nested_codes(code)
+    return arguments_of(scopes, _READS - _SKIP_CLASS)
 
 
 @dataclass(slots=True)
@@ -240,11 +259,14 @@ class GlobalUses:
         What the functions within it read when they are called.
     assigned : set of str
         What it assigns when it runs.
+    in_annotations : set of str
+        What its annotations read since Python 3.14. A decorator or a metaclass may evaluate them at once.
     """
 
     now: set[str] = field(default_factory=set)
     later: set[str] = field(default_factory=set)
     assigned: set[str] = field(default_factory=set)
+    in_annotations: set[str] = field(default_factory=set)
 
 
 def global_uses(code: CodeType) -> GlobalUses:
@@ -259,7 +281,9 @@ def _add_uses(code: CodeType, uses: GlobalUses, local: set[str], *, runs_now: bo
     for step in instructions(code):
         argument = step.argval
         if isinstance(argument, CodeType):
-            if is_function(argument):
+            if argument.co_name == "__annotate__" and runs_now:
+                uses.in_annotations |= globals_read(argument) - local
+            elif is_function(argument):
                 is_called = argument.co_name.startswith(_RUN_AT_ONCE)
                 _add_uses(argument, uses, local, runs_now=runs_now and is_called)
             else:

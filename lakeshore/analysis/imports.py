@@ -32,7 +32,7 @@ class Import(NamedTuple):
         The names after ``from module import``. Each may be an attribute or a submodule.
     is_optional : bool
         Whether the code has a fallback: the import is in a ``try`` with an ``except``, in that ``except``,
-        or under `contextlib.suppress`.
+        or under `contextlib.suppress`. A ``lazy`` import is optional too, since it may never be used.
     """
 
     module: str
@@ -66,7 +66,8 @@ def direct_imports(code: CodeType) -> list[Import]:
             # The two instructions before it load the number of leading dots, and the members or None.
             dots = "." * steps[index - 2].argval
             members = steps[index - 1].argval or ()
-            found.append(Import(dots + step.argval, members, _has_fallback(code, steps, step.offset)))
+            is_optional = step.argrepr.endswith(" + lazy") or _has_fallback(code, steps, step.offset)
+            found.append(Import(dots + step.argval, members, is_optional))
     return found
 
 

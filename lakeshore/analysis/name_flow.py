@@ -5,6 +5,7 @@ import __future__
 
 import ast
 import contextlib
+import sys
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -185,7 +186,8 @@ class NameFlow:
     def _annotated(self, statement: ast.AnnAssign, assigned: set[str]) -> None:
         self._expression(statement.value, assigned)
         if not self._flags & __future__.annotations.compiler_flag:
-            self._expression(statement.annotation, assigned)
+            with self._tolerating(sys.version_info >= (3, 14)):  # it is evaluated on first use
+                self._expression(statement.annotation, assigned)
         is_declaration = statement.value is None and isinstance(statement.target, ast.Name)
         if not is_declaration:
             self._expression(statement.target, assigned)
@@ -228,7 +230,7 @@ class NameFlow:
         self, statement: ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef, assigned: set[str]
     ) -> None:
         uses = self._uses_of(statement)
-        read = uses.now
+        read = uses.now | (uses.in_annotations - {statement.name})
         if statement.decorator_list:  # a decorator may call the function
             read = read | (uses.later - {statement.name})
         # The body of a class runs at once, and may handle a missing name.

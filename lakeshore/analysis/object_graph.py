@@ -9,7 +9,7 @@ from pathlib import PurePath
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from lakeshore.analysis import parts
+from lakeshore.analysis import lazy_imports, parts
 from lakeshore.analysis.bytecode import globals_read
 from lakeshore.analysis.modules import is_own, is_users_definition, namespace_of
 from lakeshore.analysis.search import DEFINITIONS, Search
@@ -48,12 +48,14 @@ def _is_skipped(kind: type) -> bool:
 
 def _with_strings(obj: Any) -> Iterator[Any]:
     yield obj
-    if issubclass(type(obj), DEFINITIONS):
+    if lazy_imports.is_lazy(obj):
+        yield lazy_imports.read(obj).code
+    elif issubclass(type(obj), DEFINITIONS):
         yield from (part for part in users_parts(obj) if type(part) is str)
     elif issubclass(type(obj), parts.CONTAINERS):
         # The pairs of `parts.first_items` would start garbage collections, which are slow beside much data.
         base = parts.container_base(type(obj))
-        items = list(islice(dict.values(obj) if base is dict else base.__iter__(obj), MOST_ITEMS))
+        items = list(islice(base.values(obj) if base in parts.MAPPINGS else base.__iter__(obj), MOST_ITEMS))
         yield from (item for item in items if type(item) is str)
 
 

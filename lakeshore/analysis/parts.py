@@ -10,12 +10,14 @@ from itertools import islice, repeat
 from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, MethodType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.primitives import FROZEN_DICT
 from lakeshore.base.integrations.features import Feature
 
 CACHED_FUNCTION: Final = type(functools.cache(len))
 SAMPLE_ITEMS: Final = 256
 """Roughly how many items `Contents.sample` examines."""
-CONTAINERS: Final[tuple[Any, ...]] = (dict, list, tuple, set, frozenset, deque)
+MAPPINGS: Final[tuple[Any, ...]] = (dict, *FROZEN_DICT)
+CONTAINERS: Final[tuple[Any, ...]] = (*MAPPINGS, list, tuple, set, frozenset, deque)
 _OF_THE_PROCESS: Final = ("logging.", "IPython.", "ipykernel.", "lakeshore.planes.")
 
 attributes_of_class: Final[Callable[[type], Mapping[str, Any]]] = vars(type)["__dict__"].__get__
@@ -75,8 +77,8 @@ def container_base(kind: type) -> Any:
 def first_items(container: Any, count: int) -> list[tuple[Any, Any]]:
     """Return the first items of a container, each with its key in a dict, or else with None."""
     base = container_base(type(container))
-    if base is dict:
-        return list(islice(dict.items(container), count))
+    if base in MAPPINGS:
+        return list(islice(base.items(container), count))
     return list(zip(repeat(None, count), base.__iter__(container), strict=False))
 
 

@@ -17,12 +17,20 @@ from itertools import chain, islice, repeat
 from types import CodeType, FrameType, FunctionType, ModuleType, TracebackType
 from typing import Any, Final
 
+from lakeshore.analysis.lazy_imports import LAZY_IMPORT
 from lakeshore.analysis.modules import is_own, is_users_module, namespace_of
-from lakeshore.analysis.parts import CONTENTS, attributes_of_class, container_base, instance_dict, slots_of
+from lakeshore.analysis.parts import (
+    CONTENTS,
+    MAPPINGS,
+    attributes_of_class,
+    container_base,
+    instance_dict,
+    slots_of,
+)
 from lakeshore.analysis.primitives import ATOMS
 
 DEFINITIONS: Final = (FunctionType, type, ModuleType)
-_NEVER_ENTERED: Final = (CodeType, FrameType, TracebackType)
+_NEVER_ENTERED: Final = (CodeType, FrameType, TracebackType, *filter(None, [LAZY_IMPORT]))
 _ITEMS_PER_OBJECT: Final = 5
 """This many references, such as the numbers in a list, count as one object."""
 _SHORT: Final = 64
@@ -159,8 +167,8 @@ class Search:
             if length <= _SHORT:
                 parts += _referents(base, [container])
                 continue
-            if base is dict:
-                parts += self._now_or_later(iter(dict.values(container)), length)
+            if base in MAPPINGS:
+                parts += self._now_or_later(iter(base.values(container)), length)
             parts += self._now_or_later(base.__iter__(container), length)
             if type(container) is not base:
                 parts += [type(container), *instance_dict(container).values(), *slots_of(container).values()]

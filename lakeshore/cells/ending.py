@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.lazy_imports import LAZY_MODULES, has_become
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.text import first_line, size
 from lakeshore.cells.bulks.columns import ids_of
@@ -33,7 +34,7 @@ _OF_TORCH_COMPILE: Final = (
     r"|_\w*\d{8}_c\d+"
 )
 """The globals that `torch.compile` adds beside a function, for generated code that stays in its process."""
-_NOT_VARIABLES: Final = re.compile(rf"__\w+__|get_ipython|exit|quit|{_OF_TORCH_COMPILE}")
+_NOT_VARIABLES: Final = re.compile(rf"(?!{LAZY_MODULES})__\w+__|get_ipython|exit|quit|{_OF_TORCH_COMPILE}")
 
 
 def generated_in(namespace: Mapping[str, Any]) -> dict[str, Any]:
@@ -75,7 +76,8 @@ def assigned_variables(table: Table, before: Mapping[str, Any], changes: Changes
     for name, value in variables_in(table.namespace).items():
         # A tuple has no number and no update, so it is sent again in case one of its items was replaced.
         may_hold_replaced = changes.replaced and type(value) not in ATOMS and id(value) not in table.numbers
-        if before.get(name, MISSING) is not value or may_hold_replaced:
+        earlier = before.get(name, MISSING)
+        if (earlier is not value or may_hold_replaced) and not has_become(earlier, value):
             assigned[name] = value
     return assigned
 

@@ -6,6 +6,7 @@ import contextlib
 import copyreg
 import functools
 import io
+import operator
 import pickle
 import sys
 from abc import ABCMeta
@@ -16,19 +17,20 @@ from typing import Any, Self, cast
 import cloudpickle
 from cloudpickle import cloudpickle as engine
 
+from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.code_objects import constructor_arguments
-from lakeshore.analysis.modules import is_installed
+from lakeshore.analysis.modules import find_own, is_installed
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.errors import TransportError
-from lakeshore.functions import bundles, capture, outlines, reducers, registries
+from lakeshore.functions import bundles, capture, deferred, named_types, outlines, reducers, registries
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.branches import heavy_branches
 from lakeshore.functions.columns import Columns
 from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.functions.reference import by_reference
 from lakeshore.functions.separate import Entangled, SeparatingPickler
-from lakeshore.functions.source import Block, annotations_of, block_of, extra_globals, traveling_file
+from lakeshore.functions.source import Block, block_of, extra_globals, traveling_file
 from lakeshore.functions.uses import module_of
 from lakeshore.wire.large import LARGE
 from lakeshore.wire.memo import Memo
@@ -137,6 +139,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._source_bytes = 0
         self._cells: dict[int, tuple[CellType, CellType]] = {}
         self._accepted: dict[int, tuple[type, Layout | None]] = {}  # by `id`, as a class may be unhashable
+        self._named_types = named_types.NamedTypes(is_for_any_release=self.is_for_any_release)
         self._label = label
         self._files: dict[str, str] = {}
         self._local_modules = {"__main__": False, "builtins": False, engine.__name__: False}
@@ -152,6 +155,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             file = self._traveling_file(obj.co_filename)
             return CodeType, constructor_arguments(obj, file)
         elif issubclass(kind, type):
+            if named_types.is_hidden_base(obj):
+                return getattr, (sys.modules[obj.__module__], f"_{obj.__name__}")
             local = self._is_local(obj) and obj not in engine._BUILTIN_TYPE_NAMES
             reduced = engine._dynamic_class_reduce(obj) if local else super().reducer_override(obj)
             if isinstance(reduced, tuple) and reduced[0] in _CLASS_MAKERS:
@@ -165,6 +170,10 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return self._reduce_module(obj)
         elif kind is not CellType:
             self.by_name_only = False
+            if kind is lazy_imports.LAZY_IMPORT:
+                return self._reduce_lazy_import(obj)
+            if type(kind) is type and kind in named_types.KINDS:
+                return self._named_types.reduce(obj)
             if isinstance(obj, BodyWrapper):
                 named = by_reference(cast("Callable[..., Any]", obj)) is not None
                 return NotImplemented if named else obj.by_parts()
@@ -266,6 +275,13 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             is_local = self._local_modules[name] = module is not None and not is_installed(module)
         return is_local
 
+    def _reduce_lazy_import(self, value: Any) -> Any:
+        """Reduce an unresolved import to its statement, unless a worker may be unable to import it."""
+        found = lazy_imports.read(value)
+        if find_own(found.top) is None:
+            return found.reduction()
+        return operator.getitem, ([value.resolve()], 0)
+
     def _reduce_module(self, module: ModuleType) -> Any:
         if module.__name__ == "__main__":
             self.last = module
@@ -278,19 +294,13 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return ModuleType, (module.__name__,), state
 
     def _dynamic_function_reduce(self, func: FunctionType) -> Any:
-        try:
-            reduced = super()._dynamic_function_reduce(func)
-        except Exception:
-            annotate = getattr(func, "__annotate__", None)
-            if annotate is None:
-                raise
-            func.__annotations__ = annotations_of(func)
-            try:
-                reduced = super()._dynamic_function_reduce(func)
-            finally:
-                func.__annotate__ = annotate  # type: ignore[attr-defined]
+        # cloudpickle would evaluate the annotations, so it gets a copy that has none.
+        state, slots = engine._function_getstate(_without_annotations(func))
+        slots |= deferred.annotation_state(func) | deferred.generic_state(func)
+        if "__annotate__" in slots:
+            del slots["__annotations__"]
+        reduced = engine._make_function, self._function_getnewargs(func), (state, slots)
         self.functions.append(func)
-        slots = reduced[2][1]
         # Workers of other releases have other modules. See `_import_listed`.
         slots[_SUBMODULES] = [each for each in slots[_SUBMODULES] if not each.__name__.startswith(_NEWER)]
         taken = slots["__globals__"]
@@ -301,15 +311,23 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             block = block._replace(file=self._traveling_file(block.file))
             if self.blocks.setdefault(block[:2], block) is block:
                 self._source_bytes += len(block.text)
-        return reduced
+        return *reduced, None, None, engine._function_setstate
 
     def _function_getnewargs(self, func: FunctionType) -> Any:
         code, space, name, defaults, closure = super()._function_getnewargs(func)
         if closure is not None:
             # Create one new cell per original cell, so that functions that share a variable still do.
-            pairs = zip(func.__closure__ or (), closure, strict=True)
+            pairs = zip(deferred.closure_of(func) or (), closure, strict=True)
             closure = tuple(self._cells.setdefault(id(cell), (cell, new))[1] for cell, new in pairs)
         return code, space, name, defaults, closure
+
+
+def _without_annotations(function: FunctionType) -> FunctionType:
+    code = function.__code__
+    copy = FunctionType(code, function.__globals__, function.__name__, None, deferred.closure_of(function))
+    for name in ("__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"):
+        setattr(copy, name, getattr(function, name))
+    return copy
 
 
 def _keep_inside(
@@ -334,9 +352,9 @@ def _complete_class(cls: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
     """Add what cloudpickle omits to the reduction of a class: annotations, slots and enum member state."""
     make, args, (attributes, slot_state), *rest = reduced
     if sys.version_info >= (3, 14) and "__annotations__" not in attributes:
-        attributes.pop("__annotations_cache__", None)
-        if annotations := annotations_of(cls):
-            attributes["__annotations__"] = annotations
+        for name in deferred.CLASS_ATTRIBUTES:
+            attributes.pop(name, None)
+        attributes |= {name: value for name, value in deferred.annotation_state(cls).items() if value}
     if make is engine._make_skeleton_enum:
         members = {
             name: own

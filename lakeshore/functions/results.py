@@ -16,6 +16,7 @@ from itertools import islice
 from types import FunctionType
 from typing import Any, Final
 
+from lakeshore.analysis.primitives import SENTINEL
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.errors import PackError
@@ -29,6 +30,7 @@ own_names: ContextVar[Mapping[str, Any]] = ContextVar("lakeshore_own_names")
 _REMOVED: Final = "<not stored: "
 _TEXT_CHARACTERS: Final = 1000
 _SHORTENED_LEVELS: Final = 3
+_NAMED: Final = (type, *SENTINEL)
 _REPR: Final = reprlib.Repr()  # reads only the first items, and catches exceptions from `__repr__`
 _REPR.maxlist = _REPR.maxtuple = _REPR.maxdict = _REPR.maxset = _REPR.maxfrozenset = 20
 _REPR.maxstring = _REPR.maxother = _REPR.maxlong = _TEXT_CHARACTERS
@@ -40,25 +42,29 @@ class _ResultPickler(Pickler):
     is_for_any_release = True
 
     def reducer_override(self, obj: Any) -> Any:
-        is_named = isinstance(obj, type) and "<locals>" not in obj.__qualname__
+        is_named = isinstance(obj, _NAMED) and "<locals>" not in _name_of(obj)
         if is_named and (
             obj.__module__ not in sys.modules or obj.__module__ == "__main__" or self._is_local(obj)
         ):
-            return find_class, (obj.__module__, obj.__qualname__, dumps(obj))
+            return find_class, (obj.__module__, _name_of(obj), dumps(obj))
         return super().reducer_override(obj)
 
 
+def _name_of(obj: Any) -> str:
+    return str(getattr(obj, "__qualname__", obj.__name__))
+
+
 def find_class(module: str, qualname: str, pickled: bytes) -> Any:
-    """Find a class by name in the function's globals, then in this process, and otherwise unpickle it."""
+    """Find a class or a sentinel in the function's globals, then in this process, or else unpickle it."""
     own = own_names.get({}).get(qualname)
-    if isinstance(own, type) and own.__module__ == module:
+    if isinstance(own, _NAMED) and own.__module__ == module:
         return own
     try:
         home = sys.modules.get(module) or import_module(module)
         found = operator.attrgetter(qualname)(home)
     except Exception:  # noqa: BLE001 - the import of a user's module may raise anything
         return loads(pickled)
-    return found if isinstance(found, type) else loads(pickled)
+    return found if isinstance(found, _NAMED) else loads(pickled)
 
 
 class _Remover(_ResultPickler):

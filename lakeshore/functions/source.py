@@ -18,11 +18,12 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Literal, NamedTuple
 from weakref import WeakKeyDictionary
 
-from lakeshore.analysis.bytecode import globals_of_class_bodies, nested_codes
+from lakeshore.analysis.bytecode import globals_of_class_bodies, nested_codes, string_literals
 from lakeshore.analysis.code_objects import is_same_code
 from lakeshore.analysis.parsing import WORD
 from lakeshore.base.locks import Lock
 from lakeshore.functions.body import BodyWrapper
+from lakeshore.functions.deferred import annotation_state
 
 if sys.version_info >= (3, 14):
     import annotationlib
@@ -184,6 +185,17 @@ def annotations_of(owner: Any) -> dict[str, Any]:
         raise
 
 
+def written_annotations(owner: Any) -> list[Any]:
+    """Return the annotations of a function or class, or the strings in those that are not evaluated yet."""
+    state = annotation_state(owner)
+    evaluator = state.get("__annotate__")
+    if evaluator is None:
+        return list(state["__annotations__"].values())
+    if evaluator.__module__ in _TYPING:  # it has called the user's when it created the class
+        return list(annotations_of(owner).values())
+    return sorted(string_literals(evaluator.__code__))
+
+
 def signature_of(fn: Callable[..., Any]) -> inspect.Signature:
     """Return the signature of `fn`, even if its annotations use names that are not defined yet."""
     if sys.version_info >= (3, 14):
@@ -200,7 +212,7 @@ def extra_globals(function: FunctionType) -> dict[str, Any]:
     available = function.__globals__
     in_classes = globals_of_class_bodies(function.__code__)
     extra = {name: available[name] for name in in_classes if name in available}
-    for text in annotations_of(function).values():
+    for text in written_annotations(function):
         for word in WORD.findall(text) if isinstance(text, str) else ():
             value = available.get(word)
             if isinstance(value, (type, ModuleType)) or type(value).__module__ in _TYPING:

@@ -34,6 +34,7 @@ from lakeshore.errors import (
 )
 from lakeshore.functions import cache, capture, uses
 from lakeshore.functions.body import BodyWrapper
+from lakeshore.functions.deferred import annotation_state, generic_state
 from lakeshore.functions.pickler import (
     PROTOCOL,
     Culprit,
@@ -322,7 +323,11 @@ def _copy(function: object) -> FunctionType | None:
     """Return a copy equivalent to unpickling again, or None if copies would share mutable state."""
     if type(function) is not FunctionType or function.__closure__ or function.__kwdefaults__:
         return None
-    names, notes = dict(function.__globals__), dict(function.__annotations__)
+    state = annotation_state(function) | generic_state(function)
+    evaluator = state.get("__annotate__")
+    if "__type_params__" in state or (evaluator is not None and evaluator.__closure__):
+        return None
+    names, notes = dict(function.__globals__), state.get("__annotations__", {})
     parts = [value for name, value in names.items() if name != "__builtins__"]
     if function.__dict__ or not all(
         map(_is_fixed, (*parts, *(function.__defaults__ or ()), *notes.values()))
@@ -331,6 +336,8 @@ def _copy(function: object) -> FunctionType | None:
     copy = FunctionType(function.__code__, names, function.__name__, function.__defaults__)
     copy.__qualname__, copy.__doc__ = function.__qualname__, function.__doc__
     copy.__module__, copy.__annotations__ = function.__module__, notes
+    if evaluator is not None:
+        copy.__annotate__ = FunctionType(evaluator.__code__, names)  # type: ignore[attr-defined]
     return copy
 
 

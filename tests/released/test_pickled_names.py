@@ -11,6 +11,8 @@ import pkgutil
 import pytest
 
 PICKLED = {
+    "analysis.intrinsics": "call",
+    "analysis.lazy_imports": "create",
     "analysis.suspended": "Position fill",
     "cells.arrays": "fill_tensor make_array make_mapped make_tensor make_view",
     "cells.bulks.slices": "load load_array",

@@ -9,6 +9,7 @@ from types import CodeType
 from typing import Any, Final
 
 from lakeshore.analysis import bytecode, dynamic
+from lakeshore.analysis.lazy_imports import LAZY_MODULES
 from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.parsing import WORD, compile_source
 from lakeshore.cell_jobs.client.code import Code
@@ -86,7 +87,7 @@ class Collector:
         for name, value in read_settings(self._shell).items():
             self._add(name, value, loose=True)
         self._own = code.own
-        for name in code.reads:
+        for name in (*code.reads, LAZY_MODULES):
             self._want(name)
         self._want_named_modules(code)
         self._want_found(guesses, guesses.tables, math.inf)

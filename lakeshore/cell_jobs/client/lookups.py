@@ -6,7 +6,6 @@ A guess only decides what is sent. The job records what it has used (`lakeshore.
 from __future__ import annotations
 
 import contextlib
-import inspect
 import re
 from collections.abc import Container, Iterable, Mapping
 from itertools import islice
@@ -22,6 +21,7 @@ from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.reuse.earlier_cells import Earlier
 from lakeshore.cells.request import Cell
 from lakeshore.cells.settings import environment
+from lakeshore.functions.source import written_annotations
 from lakeshore.shipping.hidden import HiddenFiles
 from lakeshore.shipping.named_paths import PathSearch
 
@@ -75,7 +75,7 @@ class Guesses:
             elif type(part) is CodeType:
                 self._codes.add(part)
             elif _is_definition(part):
-                for annotation in inspect.get_annotations(part).values():
+                for annotation in written_annotations(part):
                     self._words.update(WORD.findall(_quoted_in(annotation)))
 
     def tables(self) -> set[str]:

@@ -15,17 +15,18 @@ from pathlib import Path, PurePath
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from lakeshore.analysis import bytecode, dynamic, imports, modules
+from lakeshore.analysis import bytecode, dynamic, imports, lazy_imports, modules
 from lakeshore.base.integrations import libraries
 from lakeshore.base.text import first_line
 from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.settings import environment
-from lakeshore.functions import capture
+from lakeshore.functions import capture, deferred
 from lakeshore.functions.pickler import Pickler
 from lakeshore.functions.reference import goes_by_value
-from lakeshore.functions.source import annotations_of, extra_globals
+from lakeshore.functions.source import extra_globals
+from lakeshore.functions.uses import third_party
 from lakeshore.shipping.module_sources import sources_of
 from lakeshore.tracking import accesses
 from lakeshore.tracking.stamps import stamp_of
@@ -187,6 +188,13 @@ class _TaskProbe(Probe):
         # A library's own instance, such as the generator behind `random.random`, is sent with its state.
         return Pickler.reducer_override(self, obj)
 
+    def _reduce_lazy_import(self, value: Any) -> Any:
+        found = lazy_imports.read(value)
+        if _may_be_edited(found.top):
+            return rebuild.cell, (value.resolve(),)
+        self._found.packages.update(third_party([found.top]))
+        return found.reduction()
+
     def _reduce_named_module(self, module: ModuleType) -> Any:
         self._found.module(module.__name__)
         if modules.is_installed(module) and not goes_by_value(module.__name__):
@@ -211,9 +219,9 @@ class _TaskProbe(Probe):
         return rebuild.cell, (
             code,
             sorted(used.items()),
-            function.__closure__,
+            deferred.closure_of(function),
             attributes,
-            annotations_of(function),
+            *deferred.annotation_state(function).values(),
             vars(function),
             imported,
         )

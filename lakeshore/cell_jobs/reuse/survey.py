@@ -13,7 +13,7 @@ from pathlib import PurePath
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis import bytecode, modules, parts
+from lakeshore.analysis import bytecode, lazy_imports, modules, parts
 from lakeshore.analysis.parsing import without_warnings
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.search import DEFINITIONS, Search
@@ -139,6 +139,9 @@ class _Surveyor:
         elif issubclass(kind, DEFINITIONS):
             for obj in objects:
                 self._add_definition(obj)
+        elif kind is lazy_imports.LAZY_IMPORT:
+            loaded = (sys.modules.get(lazy_imports.read(obj).module) for obj in objects)
+            found.definitions += filter(modules.is_own, loaded)
         elif _is_of_the_process(kind):
             if not issubclass(kind, logging.Logger):  # that is pickled by its name
                 found.cost += _BUDGET
@@ -173,7 +176,7 @@ class _Surveyor:
             return
         base = parts.container_base(type(container))
         length = base.__len__(container)
-        if base is dict or length > _BUDGET:
+        if base in parts.MAPPINGS or length > _BUDGET:
             self.found.cost += length
         if base is dict and dict.__contains__(container, "__builtins__"):  # the globals of some code
             self.found.cost += _BUDGET
@@ -238,6 +241,7 @@ def parts_of_definition(definition: Any) -> dict[str, Any]:
         return named | {"__bases__": definition.__bases__}
     names = bytecode.closure_variables(definition.__code__)
     named.update((names[index], value) for index, value in parts.closure_of(definition).items())
+    named.pop("__classdict__", None)  # the annotations in a class refer to its raw dictionary
     if definition.__defaults__ or definition.__kwdefaults__:
         named[""] = (definition.__defaults__, definition.__kwdefaults__)
     return named

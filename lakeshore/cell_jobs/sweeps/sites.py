@@ -18,6 +18,7 @@ from lakeshore.cell_jobs.reuse.history.written import module_of
 from lakeshore.cell_jobs.sweeps import places
 from lakeshore.cell_jobs.sweeps.edits import Edit, adding_keyword, replacing
 from lakeshore.cells.parameters import NOT_SMALL, small_value
+from lakeshore.functions.source import signature_of
 
 _Editor = Callable[[str], Edit]
 _CONTAINERS: Final = ("dict", "Namespace", "SimpleNamespace")
@@ -118,7 +119,7 @@ class Sites:
                 return partial(replacing, keyword.value)
         try:
             callee = places.value_at(self._namespace, path_of(call.func) or ())
-            parameters = inspect.signature(callee).parameters
+            parameters = signature_of(callee).parameters
         except (places.NoSuchPart, TypeError, ValueError):
             return None
         if key not in parameters or ast.Starred in map(type, call.args):

@@ -24,6 +24,7 @@ from typing import Any, Final, Protocol
 
 from blake3 import blake3
 
+from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.code_objects import function_content
 from lakeshore.analysis.modules import is_own, loaded_class, names_installed_module
 from lakeshore.analysis.primitives import ATOMS
@@ -45,14 +46,13 @@ from lakeshore.cells.pickling.reducers import FUNCTION_REDUCERS, MODELS, REDUCER
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table
 from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, hook_items, is_hook_table
-from lakeshore.functions import capture
+from lakeshore.functions import capture, deferred
 from lakeshore.functions.pickler import Culprit, Pickler
 from lakeshore.functions.reference import is_installed_global, reference_of
-from lakeshore.functions.source import annotations_of
 from lakeshore.functions.uses import module_of
 from lakeshore.wire.large import LARGE
 
-CLASS_CACHES: Final = frozenset({"__slotnames__", "__firstlineno__", "__annotations_cache__"})
+CLASS_CACHES: Final = frozenset({"__slotnames__", "__firstlineno__"})
 """Class attributes that do not affect the behavior of the class."""
 _LOCKS: Final = (_thread.LockType, _thread.RLock)
 _DISPLAYS: Final = ("IPython.core.display", "IPython.lib.display", "IPython.utils.")
@@ -301,9 +301,9 @@ class VariablePickler(Pickler):
             names = home.__name__
             if is_own(home):  # after `functools.wraps`, it is not the function's ``__module__``
                 self.modules.add(names)
-        made = function.__code__, names, function.__name__, function.__closure__
+        made = function.__code__, names, function.__name__, deferred.closure_of(function)
         state = {name: getattr(function, name) for name in rebuild.FUNCTION_ATTRIBUTES}
-        state["__annotations__"] = dict(annotations_of(function))
+        state |= deferred.annotation_state(function) | deferred.generic_state(function)
         state["__dict__"] = self.table.attributes_of(function)
         return rebuild.function, made, state, None, None, rebuild.set_attributes
 
@@ -321,6 +321,11 @@ class VariablePickler(Pickler):
             # The second to last argument is a random id, by which cloudpickle would look up the class.
             return make, (*args[:-2], None, args[-1]), (attributes, *state), *rest
         return reduced
+
+    def _reduce_lazy_import(self, value: Any) -> Any:
+        found = lazy_imports.read(value)
+        self.codes.add(found.code)  # its module is then sent like one that a function imports
+        return found.reduction()
 
     def _reduce_named_module(self, module: ModuleType) -> Any:
         if is_own(module):

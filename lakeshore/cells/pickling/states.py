@@ -7,6 +7,7 @@ import copyreg
 import enum
 import operator
 import struct
+import sys
 import uuid
 from collections.abc import Collection, Iterable
 from itertools import chain
@@ -23,7 +24,7 @@ from lakeshore.cells.pickling.picklers import CLASS_CACHES, Copy, Probe, can_pic
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, REPEATABLE_SETTERS
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.updates import Update
-from lakeshore.functions import registries
+from lakeshore.functions import deferred, registries
 
 PLAIN_CONTAINERS: Final = (list, dict, set, bytearray)
 """The built-in types whose items are all of their state."""
@@ -269,13 +270,22 @@ def content_of(obj: Any) -> Any:
     if issubclass(kind, type):
         # Its pickle has these objects too, so a process must keep them for as long as it keeps the class.
         annotations = {"__annotations__": vars(obj).get("__annotations__") or None}
+        if sys.version_info >= (3, 14):
+            annotations = deferred.annotation_state(obj)
         return names_of(obj) | annotations | registries.entries_of(obj)
     return Copy(obj)
 
 
 def names_of(owner: type) -> dict[str, Any]:
     """Return the attributes that are the state of a class."""
-    hidden = (*CLASS_CACHES, "__dict__", "__weakref__", "__annotations__", "_abc_impl")
+    hidden = (
+        *CLASS_CACHES,
+        *deferred.CLASS_ATTRIBUTES,
+        "__dict__",
+        "__weakref__",
+        "__annotations__",
+        "_abc_impl",
+    )
     return {name: value for name, value in vars(owner).items() if name not in hidden}
 
 

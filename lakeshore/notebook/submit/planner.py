@@ -9,6 +9,7 @@ import __future__
 
 import ast
 import builtins
+import contextlib
 import copy
 import functools
 import importlib
@@ -23,9 +24,11 @@ from typing import Any, Literal, NamedTuple
 
 from IPython.core.error import UsageError
 
+from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.bytecode import globals_assigned
 from lakeshore.analysis.dynamic import may_use_undefined_names
 from lakeshore.analysis.imports import modules_named_by
+from lakeshore.analysis.known_syntax import is_all_known
 from lakeshore.analysis.modules import find_own, is_installed, names_installed_module
 from lakeshore.analysis.name_flow import free_names, required_names
 from lakeshore.analysis.scopes import DEFINITIONS, FUNCTIONS, has_star_import, loads, name_of_alias, yields
@@ -362,7 +365,7 @@ def _elements(
         case ast.Dict() if node.keys and None not in node.keys:  # a key of None stands for `**mapping`
             for item in node.values:
                 yield from _elements(item, shadowed)
-        case ast.ListComp(elt=item) | ast.DictComp(value=item):
+        case ast.ListComp(elt=item) | ast.DictComp(value=ast.expr() as item) if is_all_known(node):
             yield from _elements(item, shadowed | _loop_variables(node.generators))
         case _:
             yield node, shadowed
@@ -458,14 +461,22 @@ class _Callees:
         """Return whether a name in the cell or the notebook refers to a udf."""
         nodes = self._bound.get(name)
         if nodes is None:
-            return _is_udf(self._namespace.get(name))
+            return _is_udf(self._variable(name))
         decorators = [decorator for node in nodes for decorator in getattr(node, "decorator_list", ())]
         return any(last_name(node) == "udf" for decorator in decorators for node in ast.walk(decorator))
+
+    def _variable(self, name: str, *, imports_any: bool = False) -> object:
+        """Return a variable of the notebook, and resolve it if it is a lazy import of the user's module."""
+        value = self._namespace.get(name)
+        if lazy_imports.is_lazy(value) and (imports_any or find_own(lazy_imports.read(value).top)):
+            with contextlib.suppress(Exception):  # the job reports the error
+                return value.resolve()
+        return value
 
     def _named(self, name: str) -> _Callee | None:
         nodes = self._bound.get(name)
         if nodes is None:
-            value = self._namespace.get(name)
+            value = self._variable(name, imports_any=True)
             if not is_function(value):
                 return None
             return _Callee(name, getattr(value, "__module__", None))
@@ -501,7 +512,7 @@ class _Callees:
             case ast.Name(id=name) if name not in shadowed:
                 match self._bound.get(name):
                     case None:
-                        value = self._namespace.get(name)
+                        value = self._variable(name)
                     case [ast.Import(names=names)]:
                         alias = next(a for a in names if name_of_alias(a) == name)
                         module = _import(alias.name)

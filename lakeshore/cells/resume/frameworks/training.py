@@ -15,6 +15,7 @@ from lakeshore.base.patching import Patches
 from lakeshore.cells import arrays, generators
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.features import intercept
+from lakeshore.functions.source import signature_of
 
 
 class Invocation(NamedTuple):
@@ -32,7 +33,7 @@ class Invocation(NamedTuple):
 
     def bind(self) -> inspect.BoundArguments:
         """Return the arguments by the names of the parameters."""
-        return inspect.signature(self.function).bind(self.owner, *self.args, **self.kwargs)
+        return signature_of(self.function).bind(self.owner, *self.args, **self.kwargs)
 
 
 class Saved(NamedTuple):
