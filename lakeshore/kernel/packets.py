@@ -181,6 +181,7 @@ class Start(NamedTuple):
     """How the kernel's process should start. `saves` is a directory, which may not exist yet.
 
     `repeated` has the number and the code of an interrupted cell that would have to start again.
+    A start `is_watched` if the previous one has failed. See `lakeshore.kernel.process.watched_start`.
     """
 
     saves: str
@@ -189,6 +190,7 @@ class Start(NamedTuple):
     repeated: tuple[int, str] | None = None
     has_crashed: bool = False
     is_trial: bool = False
+    is_watched: bool = False
 
 
 class Ending(NamedTuple):

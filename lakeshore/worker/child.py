@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import faulthandler
 import fcntl
 import gc
 import io
@@ -656,10 +655,7 @@ def main(descriptor: int, grants: int, parent: int) -> None:
     life = _die_with_parent(parent)
     os_process.end_by_default()
     os_process.reuse_memory()
-    if sys.version_info >= (3, 14):  # the C stack would push the job's last output out of the error message
-        faulthandler.enable(all_threads=False, c_stack=False)
-    else:
-        faulthandler.enable(all_threads=False)
+    os_process.print_stack_on_crash()
     patches.install_permanently()
     gc.freeze()  # everything loaded so far is permanent, so collections can skip it, even at exit
     sock = socket.socket(fileno=descriptor)

@@ -7,6 +7,7 @@ exits when the job function returns.
 from __future__ import annotations
 
 import contextlib
+import faulthandler
 import logging
 import os
 import signal
@@ -87,6 +88,14 @@ def _exit_code(error: BaseException | None) -> int:
         return 1
     sys.stderr.write(user_traceback(error) or f"{type(error).__name__}\n")
     return 128 + signal.SIGINT if isinstance(error, KeyboardInterrupt) else 1
+
+
+def print_stack_on_crash() -> None:
+    """Make a fatal signal, such as SIGSEGV, write the Python stack to the standard error."""
+    if sys.version_info >= (3, 14):  # the C stack would push the last output out of the error message
+        faulthandler.enable(all_threads=False, c_stack=False)
+    else:
+        faulthandler.enable(all_threads=False)
 
 
 def end_by_default() -> None:

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from lakeshore.errors import DispatchError
 from lakeshore.kernel.host import expiry, inbox, recovery, trial
@@ -40,6 +40,7 @@ _INTERRUPT_SECONDS: Final = 20.0
 """The time that ``kernel stop`` gives a cell to react to its interrupt."""
 _PROGRESS_SECONDS: Final = 10.0
 """An earlier first snapshot of a process may only repeat the one from which the cell has resumed."""
+_MOST_STARTS: Final = 3
 _EXITED: Final = "exit() has emptied the kernel. `%lakeshore kernel restore` brings back its last save."
 _NO_RECORDS: Final = (
     "the kernel has ended, and its list of cells is gone, because its disk was full or its files were "
@@ -81,22 +82,30 @@ class Keeper:
 
     async def run(self, warnings: Sequence[str]) -> bool:
         """Serve the kernel, and show `warnings`. Return whether it has cells left for another attempt."""
-        await asyncio.start_unix_server(self._relay.serve, self._private / "relay")
-        await asyncio.start_unix_server(self._serve_call, self._private / "calls")
-        self._address = Address.publish(self._folder, self._private / "relay")
+        # This process may run the next attempt, and a dock would wait forever on a socket that is left open.
+        with contextlib.ExitStack() as stack:
+            for name, serve in (("relay", self._relay.serve), ("calls", self._serve_call)):
+                stack.callback((await asyncio.start_unix_server(serve, self._private / name)).close)
+            self._address = Address.publish(self._folder, self._private / "relay")
+            stack.callback(self._close)
+            await self._serve(warnings)
+        return bool(self._ledger.unfinished()) and not (self._is_discarded or self._is_deposed)
+
+    async def _serve(self, warnings: Sequence[str]) -> None:
         if self._ledger.is_new and (self._options.has_run or self._folder.generations()):
             self._recover_without_records()
         self._traffic.disconnect()
         self._read_inbox()
         for text in warnings:
             self._traffic.warn(text)
-        async with asyncio.TaskGroup() as tasks:
-            watchers = [tasks.create_task(self._watch()), tasks.create_task(self._maintain_files())]
-            await self._run_processes()
-            for watcher in watchers:
-                watcher.cancel()
-        self._close()
-        return bool(self._ledger.unfinished()) and not (self._is_discarded or self._is_deposed)
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                watchers = [tasks.create_task(self._watch()), tasks.create_task(self._maintain_files())]
+                await self._run_processes()
+                for watcher in watchers:
+                    watcher.cancel()
+        except ExceptionGroup as group:  # the notebook shows the job's error, and a group's text names none
+            raise group.exceptions[0] from None
 
     @property
     def _saves(self) -> Path:
@@ -122,9 +131,9 @@ class Keeper:
 
     async def _run_processes(self) -> None:
         death = recovery.explained(self._facts.cause)
-        n_failed_starts = 0
+        failed: list[Life] = []  # the latest processes, as long as none has become ready
         while not (self._is_discarded or self._is_deposed):
-            life = self._life = self._start_process(death)
+            life = self._life = self._start_process(death, is_watched=bool(failed))
             code = await life.process.wait()
             life.cancel_review()
             self._life = None
@@ -132,13 +141,14 @@ class Keeper:
             self._facts.stays_for = {}
             self._traffic.disconnect()
             death = life.death(code)
-            n_failed_starts = 0 if life.was_ready or life.is_replaced else n_failed_starts + 1
-            if n_failed_starts > 2:
-                raise DispatchError(f"the kernel cannot start: {death.cause}. The job's log has its output.")
-            if n_failed_starts == 2:
+            failed = [] if life.was_ready or life.is_replaced else [*failed, life]
+            if len(failed) == _MOST_STARTS:
+                self._give_up(f"{death.cause} while it was starting.{await life.last_output()}", failed[0])
+            if life.is_loading and len(failed) == _MOST_STARTS - 1:  # the last try is without the variables
+                output = await life.last_output()
                 self._facts.loss = (
                     f"{death.cause} while it was loading its variables, so it is now empty. To try again, "
-                    "run %lakeshore kernel restore."
+                    f"run %lakeshore kernel restore.{output}"
                 )
                 self._use_variables(time.time_ns())
             elif code == 0 and life.was_ready and not (life.is_exiting or self._ledger.running()):
@@ -154,7 +164,15 @@ class Keeper:
             if is_leaving or (life.is_retiring and not self._ledger.unfinished()):
                 return
 
-    def _start_process(self, death: Death) -> Life:
+    def _give_up(self, problem: str, first: Life) -> NoReturn:
+        """Fail this attempt at the job. Unless a user is waiting, the cells stay queued for the next one."""
+        self._facts.cause = first.earlier.cause  # these processes have not changed the variables
+        self._ledger.commit()
+        if self._relay.is_attached:
+            self._traffic.fail_cells(LOSS, f"{problem}\nFix the cause, and run the cell again.")
+        raise DispatchError(problem)
+
+    def _start_process(self, death: Death, *, is_watched: bool) -> Life:
         in_use = {self._facts.variables, self._facts.earlier_variables}
         for generation in set(self._folder.generations()) - in_use:
             shutil.rmtree(self._folder.saves(generation), ignore_errors=True)
@@ -173,6 +191,7 @@ class Keeper:
             execution_count=self._facts.execution_count - continues,
             repeated=repeated,
             has_crashed=death.is_accident,
+            is_watched=is_watched,
         )
         for text in self._variables.warnings():
             self._traffic.warn(text)
@@ -181,11 +200,13 @@ class Keeper:
             self._variables.of_process(self._saves),
             self._private / "calls",
             self._traffic.on_message,
+            is_watched=is_watched,
         )
         return Life(process, start, death, continues=continues)
 
     async def _on_ready(self, life: Life, restored: list[Any] | None, objections: list[str]) -> None:
         """Report what the new process has got, and let it run the cells."""
+        life.is_loading = False
         await life.process.greet()
         if not life.process.is_ready or life.is_replaced:
             return
@@ -234,6 +255,7 @@ class Keeper:
     def _verbs(self, life: Life) -> dict[str, Callable[..., Any]]:
         return {
             "start": lambda: [asdict(self._options), life.start],
+            "loading": lambda: setattr(life, "is_loading", latest(self._saves) is not None),
             "ready": lambda *found: life.tasks.append(asyncio.create_task(self._on_ready(life, *found))),
             "begin": self._traffic.begin,
             "end": self._traffic.end,

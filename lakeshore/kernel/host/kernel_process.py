@@ -20,6 +20,7 @@ import zmq
 import zmq.asyncio
 
 from lakeshore.kernel.host.environment import activate
+from lakeshore.kernel.host.last_output import LastOutput
 from lakeshore.kernel.messages import Message, Signer
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.metrics.memory import MemoryKills
@@ -40,6 +41,8 @@ class KernelProcess:
     ----------
     is_ready : bool
         Whether the kernel handles requests, and its output arrives.
+    last_output : LastOutput or None
+        What it has written to its own descriptors, if it `is_watched`.
     """
 
     def __init__(
@@ -48,6 +51,8 @@ class KernelProcess:
         variables: dict[str, str],
         calls: Path,
         on_message: Callable[[Message], object],
+        *,
+        is_watched: bool = False,
     ) -> None:
         self._on_message = on_message
         self._files = contextlib.ExitStack()
@@ -65,13 +70,19 @@ class KernelProcess:
         stop, self._stop = self._pipe()
         arguments = [str(each) for each in (connection_file, calls, wakeup, stop)]
         python = activate(options, variables)
+        self.last_output = LastOutput(variables) if is_watched else None
+        output = None if self.last_output is None else self.last_output.descriptor
         self._process = subprocess.Popen(  # noqa: S603 - our own module
             [python, "-Xfrozen_modules=off", "-c", _RUN_MODULE, "lakeshore.kernel", "process", *arguments],
             stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
             pass_fds=(wakeup, stop),
             env=variables,
             start_new_session=True,
         )
+        if output is not None:
+            os.close(output)
         self.memory_kills = MemoryKills()
         self.is_ready = False
         self._greetings: set[str] = set()

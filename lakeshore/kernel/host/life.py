@@ -31,6 +31,8 @@ class Life:
         Whether the cell that was running then gets another try.
     save, save_failure
         Its own latest save, and the reason if a later one has failed.
+    is_loading : bool
+        Whether it is loading a save. Only a process whose start is watched reports that.
     is_replaced, is_retiring : bool
         Whether it was asked to end for the sake of other variables, or because it has no work.
     is_exiting : bool
@@ -51,6 +53,7 @@ class Life:
     save: Save | None = None
     save_failure: str | None = None
     was_ready: bool = False
+    is_loading: bool = False
     is_replaced: bool = False
     is_retiring: bool = False
     is_exiting: bool = False
@@ -100,6 +103,11 @@ class Life:
         elif not self.is_replaced:
             self._expected = stopped()
         await self.process.settle()
+
+    async def last_output(self) -> str:
+        """Return a paragraph with the last output of a process that has ended, if it was watched."""
+        output = self.process.last_output
+        return "" if output is None else await asyncio.to_thread(output.report)
 
     def death(self, code: int) -> Death:
         """Describe the end of the process."""

@@ -51,6 +51,8 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             restraints.restrain_trial()
             keeper.call("tried", self._saver.try_to_load())
             keeper.leave()
+        if start.is_watched:
+            keeper.call("loading")
         restored = self._saver.restore() if start.restores else None
         asyncio.get_event_loop().add_reader(keeper.stop_descriptor, self._on_stop)
         objections = []

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
 import os
 import sys
+import traceback
 
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.packets import Start
-from lakeshore.kernel.process import conda
+from lakeshore.kernel.process import conda, watched_start
 from lakeshore.kernel.process.keeper_link import KeeperLink
 
 
@@ -19,7 +21,8 @@ def main(connection_file: str, socket_path: str, wakeup: str, stop: str) -> None
         os.set_inheritable(int(descriptor), False)
     keeper = KeeperLink(socket_path, int(wakeup), int(stop))
     keeper.end_with_keeper()
-    options, start = keeper.call("start")
+    options, fields = keeper.call("start")
+    start = Start(*fields)
 
     import ipykernel_launcher
     from ipykernel.kernelapp import IPKernelApp
@@ -30,7 +33,15 @@ def main(connection_file: str, socket_path: str, wakeup: str, stop: str) -> None
     gc.freeze()  # the modules loaded so far are permanent, so collections can skip them
     asyncio.set_event_loop(asyncio.new_event_loop())  # `prepare` needs the loop before ipykernel starts it
     app = IPKernelApp.instance(kernel_class=DurableKernel)
-    app.initialize()
-    conda.redirect_magics(app.shell)
-    app.kernel.prepare(KernelOptions(**options), keeper, Start(*start))
+    until_ready = contextlib.ExitStack()
+    if start.is_watched:
+        watched_start.watch(app, until_ready)
+    try:
+        app.initialize()
+        conda.redirect_magics(app.shell)
+        app.kernel.prepare(KernelOptions(**options), keeper, start)
+    except Exception:  # noqa: BLE001 - the keeper shows the traceback
+        traceback.print_exc(file=sys.__stderr__)
+        os._exit(1)  # an orderly exit would wait for threads, and delete the temporary files of variables
+    asyncio.get_event_loop().call_soon(until_ready.close)
     app.start()
