@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from kernel_front import GATE, SECONDS, notebooks, restore_command
 from lab_machine import SYSTEM_PYTHON, LabMachine
+from pythons import OTHERS, interpreter
 from waiting import wait_until
 
 from lakeshore.cli import app
@@ -159,15 +160,13 @@ def test_a_kernel_on_the_login_node_gets_the_variables_of_todays_jupyter(noteboo
 def test_a_kernel_runs_with_another_version_of_python_and_refuses_the_variables_of_this_one(
     notebook, request
 ):
-    pythons = sorted(Path.home().glob(".pyenv/versions/3.1[23].*/bin/python"))
-    if not pythons or sys.version_info[:2] != (3, 11):
-        pytest.skip("there is no other version of Python")
+    python = interpreter(OTHERS[0])
     request.addfinalizer(lambda: app.run(["disconnect", "localhost", "--stop"]))
     first = notebook()
     first.ok("x = 1")
     first.close(now=False)
-    nb = notebook(kernel=add("localhost", "--python", pythons[0]))
-    assert "saved by Python 3.11" in nb.run(restore_command(nb.run("pass").text)).text
+    nb = notebook(kernel=add("localhost", "--python", python))
+    assert f"saved by Python 3.{sys.version_info.minor}" in nb.run(restore_command(nb.run("pass").text)).text
     nb.ok("def answer(): return 6 * 7")
     nb.kill()
     assert nb.ok("answer()") == "42"

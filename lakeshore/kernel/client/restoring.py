@@ -22,6 +22,7 @@ from lakeshore.kernel.host.visits import Survey
 from lakeshore.kernel.moving.hint import latest_other
 from lakeshore.kernel.moving.transfer import Transfer, endpoint_of
 from lakeshore.kernel.options import INCOMING, KEPT_PREFIX
+from lakeshore.kernel.saving.pythons import mismatch
 from lakeshore.kernel.undo.command import command_in
 
 _BUSY: Final = "other cells are still running. Wait for them or interrupt them, and try again."
@@ -59,24 +60,42 @@ class Restoration:
         is_restart_pending = own.generation > survey.generation and survey.saved_at is not None
         if survey.n_cells and not is_restart_pending:
             raise ValueError(_BUSY)
-        if saved_at is None and (survey.has_earlier or is_restart_pending):
-            self.line.order("restore")
-            return "the next cell gets the earlier variables. To undo this, run the command again"
-        if saved_at is None and not survey.kept_times:
+        has_earlier = survey.has_earlier or is_restart_pending
+        if saved_at is None and not (has_earlier or survey.kept_times):
             if own.notebook and (other := latest_other(Notebook.read(own.notebook), own)):
                 return await self._from_other(other)
             raise ValueError(
                 "this kernel has no variables from before a restart. Pass the id of another kernel from "
                 "`%lakeshore kernel list`, or the number of a cell from `%lakeshore kernel history`."
             )
-        saved_at = survey.kept_times[0] if saved_at is None else saved_at
-        if saved_at not in survey.kept_times:
+        if saved_at is not None and saved_at not in survey.kept_times:
             names = ", ".join(f"{KEPT_PREFIX}{each}" for each in survey.kept_times) or "none"
             raise ValueError(f"this kernel has no save {KEPT_PREFIX}{saved_at}. Its kept saves are: {names}.")
+        choices = [saved_at]
+        if saved_at is None:
+            choices = [None, *survey.kept_times] if has_earlier else [*survey.kept_times]
+        saved_at = await errand(self.line.front, self._first_loadable, choices, is_restart_pending)
+        if saved_at is None:
+            self.line.order("restore")
+            return "the next cell gets the earlier variables. To undo this, run the command again"
         self.line.order("restore", saved_at)
         return (
             f"the next cell gets the variables that were saved at {timestamp(saved_at)}. To undo this, run "
             "`%lakeshore kernel restore`"
+        )
+
+    def _first_loadable(self, choices: list[int | None], is_restart_pending: bool) -> int | None:
+        """Choose among the times of kept saves. None stands for the variables from before a restart."""
+        running = self.line.site.python_version()
+        ((present, earlier, kept),) = self.line.site.visit("pythons", self.line.record.id)
+        pythons = {None: present if is_restart_pending else earlier, **dict(kept)}
+        for choice in choices:
+            if pythons.get(choice) in (None, running):
+                return choice
+        saved = pythons[choices[0]]
+        raise ValueError(
+            f"nothing has changed, because those variables {mismatch(saved, running)}. Run `%lakeshore "
+            f"kernel stop`, open the notebook with a kernel of Python {saved}, and run this command there."
         )
 
     async def _from_other(self, other: KernelRecord) -> str:

@@ -204,8 +204,10 @@ class Keeper:
         )
         return Life(process, start, death, continues=continues)
 
-    async def _on_ready(self, life: Life, restored: list[Any] | None, objections: list[str]) -> None:
-        """Report what the new process has got, and let it run the cells."""
+    async def _on_ready(
+        self, life: Life, restored: list[Any] | None, objections: list[str], refusal: str | None = None
+    ) -> None:
+        """Report what the new process has got, or its `refusal` of the save, and let it run the cells."""
         life.is_loading = False
         await life.process.greet()
         if not life.process.is_ready or life.is_replaced:
@@ -218,7 +220,10 @@ class Keeper:
         save = latest(self._saves) if self._traffic.resumed else restored and Save(*restored)
         if save:
             save = save._replace(missing=scratch.without_present(save.missing))
-        self._report_recovery(life, save or None, objections)
+        if refusal is None:
+            self._report_recovery(life, save or None, objections)
+        else:
+            self._report_refusal(refusal)
         self._traffic.connect(life.process)
         self._idleness.note_work()
         self.has_started.set()
@@ -240,6 +245,19 @@ class Keeper:
             self._traffic.warn(text)
         if has_cells and (lost or cell is not None or (save is not None and save.missing)):
             self._facts.unseen = text
+        self._ledger.remove(*lost)
+
+    def _report_refusal(self, refusal: str) -> None:
+        lost = recovery.unsaved(self._ledger, latest(self._saves))
+        text = refusal + recovery.unsaved_cells(lost)
+        if self._ledger.unfinished():
+            self._facts.unseen = text
+        if self._ledger.running() is not None:
+            self._traffic.fail_cells(LOSS, text)
+        elif lost:
+            self._facts.loss = "\n".join(filter(None, [self._facts.loss, text]))
+        else:
+            self._traffic.refusal = text
         self._ledger.remove(*lost)
 
     async def _serve_call(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

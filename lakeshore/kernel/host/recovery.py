@@ -106,10 +106,15 @@ def account(ledger: CellLedger, death: Death, save: Save | None) -> str:
         )
         if any(MADE_WITH in why for why in save.missing.values()):
             text += "\nCheck a statement before you run it again, since it may overwrite a file."
-    cells = [f"[{cell.count}] {cell.title}" for cell in unsaved(ledger, save)]
+    return text + unsaved_cells(unsaved(ledger, save))
+
+
+def unsaved_cells(lost: list[Cell]) -> str:
+    """Return a paragraph that lists a result of `unsaved`, unless that is empty."""
+    cells = [f"[{cell.count}] {cell.title}" for cell in lost]
     if len(cells) > _LISTED:
         cells[_LISTED:] = ["and all later cells"]
-    return text + _listed("The effects of these cells were not saved. Run them again if you need them", cells)
+    return _listed("The effects of these cells were not saved. Run them again if you need them", cells)
 
 
 def refusal(objections: list[str]) -> str:

@@ -38,6 +38,8 @@ class Traffic:
         The cell that continues from its snapshot in the current process.
     prompt : Message or None
         The input request that waits for an answer.
+    refusal : str or None
+        Like `Facts.loss`, but only for the current process, since the next one may be able to load the save.
     """
 
     def __init__(self, ledger: CellLedger, journal: Journal, publish: Callable[[Message], object]) -> None:
@@ -49,6 +51,7 @@ class Traffic:
         self._withdrawn: set[str] = set()  # the cells that were failed while a process had them in its queue
         self.resumed: Cell | None = None
         self.prompt: Message | None = None
+        self.refusal: str | None = None
         self.open: dict[str, _Open] = {}
         for cell in ledger.cells.values():
             if cell.request is not None:
@@ -74,8 +77,9 @@ class Traffic:
         facts = self._ledger.facts
         if self._process is None or not self._process.is_ready or exchange.request.id not in self.open:
             return
-        if exchange.cell is not None and facts.loss is not None:
-            loss, facts.loss = facts.loss, None
+        if exchange.cell is not None and (facts.loss or self.refusal):
+            loss = "\n".join(filter(None, [facts.loss, self.refusal]))
+            facts.loss = self.refusal = None
             self.fail_cells(LOSS, f"{loss}\nThis cell did not run.")
             return
         exchange.is_sent = True
@@ -95,7 +99,7 @@ class Traffic:
 
     def disconnect(self) -> None:
         """Complete the requests that a dead process had and that must not be repeated."""
-        self._process = self._running = self.resumed = self.prompt = None
+        self._process = self._running = self.resumed = self.prompt = self.refusal = None
         for exchange in list(self.open.values()):
             cell = exchange.cell
             if cell is not None and cell.state == "ok":

@@ -22,6 +22,7 @@ from lakeshore.kernel.packets import ORDERS, Request, packed
 from lakeshore.kernel.saving.head import Save, heads
 from lakeshore.kernel.saving.history import History
 from lakeshore.kernel.saving.index import Damaged, Moment, index_of
+from lakeshore.kernel.saving.pythons import newest_python
 from lakeshore.shipping.removed import bytes_in
 
 
@@ -70,6 +71,16 @@ def _history(folder: KernelFolder) -> list[tuple[Moment, Save, int]]:
     return [(each.moment, each.head.save, each.size_bytes) for each in reversed(states) if each.moment]
 
 
+def _pythons(folder: KernelFolder) -> tuple[str | None, str | None, list[tuple[int, str | None]]]:
+    """Return the Python of the present variables, of those from before a restart, and of each kept save."""
+    facts = CellLedger(folder.ledger).facts
+    earlier = (
+        None if facts.earlier_variables is None else newest_python(folder.saves(facts.earlier_variables))
+    )
+    kept = [(time, newest_python(folder.kept(time))) for time in folder.kept_times()]
+    return newest_python(folder.saves(facts.variables)), earlier, kept
+
+
 def _has_keeper(folder: KernelFolder) -> bool:
     """Return whether a keeper is running. One on a compute node may be, even if it cannot be reached."""
     address = Address.of(folder)
@@ -98,6 +109,7 @@ VISITS: Final[dict[str, Callable[[KernelFolder], Any]]] = {
     "survey": _survey,
     "output": lambda folder: [output.message for output in Journal(folder.journal).after(0)],
     "history": _history,
+    "pythons": _pythons,
     "stop": _stop,
     "remove": _remove,
     "keep": lambda folder: expiry.set_kept(folder.path, is_kept=True),

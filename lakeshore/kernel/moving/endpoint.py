@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import sys
-import sysconfig
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -17,6 +16,7 @@ from lakeshore.kernel.options import ORIGIN, KernelFolder, origin_of
 from lakeshore.kernel.saving import kept
 from lakeshore.kernel.saving.head import Save, heads, write_head
 from lakeshore.kernel.saving.index import Damaged, content_of, index_of, read_piece, write_piece
+from lakeshore.kernel.saving.pythons import python_of
 from lakeshore.planes.blobs import free_bytes
 from lakeshore.wire.content import check_name, size_of
 
@@ -52,8 +52,7 @@ class Endpoint:
             head = next(heads(self._saves))
             index = index_of(head)
             content = list(dict.fromkeys([head.index_name, *index.pieces]))
-            python = index.python or sysconfig.get_python_version()
-            return Offer(head.save, content, python, origin_of(self._saves))
+            return Offer(head.save, content, python_of(head, index), origin_of(self._saves))
         return None
 
     def read(self, names: list[str]) -> list[bytes] | None:

@@ -18,6 +18,7 @@ from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.moving.endpoint import ONE_WAY, Endpoint, Offer
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.saving.head import Save
+from lakeshore.kernel.saving.pythons import mismatch
 from lakeshore.planes.ssh.command import SshFailed
 from lakeshore.wire.content import size_of
 
@@ -85,9 +86,9 @@ class Transfer:
         offer = Offer(*fields)
         if offer.python != self.python:
             raise ValueError(
-                f"nothing has changed, because those variables were saved by Python {offer.python}, and this "
-                f"kernel runs Python {self.python}. Use a kernel with Python {offer.python} (see `--python` "
-                "of `lakeshore kernel add`), or pass the data in files."
+                f"nothing has changed, because those variables {mismatch(offer.python, self.python)}. Use a "
+                f"kernel with Python {offer.python} (see `--python` of `lakeshore kernel add`), or pass the "
+                "data in files."
             )
         return offer
 

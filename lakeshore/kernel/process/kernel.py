@@ -53,8 +53,15 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             keeper.leave()
         if start.is_watched:
             keeper.call("loading")
-        restored = self._saver.restore() if start.restores else None
         asyncio.get_event_loop().add_reader(keeper.stop_descriptor, self._on_stop)
+        refusal = self._saver.refuse_other_python()
+        if refusal is not None:
+            if not start.restores or start.repeated is not None:  # the interrupted cell fails
+                self.shell.execution_count += 1
+            self._has_variables = True
+            keeper.call("ready", None, [], refusal)
+            return
+        restored = self._saver.restore() if start.restores else None
         objections = []
         if start.repeated is not None:
             number, code = start.repeated

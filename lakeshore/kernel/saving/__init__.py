@@ -15,6 +15,7 @@ A save runs in the kernel's main thread, in short steps. A forked child could no
 `background`     The threads and widgets, which no save has. `programs` and `scratch` find the rest.
 `assignments`    The statement that has made each variable, which the note on a lost one quotes.
 `versions`       The packages with which a save was made.
+`pythons`        The Python with which a save was made. No other version may load it.
 `kept`           Keeps a save that did not load whole. `unloaded` carries the failed variables forward.
 ===============  ====================================================================================
 """

@@ -10,7 +10,6 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
 from typing import Any, Final, NamedTuple, cast
 
 from lakeshore.analysis.primitives import ATOMS
@@ -42,7 +41,7 @@ from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_work
 from lakeshore.kernel.saving import background, kept, programs, scratch, unloaded, versions
 from lakeshore.kernel.saving.assignments import Assignments
 from lakeshore.kernel.saving.features import DEFAULT_DATABASES
-from lakeshore.kernel.saving.head import heads
+from lakeshore.kernel.saving.head import latest
 from lakeshore.kernel.saving.index import Damaged, Moment
 from lakeshore.kernel.saving.leftovers import Leftovers
 from lakeshore.kernel.saving.packing import Crashes, WholePacker, WholeTable
@@ -349,19 +348,25 @@ class Image:
                 f"the variables were saved with {', '.join(packages)}. Objects of these packages may fail or "
                 "behave differently."
             )
-        for head in islice(heads(self.store.folder), 1):
+        if self.copy_save():
+            self.note(
+                "the last save has not come back as it was, so a copy of it is kept. To load that again, "
+                f"as after reinstalling a package, run:{kept.commands(self.store.folder)}"
+            )
+
+    def copy_save(self) -> bool:
+        """Keep a copy of the newest save, or else prevent all further saves. Return whether there is one."""
+        save = latest(self.store.folder)
+        if save is not None:
             try:
-                commands = kept.keep(self.store.folder, head.save.saved_at)
+                kept.keep(self.store.folder, save.saved_at)
             except OSError:
                 self._refusal = (
                     "its last save did not load whole, and there was no room to keep a copy of it. Free some "
                     "disk space, and run `%lakeshore kernel stop`"
                 )
-            else:
-                self.note(
-                    "the last save has not come back as it was, so a copy of it is kept. To load that again, "
-                    f"as after reinstalling a package, run:{commands}"
-                )
+                return False
+        return save is not None
 
     def _still_unloaded(self) -> list[Unloaded]:
         """Forget the unloaded variables that the user has assigned again, and return the others."""
@@ -398,8 +403,8 @@ def facts_of(parcel: Parcel) -> Facts:
     if not parcel.parts[-1]:
         raise Damaged("a file of the save is damaged")
     facts: Facts = pickle.loads(parcel.parts[-1])  # noqa: S301 - the kernel's own file
-    if facts.format != _FORMAT or facts.python != sys.version_info[:2]:
-        raise Damaged("another version of Python or lakeshore has saved it")
+    if facts.format != _FORMAT:
+        raise Damaged("a later version of lakeshore has saved it")
     return facts
 
 

@@ -4,27 +4,44 @@ from __future__ import annotations
 
 import os
 import shutil
+import sysconfig
 from pathlib import Path
 from typing import Final
 
 from lakeshore.base.text import timestamp
-from lakeshore.kernel.options import KernelFolder
+from lakeshore.kernel.options import KEPT_PREFIX, KernelFolder
+from lakeshore.kernel.saving.pythons import newest_python
 
 _LATEST: Final = 2
-"""The number of kept saves beside the oldest one, which was made before anything was lost."""
+"""The number of kept saves beside the oldest one, which was made before anything was lost.
+
+Each version of Python has its own, so that working with one never deletes the variables of another.
+"""
 
 
-def keep(saves: Path, saved_at: float) -> str:
-    """Keep a copy of a directory of saves. Return a line with the command for each kept save."""
+def keep(saves: Path, saved_at: float) -> None:
+    """Keep a copy of a directory of saves."""
     folder = KernelFolder(saves.parent)
     if int(saved_at) not in folder.kept_times():
         copy(saves, folder.kept(int(saved_at)))
-    for time in folder.kept_times()[1:-_LATEST]:
+    for time in _times_of(folder, newest_python(saves))[1:-_LATEST]:
         shutil.rmtree(folder.kept(time), ignore_errors=True)
-    return "".join(
-        f"\n`%lakeshore kernel restore {folder.kept(time).name}` (saved at {timestamp(time)})"
-        for time in folder.kept_times()
-    )
+
+
+def _times_of(folder: KernelFolder, python: str | None) -> list[int]:
+    return [time for time in folder.kept_times() if newest_python(folder.kept(time)) == python]
+
+
+def command(saved_at: float) -> str:
+    """Return the command that loads a kept save."""
+    return f"`%lakeshore kernel restore {KEPT_PREFIX}{int(saved_at)}`"
+
+
+def commands(saves: Path) -> str:
+    """Return a line with the command for each kept save of a kernel, unless it needs another Python."""
+    folder = KernelFolder(saves.parent)
+    times = sorted(_times_of(folder, sysconfig.get_python_version()) + _times_of(folder, None))
+    return "".join(f"\n{command(time)} (saved at {timestamp(time)})" for time in times)
 
 
 def copy(saves: Path, target: Path) -> None:

@@ -8,6 +8,7 @@ import contextlib
 import contextvars
 import functools
 import math
+import sysconfig
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -30,16 +31,18 @@ from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.resume.tracebacks import without_wrappers
 from lakeshore.cells.set_up.recorder import recording
 from lakeshore.kernel.process.keeper_link import KeeperLink
+from lakeshore.kernel.saving import kept
 from lakeshore.kernel.saving.assignments import Assignments
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import Budget, chosen_interval
 from lakeshore.kernel.saving.cell_session import CellRunner, CellSession, Source
 from lakeshore.kernel.saving.features import GRADIENT_MODES
-from lakeshore.kernel.saving.head import Head, Save, heads
+from lakeshore.kernel.saving.head import Head, Save, heads, latest
 from lakeshore.kernel.saving.history import RECOVERY_SAVES
 from lakeshore.kernel.saving.image import Image, check_gpu, facts_of
 from lakeshore.kernel.saving.index import Damaged, index_of
 from lakeshore.kernel.saving.programs import STILL_RUNNING
+from lakeshore.kernel.saving.pythons import mismatch, newest_python
 from lakeshore.kernel.saving.repeating import objections
 from lakeshore.kernel.saving.store import Store
 from lakeshore.kernel.undo.timeline import Timeline
@@ -112,12 +115,31 @@ class Saver:
 
     # Restoring
 
+    def refuse_other_python(self) -> str | None:
+        """If another Python has made the newest save, keep a copy of it, and return how to get it back."""
+        folder = self._store.folder
+        save = latest(folder)
+        saved = newest_python(folder)
+        running = sysconfig.get_python_version()
+        if save is None or saved is None or saved == running:
+            return None
+        text = f"the variables {mismatch(saved, running)}, which cannot load them. The kernel is empty."
+        if commands := kept.commands(folder):
+            text += f"\nTo load the earlier variables of Python {running}, run:{commands}"
+        text += (
+            f"\nThe save of Python {saved} is intact. To get it back, run `%lakeshore kernel stop`, and open "
+            f"the notebook with a kernel of Python {saved} again."
+        )
+        if self._image.copy_save():
+            text += f" If you have run cells in the meantime, then also run {kept.command(save.saved_at)}."
+        return text
+
     def restore(self) -> Save | None:
         """Load the newest usable save, and return it with all that is missing, or None if there is none."""
         with transient_pass(), silenced():
             found = self._read(is_strict=True) or self._read(is_strict=False)
             if found is None:
-                self._image.keep_save()  # another version of Python may be able to load it
+                self._image.keep_save()  # a later version of lakeshore may be able to load it
                 return None
             head, parcel, damaged = found
             for newer in heads(self._store.folder):

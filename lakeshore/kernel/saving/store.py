@@ -28,6 +28,7 @@ from lakeshore.kernel.saving.head import CHECKPOINT, SUFFIX, Head, Save, encode,
 from lakeshore.kernel.saving.history import RECOVERY_SAVES, History, forget, state_of
 from lakeshore.kernel.saving.index import Damaged, Moment, content_of, index_of, write_piece
 from lakeshore.kernel.saving.pieces import Reader, index_for
+from lakeshore.kernel.saving.pythons import check_python
 from lakeshore.planes.blobs import FULL, free_bytes
 from lakeshore.tracking import accesses
 from lakeshore.wire.content import name_of
@@ -188,9 +189,10 @@ class Store:
         """Return the parcel of a save, and the names of its damaged values, which fail to load.
 
         The bytes are copied. A mapping would break if a network file system deleted an outdated piece.
-        With `only`, all other values get no bytes.
+        With `only`, all other values get no bytes. A save of another Python raises `Damaged`.
         """
         index = index_of(head)
+        check_python(head, index)
         parcel = Parcel(index.records)
         parcel.renumbered = {place: dict(enumerate(each)) for place, each in enumerate(index.references)}
         reader = Reader(self._content, index.pieces)

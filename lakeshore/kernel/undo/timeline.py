@@ -18,7 +18,8 @@ from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.kernel.saving.head import Head
 from lakeshore.kernel.saving.history import State
 from lakeshore.kernel.saving.image import GRAPH, Image, check_gpu
-from lakeshore.kernel.saving.index import Damaged, Moment
+from lakeshore.kernel.saving.index import Damaged, Moment, index_of
+from lakeshore.kernel.saving.pythons import check_python
 from lakeshore.kernel.undo.command import Command, command_in
 from lakeshore.kernel.undo.replacing import Replacement
 from lakeshore.tracking import accesses
@@ -104,6 +105,7 @@ class Timeline:
     def _return_to(self, state: State, command: Command, moment: Moment) -> None:
         earlier = state.moment
         assert earlier is not None
+        check_python(state.head, index_of(state.head))  # even a forced load must not begin
         opening = f"undid {self._image.moment}. The" if command.is_undo else "the"
         self._history.needed = state.head.path
         present = self._save()

@@ -1,30 +1,18 @@
-"""By-value jobs between interpreters: submitted under one Python, taken by a worker of another.
+"""By-value jobs between interpreters: submitted under one Python, taken by a worker of another."""
 
-The others are found on the path and among pyenv's, or named: TEST_PYTHONS=a/bin/python:b/bin/python. One
-that is not there, or cannot import what lakeshore needs, is skipped by name.
-"""
-
-import functools
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from pythons import OTHERS, interpreter
 
 from lakeshore import Dispatch, InvocationFailed, SyncQueue
 
 ROOT = Path(__file__).parents[3]
-HERE = sys.version_info[:2]
-OTHERS = [minor for minor in ((3, 11), (3, 12), (3, 13), (3, 14)) if minor != HERE]
+HERE = sys.version_info.minor
 
-TRY = """
-import sys, ulid
-from lakeshore import Dispatch, thunk
-thunk(lambda: 1).__envelope__(id="i")
-Dispatch(":memory:").close()
-"""
 SUBMIT = """
 import pathlib, sys
 from lakeshore import SyncQueue, thunk
@@ -41,7 +29,6 @@ def job(x, opened=opened):
 print(SyncQueue("gpu").submit(thunk(job, 1)), end="")
 """
 PARTIAL = """
-import functools
 from lakeshore import SyncQueue, thunk
 print(SyncQueue("gpu").submit(thunk(functools.partial(pow, 2), 5)), end="")
 """
@@ -52,32 +39,8 @@ print(run_worker(SyncQueue("gpu"), once=True, retries=0, runtime_policy=sys.argv
 """
 
 
-@functools.cache
-def interpreter(minor):
-    """Return a Python of this minor version that runs lakeshore, or None."""
-    version = f"{minor[0]}.{minor[1]}"
-    pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv")) / "versions"
-    named = os.environ.get("TEST_PYTHONS", "").split(os.pathsep)
-    programs = [*named, shutil.which(f"python{version}"), *pyenv.glob(f"{version}.*/bin/python")]
-    for program in filter(None, programs):
-        tried = subprocess.run(
-            [str(program), "-c", f"{TRY}\nassert sys.version_info[:2] == {minor}"],
-            env={**os.environ, "PYTHONPATH": str(ROOT)},
-            capture_output=True,
-            timeout=60,
-        )
-        if tried.returncode == 0:
-            return str(program)
-    return None
-
-
 def python(minor, home, code, *argv):
-    if minor == HERE:
-        program = sys.executable
-    else:
-        program = interpreter(minor)
-        if program is None:
-            pytest.skip(f"no Python {minor[0]}.{minor[1]} here that has what lakeshore needs")
+    program = interpreter(minor, has_lakeshore=True)
     done = subprocess.run(
         [program, "-c", code, *argv],
         env={**os.environ, "LAKESHORE_HOME": str(home), "PYTHONPATH": str(ROOT)},
@@ -98,7 +61,7 @@ def place(tmp_path):
 
 
 @pytest.mark.parametrize("policy", ["minor", "strict"])
-@pytest.mark.parametrize("other", OTHERS, ids=lambda minor: f"{minor[0]}.{minor[1]}")
+@pytest.mark.parametrize("other", OTHERS, ids=lambda minor: f"3.{minor}")
 @pytest.mark.parametrize("way", ["to", "from"])
 def test_a_pickle_of_another_minor_version_is_not_loaded(place, other, way, policy):
     home, mark = place
@@ -115,7 +78,7 @@ def test_a_pickle_of_another_minor_version_is_not_loaded(place, other, way, poli
         plane.close()
     assert refused.value.type == "RuntimeMismatch"
     for minor in (theirs, ours):
-        assert f"Python {minor[0]}.{minor[1]}." in refused.value.message
+        assert f"Python 3.{minor}." in refused.value.message
     assert row["attempt"] == 1
     assert not mark.exists()
 
@@ -125,12 +88,12 @@ def test_the_same_python_runs_the_job_under_the_strict_policy(place):
     inv = python(HERE, home, SUBMIT, str(mark))
     python(HERE, home, WORK, "strict")
     plane = Dispatch(str(home / "dispatch.sqlite"))
-    assert SyncQueue("gpu", dispatch=plane).result(inv, timeout=60) == [list(HERE), 2]
+    assert SyncQueue("gpu", dispatch=plane).result(inv, timeout=60) == [[3, HERE], 2]
     plane.close()
     assert mark.read_text() == "opened"
 
 
-@pytest.mark.parametrize("other", OTHERS, ids=lambda minor: f"{minor[0]}.{minor[1]}")
+@pytest.mark.parametrize("other", OTHERS, ids=lambda minor: f"3.{minor}")
 @pytest.mark.parametrize("way", ["to", "from"])
 def test_the_policy_off_runs_jobs_without_bytecode(place, other, way):
     home, _ = place
