@@ -93,7 +93,8 @@ def answers(url: str, token: str | None = None) -> tuple[int, bytes]:
         with urllib.request.urlopen(asked, timeout=60) as answer:
             return answer.status, answer.read()
     except urllib.error.HTTPError as exc:
-        return exc.code, b""
+        with exc:
+            return exc.code, b""
     except OSError:
         return 0, b""
 
