@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from lakeshore import wire
 from lakeshore.base.install import install_command
+from lakeshore.base.stored_code import check_python
 from lakeshore.base.text import nearest
 from lakeshore.base.warning import warn_user
 from lakeshore.cells import rebuild
@@ -176,6 +177,7 @@ def load(
             f"Upgrade: {install_command(upgrade=True)}"
         )
     envelope = _envelope(plane, id)
+    check_python(f"the variables of job {id}", envelope.fn.get("runtime"))
     check_runtime(envelope.name, envelope.fn.get("runtime"), exact=False)
     table = Table(namespace)
     values: dict[str, Any] = {}

@@ -22,6 +22,7 @@ from lakeshore.analysis.code_objects import constructor_arguments
 from lakeshore.analysis.modules import find_own, is_installed
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Trait
+from lakeshore.base.stored_code import before_code
 from lakeshore.errors import TransportError
 from lakeshore.functions import bundles, capture, deferred, named_types, outlines, reducers, registries
 from lakeshore.functions.body import BodyWrapper
@@ -471,6 +472,8 @@ class Unpickler(pickle.Unpickler):
 
     def find_class(self, module: str, name: str) -> Any:
         """Resolve a name in the pickle. The unpickler calls this method."""
+        if module == "cloudpickle.cloudpickle" and name == "_make_function":
+            before_code.get()()
         if module == "cloudpickle.cloudpickle" and name in self._makers:
             return self._makers[name]
         if self._trial:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import inspect
 import reprlib
 import threading
@@ -12,11 +13,13 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.base.patching import Assigned
+from lakeshore.base.stored_code import before_code, check_python
 from lakeshore.context import active_context
 from lakeshore.errors import ClaimLost, LakeshoreError, PackError, UnpackError
 from lakeshore.ids import new_id
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Claimed, Plane, Submission, check_tags, ids_of
+from lakeshore.planes.contract import Claimed, Plane, Submission, check_tags, ids_of, invocation_of
 from lakeshore.queues.batch import Batch
 
 
@@ -276,5 +279,15 @@ def load(value: Any, plane: Plane, source: str, *, is_result: bool = False) -> A
         return {key: load(item, plane, source, is_result=is_result) for key, item in value.items()}
     if type(value) is not wire.Pickled:
         return value
-    is_own = capabilities(plane).is_own(source, is_result=is_result)
-    return value.load(copy=False) if is_own else value.joined()
+    if not capabilities(plane).is_own(source, is_result=is_result):
+        return value.joined()
+    with Assigned(before_code, functools.partial(_check_python, plane, invocation_of(source))):
+        return value.load(copy=False)
+
+
+def _check_python(plane: Plane, id: str) -> None:
+    """Refuse the code in a job's values if its function was pickled by another Python, and so ran in that."""
+    runtime = None
+    with contextlib.suppress(LakeshoreError, ValueError):  # a topic has no job, and a payload no function
+        runtime = wire.Envelope.from_bytes(plane.envelope(id) or b"").fn.get("runtime")
+    check_python(f"the values of job {id}", runtime)

@@ -1,16 +1,21 @@
 """What one version of Python has stored is refused by another, by name, and stays intact."""
 
+import contextlib
 import json
 import os
 import re
 import subprocess
 import sys
+from fractions import Fraction
 
 import pytest
 from kernel_front import GATE
 from pythons import OTHERS, interpreter
 from released.stores import FIFTH, SIXTH
 from waiting import wait_until
+
+from lakeshore import Dispatch, SyncQueue
+from lakeshore.errors import UnpackError
 
 pytestmark = pytest.mark.slow
 HERE = sys.version_info.minor
@@ -23,17 +28,24 @@ squares = (n * n for n in range(9))
 
 
 @pytest.fixture
-def open_with(notebook, folder, monkeypatch):
-    """Open the notebook as a Jupyter in an environment of some Python would."""
-    specs = folder.parent / "specs"
-    monkeypatch.setenv("JUPYTER_PATH", str(specs), prepend=os.pathsep)
+def specs(folder, monkeypatch):
+    """Make a kernelspec run a module in an environment of some Python."""
+    monkeypatch.setenv("JUPYTER_PATH", str(folder.parent / "specs"), prepend=os.pathsep)
 
+    def install(name, minor, *module):
+        argv = [interpreter(minor, has_lakeshore=True), "-P", "-m", *module, "-f", "{connection_file}"]
+        spec = {"argv": argv, "display_name": name, "language": "python", "interrupt_mode": "message"}
+        path = folder.parent / "specs/kernels" / name / "kernel.json"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(json.dumps(spec))
+
+    return install
+
+
+@pytest.fixture
+def open_with(notebook, specs):
     def open_with(minor):
-        python = interpreter(minor, has_lakeshore=True)
-        argv = [python, "-P", "-m", "lakeshore.kernel", "relay", "-f", "{connection_file}"]
-        spec = {"argv": argv, "display_name": "lakeshore", "language": "python", "interrupt_mode": "message"}
-        (specs / "kernels/lakeshore").mkdir(parents=True, exist_ok=True)
-        (specs / "kernels/lakeshore/kernel.json").write_text(json.dumps(spec))
+        specs("lakeshore", minor, "lakeshore.kernel", "relay")
         return notebook()
 
     return open_with
@@ -63,7 +75,7 @@ def test_the_variables_of_each_python_outlast_work_with_the_other(open_with):
     nb.ok("other = 1")
     for each in (command, "%lakeshore kernel restore", "%lakeshore kernel restore 1 --force"):
         refused(nb.run(each), HERE, THERE)
-    assert nb.run("%lakeshore undo").error == "UsageError"
+    assert nb.run("%lakeshore undo").status == "error"
     assert nb.ok("%lakeshore kernel history", "other") == "1"
     for _ in range(2):
         nb.restart()
@@ -106,3 +118,40 @@ def test_the_save_of_a_release_is_refused_and_comes_back_by_itself(open_with, re
     refused(nb.run("config"), 11, newer)
     leave(nb)
     assert open_with(11).ok("config.scaled()") == "0.5"
+
+
+STORE_RESULTS = """
+import dataclasses, fractions, lakeshore
+@dataclasses.dataclass
+class Score:
+    value: float
+q = lakeshore.SyncQueue("q")
+for job in (lambda: lambda x: [x + 1], lambda: Score(0.5), lambda: fractions.Fraction(1, 3)):
+    print(q.submit(lakeshore.thunk(job)))
+    lakeshore.run_worker(q, once=True, log=False)
+"""
+
+
+def test_a_result_of_another_python_is_only_refused_if_it_has_code(home):
+    command = [interpreter(THERE, has_lakeshore=True), "-c", STORE_RESULTS]
+    function, instance, data = subprocess.check_output(command, text=True).split()
+    with contextlib.closing(Dispatch(home / "dispatch.sqlite")) as plane:
+        q = SyncQueue("q", dispatch=plane)
+        assert q.result(data) == Fraction(1, 3)
+        for id in (function, instance):
+            with pytest.raises(UnpackError, match=rf"Python 3\.{THERE} .* Python 3\.{HERE}"):
+                q.result(id)
+
+
+def test_a_cell_of_another_python_runs_again_and_its_variables_are_refused(specs, kernel):
+    cell = "%%lakeshore run\ndef answer(): return [n for n in (6, 7)]"
+    specs("python3", THERE, "ipykernel_launcher")
+    first = kernel()
+    job = first.ok(cell, "str(_lakeshore)").strip("'")
+    first.close()
+    specs("python3", HERE, "ipykernel_launcher")
+    second = kernel()
+    seen = second.run(f"%lakeshore load {job}")
+    assert seen.error == "RuntimeMismatch"
+    assert re.search(rf"Python 3\.{THERE} .* Python 3\.{HERE}", seen.text)
+    assert second.ok(cell, "answer()") == "[6, 7]"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Any, Final
 
+from lakeshore.base.stored_code import check_python
 from lakeshore.base.text import first_line, some
 from lakeshore.cell_jobs.client import lookups
 from lakeshore.cell_jobs.client.apply_result import held_variables_of
@@ -75,6 +76,7 @@ class BackgroundLoad:
         ):
             return None
         check_trust()
+        check_python(f"the variables of job {self._id}", job.envelope.fn.get("runtime"))
         check_runtime(job.envelope.name, job.envelope.fn.get("runtime"), exact=False)
         names = changed_by(ending)
         if self._is_loaded(names):

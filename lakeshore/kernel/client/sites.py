@@ -27,13 +27,14 @@ from lakeshore.kernel.options import KernelFolder, KernelOptions
 from lakeshore.kernel.packets import unpacker
 from lakeshore.planes import kernel_queues
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Plane
+from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import open_plane
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import environment_id, machine_id, short_id
 from lakeshore.planes.ssh.address import LOCAL
 from lakeshore.planes.ssh.login import KernelVariables
 from lakeshore.planes.ssh.protocol import VARIABLES
+from lakeshore.states import State
 from lakeshore.worker import launch, record
 
 if TYPE_CHECKING:
@@ -84,6 +85,10 @@ class Site(ABC):
     def runs_elsewhere(self, id: str) -> bool:
         """Return whether a local kernel is running on another machine with the same home directory."""
         return self.spec.host is None and runs_elsewhere(KernelFolder(kernels_folder() / id))
+
+    def is_stranded(self, row: JobRow) -> bool:
+        """Return whether a kernel's job waits for a worker that nothing will start."""
+        return False
 
     def surveys(self, *ids: str) -> list[Survey]:
         """Return the state of the directory of each kernel."""
@@ -136,6 +141,15 @@ class ThisMachine(Site):
     def visit(self, verb: str, *ids: str) -> list[Any]:
         """Visit the directories."""
         return [VISITS[verb](KernelFolder(kernels_folder() / id)) for id in ids]
+
+    def is_stranded(self, row: JobRow) -> bool:
+        """Return whether a queued job belongs to another environment, as after an upgrade of Python."""
+        envelope = self.plane.envelope(row["id"]) if row["state"] == State.QUEUED else None
+        if envelope is None:
+            return False
+        owner = wire.Envelope.from_bytes(envelope).cfg["origin"]["environment"]
+        served = [each.environment for each in record.living(self.plane, row["queue"]).values()]
+        return owner not in (environment_id(), *served)
 
     def provide_worker(self, queue: str) -> None:
         """Start the kernel's worker, unless it is running."""

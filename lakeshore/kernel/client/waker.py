@@ -87,6 +87,9 @@ class Waker:
             self._front.show_progress(_ELSEWHERE)
             return
         row = await self._look_up()
+        if row and await errand(self._front, self._site.is_stranded, row):
+            await errand(self._front, self._site.plane.cancel, row["id"])
+            row = None  # its cells are in the kernel's directory, where the next job finds them
         if row and row["state"] in (State.FAILED, State.CANCELLED) and self._mourned != record.job:
             self._mourned = record.job
             how = "was cancelled" if row["state"] == State.CANCELLED else f"has failed: {row['error']}"

@@ -250,9 +250,10 @@ class Keeper:
     def _report_refusal(self, refusal: str) -> None:
         lost = recovery.unsaved(self._ledger, latest(self._saves))
         text = refusal + recovery.unsaved_cells(lost)
-        if self._ledger.unfinished():
+        is_interrupted = self._ledger.running() is not None
+        if is_interrupted or (self._ledger.unfinished() and not self._relay.is_attached):
             self._facts.unseen = text
-        if self._ledger.running() is not None:
+        if is_interrupted:
             self._traffic.fail_cells(LOSS, text)
         elif lost:
             self._facts.loss = "\n".join(filter(None, [self._facts.loss, text]))
