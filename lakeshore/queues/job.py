@@ -281,8 +281,13 @@ def load(value: Any, plane: Plane, source: str, *, is_result: bool = False) -> A
         return value
     if not capabilities(plane).is_own(source, is_result=is_result):
         return value.joined()
-    with Assigned(before_code, functools.partial(_check_python, plane, invocation_of(source))):
-        return value.load(copy=False)
+    check = functools.partial(_check_python, plane, invocation_of(source))
+    try:
+        with Assigned(before_code, check):
+            return value.load(copy=False)
+    except UnpackError:
+        check()  # a class of another Python may also fail to load before its first function
+        raise
 
 
 def _check_python(plane: Plane, id: str) -> None:

@@ -15,7 +15,7 @@ from released.stores import FIFTH, SIXTH
 from waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue
-from lakeshore.errors import UnpackError
+from lakeshore.errors import RuntimeMismatch
 
 pytestmark = pytest.mark.slow
 HERE = sys.version_info.minor
@@ -139,7 +139,7 @@ def test_a_result_of_another_python_is_only_refused_if_it_has_code(home):
         q = SyncQueue("q", dispatch=plane)
         assert q.result(data) == Fraction(1, 3)
         for id in (function, instance):
-            with pytest.raises(UnpackError, match=rf"Python 3\.{THERE} .* Python 3\.{HERE}"):
+            with pytest.raises(RuntimeMismatch, match=rf"Python 3\.{THERE} .* Python 3\.{HERE}"):
                 q.result(id)
 
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 import base64
 import contextlib
 import io
+import math
 import os
 import shlex
 import sysconfig
+import time
 from abc import ABC, abstractmethod
 from dataclasses import asdict, replace
 from functools import cached_property
@@ -143,8 +145,9 @@ class ThisMachine(Site):
         return [VISITS[verb](KernelFolder(kernels_folder() / id)) for id in ids]
 
     def is_stranded(self, row: JobRow) -> bool:
-        """Return whether a queued job belongs to another environment, as after an upgrade of Python."""
-        envelope = self.plane.envelope(row["id"]) if row["state"] == State.QUEUED else None
+        """Return whether a waiting job belongs to another environment, as after an upgrade of Python."""
+        is_lost = row["state"] == State.RUNNING and (row["lease_expires_at"] or math.inf) < time.time()
+        envelope = self.plane.envelope(row["id"]) if is_lost or row["state"] == State.QUEUED else None
         if envelope is None:
             return False
         owner = wire.Envelope.from_bytes(envelope).cfg["origin"]["environment"]
