@@ -15,7 +15,7 @@ from cloudpickle import cloudpickle as engine
 
 from lakeshore.analysis import intrinsics
 from lakeshore.analysis.modules import names_installed_module, namespace_of
-from lakeshore.analysis.primitives import SENTINEL
+from lakeshore.analysis.new_builtins import SENTINEL
 from lakeshore.functions import deferred
 
 _ALIAS: Final[Any] = getattr(typing, "TypeAliasType", None)

@@ -16,7 +16,7 @@ from itertools import islice
 from types import FunctionType
 from typing import Any, Final
 
-from lakeshore.analysis.primitives import SENTINEL
+from lakeshore.analysis.new_builtins import SENTINEL
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.errors import PackError

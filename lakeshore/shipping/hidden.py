@@ -16,7 +16,8 @@ import posixpath
 from pathlib import Path, PurePath
 from typing import Final
 
-from lakeshore.base.text import shared_length, some
+from lakeshore.base.prefixes import shared_length
+from lakeshore.base.text import some
 from lakeshore.shipping.exclusions import Exclusions
 
 INCLUDE_FILE: Final = ".lakeshoreinclude"

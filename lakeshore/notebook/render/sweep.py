@@ -11,7 +11,8 @@ from html import escape
 from itertools import islice, zip_longest
 from typing import Any, Final, NamedTuple
 
-from lakeshore.base.text import one_line, precise_duration, shared_length, size, timestamp
+from lakeshore.base.prefixes import shared_length
+from lakeshore.base.text import one_line, precise_duration, size, timestamp
 from lakeshore.charts.lines import STYLES, Curve
 from lakeshore.charts.numbers import CELL_TEXT, cell_text, column_texts, number
 from lakeshore.charts.picture import key_html
