@@ -12,6 +12,7 @@ from typing import Any, Final
 from lakeshore.analysis import lazy_imports, parts
 from lakeshore.analysis.bytecode import globals_read
 from lakeshore.analysis.modules import is_own, is_users_definition, namespace_of
+from lakeshore.analysis.new_builtins import FROZEN_DICT
 from lakeshore.analysis.search import DEFINITIONS, Search
 
 _MOST_OBJECTS: Final = 70_000
@@ -55,7 +56,8 @@ def _with_strings(obj: Any) -> Iterator[Any]:
     elif issubclass(type(obj), parts.CONTAINERS):
         # The pairs of `parts.first_items` would start garbage collections, which are slow beside much data.
         base = parts.container_base(type(obj))
-        items = list(islice(base.values(obj) if base in parts.MAPPINGS else base.__iter__(obj), MOST_ITEMS))
+        is_mapping = base is dict or base in FROZEN_DICT
+        items = list(islice(base.values(obj) if is_mapping else base.__iter__(obj), MOST_ITEMS))
         yield from (item for item in items if type(item) is str)
 
 

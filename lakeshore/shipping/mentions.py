@@ -14,8 +14,9 @@ from lakeshore.analysis import bytecode, modules, parsing
 from lakeshore.analysis.imports import likely_imports
 from lakeshore.analysis.literals import MOST_FIELDS, literals_of
 from lakeshore.analysis.modules import Location
+from lakeshore.analysis.new_builtins import FROZEN_DICT
 from lakeshore.analysis.object_graph import MOST_ITEMS, is_text, reachable, users_parts
-from lakeshore.analysis.parts import CONTAINERS, MAPPINGS, first_items
+from lakeshore.analysis.parts import CONTAINERS, first_items
 from lakeshore.shipping.written_paths import Strings
 
 _LONGEST_TEXT: Final = 1024
@@ -187,7 +188,7 @@ def _is_short_text(value: object) -> bool:
 def _texts_in(value: Any) -> Iterator[tuple[_Place, Any]]:
     """Yield the strings that are directly within a value, each with its place."""
     kind = type(value)
-    if issubclass(kind, MAPPINGS):
+    if issubclass(kind, (dict, *FROZEN_DICT)):
         entries = first_items(value, MOST_ITEMS)
         is_record = len(entries) <= _MOST_SETTINGS
         # The rows of a table have the same keys, whereas the sections of a configuration do not.
