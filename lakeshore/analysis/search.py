@@ -28,6 +28,7 @@ from lakeshore.analysis.parts import (
     slots_of,
 )
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.referents import referents_of
 
 DEFINITIONS: Final = (FunctionType, type, ModuleType)
 _NEVER_ENTERED: Final = (CodeType, FrameType, TracebackType, *filter(None, [LAZY_IMPORT]))
@@ -142,7 +143,7 @@ class Search:
         base = container_base(kind)
         if base is not None:
             return self._parts_of_containers(base, objects)
-        parts = gc.get_referents(*objects)
+        parts = referents_of(kind, *objects)
         if objects and is_users_module(attributes_of_class(kind).get("__module__")):
             parts.append(kind)  # a base that is written in C may not report it
         contents = CONTENTS.for_class(kind)

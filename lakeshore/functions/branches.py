@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from types import FunctionType
 from typing import Any, Final
 
+from lakeshore.analysis.referents import referents_of
 from lakeshore.analysis.search import DEFINITIONS
 from lakeshore.functions import capture
 
@@ -40,7 +41,7 @@ def _children(value: Any) -> list[Any]:
         return [value.func, *value.args, *value.keywords.values()]
     if kind.__dictoffset__ and not issubclass(kind, (dict, list)):
         return list(vars(value).values())  # the ``__dict__`` itself may be copied when it is pickled
-    return gc.get_referents(value)
+    return referents_of(kind, value)
 
 
 def _is_heavy(value: object) -> bool:

@@ -327,7 +327,8 @@ _BY_NAME: Final[dict[str, Callable[[Any], _Reduction]]] = {
 _UNCHECKED: Final = {
     kind: _BY_NAME[name]
     for name, kind in vars(itertools).items()
-    if name in _BY_NAME and "__reduce__" not in vars(kind)
+    # Python's own pickle of a `groupby` forgets an unfinished group, which would then come a second time.
+    if name in _BY_NAME and ("__reduce__" not in vars(kind) or kind is itertools.groupby)
 }
 
 

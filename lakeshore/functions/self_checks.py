@@ -93,10 +93,12 @@ def expect(found: object, expected: object) -> None:
 
 
 def _answer_of(trial: Callable[[], None]) -> str:
+    if not sys.executable:
+        return "the path of this Python is unknown"
     file = Path(trial.__code__.co_filename)
     record = None
-    with contextlib.suppress(OSError, RuntimeError, ValueError):  # such as a user without a home directory
-        record = settings.home() / "self-checks" / f"{file.stem}-{_build_of(file)}"
+    with contextlib.suppress(OSError, RuntimeError):  # such as a user without a home directory
+        record = settings.home() / "self-checks" / f"{file.stem}.{trial.__name__}-{_build_of(file)}"
         if record.exists():
             return _PASSED
     folders = [file.parents[trial.__module__.count(".")], Path(settings.__file__).parents[1]]
@@ -132,7 +134,7 @@ def _run(arguments: list[str]) -> str:
         stack.callback(os.close, reading)
         try:
             pid = os.posix_spawn(
-                sys.executable or "",
+                sys.executable,
                 [sys.executable, "-S", "-P", "-B", "-c", _PROGRAM, *arguments],
                 environment,
                 file_actions=[

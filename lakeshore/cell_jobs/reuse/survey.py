@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import gc
 import logging
 import sys
 from collections.abc import Callable, Collection
@@ -16,6 +15,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis import bytecode, lazy_imports, modules, parts
 from lakeshore.analysis.parsing import without_warnings
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.referents import referents_of
 from lakeshore.analysis.search import DEFINITIONS, Search
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.integrations.registry import has_trait, package_of
@@ -216,7 +216,7 @@ class _Surveyor:
             if issubclass(kind, parts.CONTAINERS):
                 self._add_items(obj, obj)
             elif not attributes:  # it has slots, or is written in C
-                self._add_items(obj, gc.get_referents(obj))
+                self._add_items(obj, referents_of(kind, obj))
 
 
 def _pickled_parts(definition: Any) -> dict[Any, Any]:

@@ -121,19 +121,27 @@ def restore(loader: pickle.Unpickler, file: io.BytesIO) -> None:
                 this_pass.reordered.append(items)
 
 
+def take_unarranged() -> list[Any]:
+    """Return the sets that were loaded since the last call, and have lost their order to the fallback."""
+    this_pass = passes.current() or passes.Pass()
+    sets = [items for items in this_pass.unarranged if len(items) > 1]
+    this_pass.unarranged.clear()
+    return sets
+
+
 def has_reordered(value: object) -> bool:
     """Return whether the value that was just loaded has a set of the user's whose order is lost.
 
     New hashes do not count in the sets that libraries keep of their own objects, whose order was arbitrary.
     """
     this_pass = passes.current() or passes.Pass()
-    unarranged = [items for items in this_pass.unarranged if len(items) > 1]
-    sets = [items for items in this_pass.reordered if len(items) > 1] + unarranged
+    sets = [items for items in this_pass.reordered if len(items) > 1]
     this_pass.reordered.clear()
-    this_pass.unarranged.clear()
+    if take_unarranged():
+        return True
     kinds = {type(item) for items in sets for item in items}
     is_container = type(value) in (set, frozenset, list, tuple, dict, defaultdict)
-    has_data = bool(unarranged) or (is_container and not kinds.isdisjoint({*ATOMS, tuple}))
+    has_data = is_container and not kinds.isdisjoint({*ATOMS, tuple})
     return has_data or any(items is value for items in sets) or any(map(is_users_definition, kinds))
 
 

@@ -148,7 +148,7 @@ class JobSession(Session):
             aspect.prepare(state["facts"][variables.name_of(aspect)])
         parcel = read_parcel(state["index"], self.sink.content.open)
         with without_collections():
-            values = variables.restore(self._job_variables, state["ending"], parcel)
+            values = variables.restore(self._job_variables, state["ending"], parcel, self.note)
         self.flow.resume(position.activations(state["frames"], values, self.namespace))
         for aspect in reversed(saved):
             aspect.restore(values[variables.name_of(aspect)])

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from lakeshore.cells.clients import credentials
 from lakeshore.cells.ending import apply, client_obstacle, variables_in
 from lakeshore.cells.parcel import Packer, Parcel, unpack
+from lakeshore.cells.pickling import set_order
 from lakeshore.cells.pickling.changes import names_holding
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resident.job_variables import JobVariables, Preview
@@ -96,7 +97,9 @@ def _lost_change(numbers: list[int], table: Table) -> str:
     )
 
 
-def restore(job_variables: JobVariables, ending: Ending, parcel: Parcel) -> dict[str, Any]:
+def restore(
+    job_variables: JobVariables, ending: Ending, parcel: Parcel, note: Callable[[str], None]
+) -> dict[str, Any]:
     """Give the cell the variables of a snapshot. Return the other values of its parcel."""
     table = job_variables.table.fork()  # the notebook does not know the objects that the parcel adds
     with live.resuming():
@@ -109,7 +112,18 @@ def restore(job_variables: JobVariables, ending: Ending, parcel: Parcel) -> dict
     if applied.stale:
         raise CannotResume("its changes to the notebook's objects could not be applied")
     job_variables.note_replaced(ending["replaced"])
+    if sets := set_order.take_unarranged():
+        note(_reordering(sets, table))
     return {name: value for name, value in applied.others.items() if Kind.CELL.includes(name)}
+
+
+def _reordering(sets: list[Any], table: Table) -> str:
+    numbers = [table.numbers[key] for key in map(id, sets) if key in table.numbers]
+    names = names_holding(numbers, variables_in(table.namespace), table)
+    subject = ", ".join(f"`{name}`" for name in names) or "the cell's variables"
+    return (
+        f"the sets in {subject} may have another order since the cell resumed. Use `sorted` if that matters"
+    )
 
 
 def pack_alone(value: Any, namespace: dict[str, Any]) -> Parcel:

@@ -36,7 +36,7 @@ _SECRET_NAME: Final = re.compile(
 _SECRET_VALUE: Final = re.compile(r"://[^/@\s]*@|(?:password|pwd|token|key|sig)\w*\W?[=:]", re.IGNORECASE)
 _LONG_WORD: Final = re.compile(r"[A-Za-z0-9+]{16}")
 _HAS_BOTH: Final = re.compile(r"(?=.*\d)(?=.*[A-Za-z])\S{20}")
-_OF_THE_PROCESS: Final = re.compile(r"LAKESHORE_|JPY_|PYDEVD_|_$|(?:OLD)?PWD$|MPLBACKEND$")
+_OF_THE_PROCESS: Final = re.compile(r"LAKESHORE_(?!NO_INTERNALS$)|JPY_|PYDEVD_|_$|(?:OLD)?PWD$|MPLBACKEND$")
 """Variables that are specific to one process or its plane, and are not passed to the job."""
 OF_VARIABLE: Final = "_OF_VARIABLE"
 """In a job's credentials file, the suffix of a key that a plain variable needs, such as a dict of headers."""

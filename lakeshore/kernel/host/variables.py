@@ -27,7 +27,7 @@ from lakeshore.planes.ssh.protocol import VARIABLES
 _N_REQUESTS: Final = 8
 """A relay that is awake supplies a new agent within this many seconds."""
 _AGENT_SECONDS: Final = 3.0
-_OF_THE_WORKER: Final = re.compile(r"LAKESHORE_|JPY_|SLURM|TMPDIR$|\w+_VISIBLE_DEVICES$")
+_OF_THE_WORKER: Final = re.compile(r"LAKESHORE_(?!NO_INTERNALS$)|JPY_|SLURM|TMPDIR$|\w+_VISIBLE_DEVICES$")
 
 
 class Variables:

@@ -45,7 +45,6 @@ _SOURCES: Final[dict[type, slice]] = {
     itertools.cycle: _FIRST,
     itertools.dropwhile: _AFTER_FUNCTION,
     itertools.filterfalse: _AFTER_FUNCTION,
-    itertools.groupby: _FIRST,
     itertools.islice: _FIRST,
     itertools.starmap: _AFTER_FUNCTION,
     itertools.takewhile: _AFTER_FUNCTION,

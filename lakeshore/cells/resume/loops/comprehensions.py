@@ -18,6 +18,7 @@ from lakeshore.cells.resume.loops.base import Loop, Pulse
 from lakeshore.cells.resume.loops.phases import variables_of
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.started import Started, inside
+from lakeshore.functions.self_checks import counts_references
 
 _IS_INLINED: Final = sys.version_info >= (3, 12)
 """Whether a comprehension runs in the frame around it (PEP 709)."""
@@ -137,6 +138,8 @@ class Comprehension(Loop):
 
     def has_closures(self) -> bool:
         """Return whether an item has left a function that would not see the variables of another frame."""
+        if not counts_references():
+            return bool(self._cells)
         return sum(map(sys.getrefcount, self._cells)) > self._n_references
 
     def interrupted(self, depth: int) -> Iterable[Any]:

@@ -149,6 +149,7 @@ BUILT_IN = {
     "zip_longest of one": lambda: itertools.zip_longest(*[noisy(5)] * 2),
     "groupby": lambda: (key for key, _ in itertools.groupby("aabccca")),
     "groups": lambda: ((key, n) for key, group in itertools.groupby(noisy(7), coin) for n in group),
+    "first of each group": lambda: (next(group) for _, group in itertools.groupby("aabccca")),
     "tee": lambda: zip(*itertools.tee(noisy(4), 3), strict=True),
     "distant tee": distant_tee,
     "loop over a list": lambda: (n for items in ([1, 2], (3, 4), "é€", b"ab") for n in items),
