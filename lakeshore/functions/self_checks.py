@@ -22,6 +22,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import hashlib
+import importlib
 import os
 import select
 import signal
@@ -32,6 +33,9 @@ from typing import Final
 
 from lakeshore import settings
 from lakeshore.base.patching import report_once
+
+if not hasattr(settings, "uses_internals"):  # a running process of release 0.3 has had its files upgraded
+    importlib.reload(settings)
 
 _TIMEOUT_SECONDS: Final = 60
 _PASSED: Final = "passed"
