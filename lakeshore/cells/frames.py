@@ -21,6 +21,7 @@ from typing import Any, Final, TypedDict
 from lakeshore.analysis.bytecode import named_parameters
 from lakeshore.analysis.modules import is_users_definition, is_users_module
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base import panics
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.cells import arrays
@@ -182,7 +183,7 @@ class _Recorder:
         try:
             with warnings.catch_warnings(action="ignore"):
                 pickler.dump(value)
-        except Exception as error:  # noqa: BLE001 - a user's object may raise anything
+        except panics.or_errors() as error:  # a user's object may raise anything
             reason = _LARGE if isinstance(error, TooLarge) else "it cannot be pickled"
             return Value(summary=self._summary(value, reason), pickled=None, parts=[])
         finally:

@@ -20,6 +20,7 @@ from cloudpickle import cloudpickle as engine
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.code_objects import constructor_arguments
 from lakeshore.analysis.modules import find_own, is_installed
+from lakeshore.base import panics
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.stored_code import before_code
@@ -48,7 +49,7 @@ _NEWER = ("lakeshore.base", "lakeshore.cell_jobs", "lakeshore.magics")
 
 _PLAIN_MODULES = frozenset((
     "builtins", "types", "functools", "collections", "datetime", "decimal", "fractions", "pathlib", "re",
-    "enum", "uuid", "logging", "operator", "itertools",
+    "enum", "uuid", "logging", "operator", "itertools", "abc",
 ))  # fmt: skip
 
 
@@ -144,6 +145,11 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._label = label
         self._files: dict[str, str] = {}
         self._local_modules = {"__main__": False, "builtins": False, engine.__name__: False}
+
+    def dump(self, obj: object) -> None:
+        """Pickle a value."""
+        with panics.AsErrors():
+            super().dump(obj)
 
     def reducer_override(self, obj: Any) -> Any:
         """Return the reduction of `obj`. The pickler calls this for each object."""
@@ -252,7 +258,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if not self.is_for_any_release:
             dumper = SeparatingPickler(file, finer, finer._buffer_callback, memo, branches)
         try:
-            dumper.dump(value)
+            with panics.AsErrors():
+                dumper.dump(value)
         finally:
             self.last = finer.last
         return finer, file.getvalue()
@@ -469,6 +476,11 @@ class Unpickler(pickle.Unpickler):
     def persistent_load(self, loaded: Any) -> Any:
         """Return an object of a `SeparatingPickler`, whose persistent id loads as the object itself."""
         return loaded
+
+    def load(self) -> Any:
+        """Return the next value."""
+        with panics.AsErrors():
+            return super().load()
 
     def find_class(self, module: str, name: str) -> Any:
         """Resolve a name in the pickle. The unpickler calls this method."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import io
 import operator
-import reprlib
 import sys
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
@@ -17,6 +16,7 @@ from types import FunctionType
 from typing import Any, Final
 
 from lakeshore.analysis.new_builtins import SENTINEL
+from lakeshore.base import panics
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.errors import PackError
@@ -31,7 +31,7 @@ _REMOVED: Final = "<not stored: "
 _TEXT_CHARACTERS: Final = 1000
 _SHORTENED_LEVELS: Final = 3
 _NAMED: Final = (type, *SENTINEL)
-_REPR: Final = reprlib.Repr()  # reads only the first items, and catches exceptions from `__repr__`
+_REPR: Final = panics.Repr()  # reads only the first items, and catches exceptions from `__repr__`
 _REPR.maxlist = _REPR.maxtuple = _REPR.maxdict = _REPR.maxset = _REPR.maxfrozenset = 20
 _REPR.maxstring = _REPR.maxother = _REPR.maxlong = _TEXT_CHARACTERS
 

@@ -9,6 +9,7 @@ from itertools import islice
 from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base import panics
 from lakeshore.context import current, redirected_checkpoints
 from lakeshore.functions.body import run_body
 from lakeshore.functions.pickler import dumps, loads
@@ -85,6 +86,6 @@ def on_copies(fn: Callable[..., Any], /, *args: Any) -> Any:
     """Call a copy of `fn` with copies of the arguments, as if the call were a separate job."""
     try:
         fn, args = copy.deepcopy((fn, args))
-    except Exception:  # noqa: BLE001 - these objects can be pickled, but `deepcopy` may still fail
+    except panics.or_errors():  # these objects can be pickled, but `deepcopy` may still fail
         fn, args = loads(dumps((fn, args)))
     return fn(*args)

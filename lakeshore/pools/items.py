@@ -14,6 +14,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base import panics
 from lakeshore.cells import arrays
 from lakeshore.functions.layouts import LAYOUTS
 from lakeshore.functions.pickler import BoundedFile
@@ -88,7 +89,7 @@ def _state_of(items: list[Any], room: int) -> _State | None:
     recorder = _Recorder(file)
     try:
         recorder.dump(items)
-    except Exception:  # noqa: BLE001 - a user's object may raise anything, which its submit then reports
+    except panics.or_errors():  # a user's object may raise anything, which its submit then reports
         return None
     return _State(file.getvalue(), recorder.kept)
 

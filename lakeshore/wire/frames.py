@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import enum
-import reprlib
 from dataclasses import dataclass
 from typing import Any, Literal
 
 import msgpack
 
+from lakeshore.base import panics
 from lakeshore.errors import PackError, UnpackError
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.wire.content import Opener, Split
@@ -103,7 +103,7 @@ class Frame:
         return f"Frame({self.kind.name}, {self.seq}, {_short(self.body)}{meta})"
 
 
-_REPR = reprlib.Repr()  # truncates, and catches exceptions from `__repr__`
+_REPR = panics.Repr()  # truncates, and catches exceptions from `__repr__`
 _REPR.maxstring = _REPR.maxother = 120
 _KINDS = {int(kind): kind for kind in FrameKind}
 

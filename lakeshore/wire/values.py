@@ -19,6 +19,7 @@ from typing import Any
 import msgpack
 from msgpack import ExtType, unpackb
 
+from lakeshore.base import panics
 from lakeshore.errors import DispatchError, PackError, PickleRefused, UnpackError
 from lakeshore.wire import content, large, registry
 from lakeshore.wire.codecs import (
@@ -243,7 +244,7 @@ def _pack_fast(value: Any, split: Split | None) -> large.Packed | None:
         return large.Packed(data, leaves[outer:])
     except DispatchError:  # from `split.is_possible`
         raise
-    except Exception:  # noqa: BLE001 - the walk packs it, or finds the reason
+    except panics.or_errors():  # the walk packs it, or finds the reason
         return None
     finally:
         del leaves[outer:]
@@ -325,7 +326,7 @@ def _pack_walking(value: Any, at: str, split: Split | None) -> bytes:
         reason, no_codec = str(error), isinstance(error, NoCodec)
     except RecursionError:
         reason = f"{_TOO_DEEP}, or deeper than Python's recursion limit allows. Flatten it"
-    except Exception as error:  # noqa: BLE001 - the value's own code may raise anything
+    except panics.or_errors() as error:  # the value's own code may raise anything
         reason = "serialization failed"
         if "recursion limit" in str(error):  # msgpack before 1.2 allows one level less
             reason = f"{_TOO_DEEP}, or deeper than this version of msgpack allows"

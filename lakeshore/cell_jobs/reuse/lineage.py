@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from lakeshore.analysis import clock
 from lakeshore.analysis.modules import names_installed_module
 from lakeshore.analysis.parsing import parse_source
+from lakeshore.base import panics
 from lakeshore.base.patching import Patches, RunCode
 from lakeshore.cell_jobs.reuse.derivations import Derivations, Entry, Trace, may_share
 from lakeshore.cell_jobs.reuse.history.observation import Observation
@@ -191,7 +192,7 @@ class Lineage:
         """Forget all variables if the block fails: a plain cell must run whatever happens to its record."""
         try:
             yield
-        except Exception:  # noqa: BLE001 - such as a working directory that is gone
+        except panics.or_errors():  # such as a working directory that is gone
             self.variables.clear()
             self.history.current.is_observed = False
 

@@ -17,6 +17,7 @@ from lakeshore.analysis.parsing import without_warnings
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.referents import referents_of
 from lakeshore.analysis.search import DEFINITIONS, Search
+from lakeshore.base import panics
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.integrations.registry import has_trait, package_of
 from lakeshore.cell_jobs.reuse.statement import digest_of_repr
@@ -193,7 +194,7 @@ class _Surveyor:
     def _add_data(self, obj: Any, size_bytes: Callable[[Any], float], items: Collection[Any]) -> None:
         try:
             self.found.cost += size_bytes(obj) / _BYTES_PER_UNIT
-        except Exception:  # noqa: BLE001 - a sparse value has no size, and each library has its own error
+        except panics.or_errors():  # a sparse value has no size, and each library has its own error
             self.found.cost += _BUDGET
         self.found.cost += max(0, len(items) - _FIRST_ITEMS)
         self._add_items(obj, list(islice(items, _FIRST_ITEMS)))

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base import panics
 from lakeshore.base.integrations import libraries
 from lakeshore.cells import arrays, rebuild, updates
 from lakeshore.cells.bulks.scalars import have_known_zones, is_scalar
@@ -152,7 +153,7 @@ class Differ:
                 if not was_plain and self._is_plain(type(obj)):  # later states have that form too
                     return self.state(obj)
                 return State(digest, self.form(obj))
-        except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
+        except panics.or_errors():  # a user's object may raise anything when pickled
             return State(None)
         kind = type(obj)
         return State(items, kind if self._is_plain(kind) else None)
@@ -204,7 +205,7 @@ class Differ:
         kind = type(obj)
         try:
             reduced = self.reduction(obj)
-        except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
+        except panics.or_errors():  # a user's object may raise anything when pickled
             return None
         if isinstance(reduced, str):
             return None

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from itertools import permutations
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base import panics
 from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.ending import Outcome, assigned_variables, pack_outcome, variables_in
 from lakeshore.cells.parcel import UPDATED_SETS, Parcel, Unpacked, unpack
@@ -518,6 +519,6 @@ def _update_all(updates: list[Any]) -> bool:
     try:
         for update, *arguments in updates:
             update(*arguments)
-    except Exception:  # noqa: BLE001 - it runs the `__setstate__` of the user's classes
+    except panics.or_errors():  # it runs the `__setstate__` of the user's classes
         return False
     return True

@@ -9,6 +9,7 @@ packed. A stream without this metadata is read with `pyarrow.Table.to_pandas`.
 
 from __future__ import annotations
 
+import datetime as dt
 import json
 import threading
 import warnings
@@ -117,8 +118,19 @@ def _encode(value: Any) -> bytes:
             arrays[name] = pa.array(cells, pa.large_binary() if packed else pa.large_string())
         elif isinstance(column.dtype, np.dtype) and column.dtype.kind == "f":
             arrays[name] = pa.array(column.to_numpy(), from_pandas=False)  # keeps the bits of a NaN
+    if offsets := _fixed_offsets(columns):
+        extra["offsets"] = offsets
     metadata = {**(table.schema.metadata or {}), _KEY: pack(extra)}
     return encode_arrow(pa.table({name: arrays[name] for name in columns}).replace_schema_metadata(metadata))
+
+
+def _fixed_offsets(columns: dict[str, Any]) -> dict[str, dt.timedelta]:
+    """Return the offsets of the `datetime.timezone` objects that would be read back as those of pytz."""
+    if not pd.__version__.startswith("2."):
+        return {}
+    zones = {name: getattr(column.dtype, "tz", None) for name, column in columns.items()}
+    offsets = {name: zone.utcoffset(None) for name, zone in zones.items() if type(zone) is dt.timezone}
+    return {name: offset for name, offset in offsets.items() if offset}
 
 
 def _has_own_levels(index: Any) -> bool:
@@ -169,6 +181,8 @@ def _decode(table: Any, extra: dict[str, Any]) -> Any:
             columns[name] = pd.Series(values, dtype=object)
         else:
             columns[name] = plain[name]
+    for name, offset in extra.get("offsets", {}).items():
+        columns[name] = columns[name].dt.tz_convert(dt.timezone(offset))
     levels = [columns.pop(name) for name in list(columns) if name.startswith(_LEVEL)]
     index = _index(levels, extra)
     index.names = extra["names"]

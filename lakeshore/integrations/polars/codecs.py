@@ -4,6 +4,8 @@ import io
 from collections.abc import Callable
 from typing import Any
 
+from lakeshore.base import panics
+from lakeshore.integrations.polars.objects import object_columns
 from lakeshore.wire.arrow_streams import check_stream
 from lakeshore.wire.codecs import Refused
 from lakeshore.wire.registry import CODECS, LibraryCodecs
@@ -26,24 +28,31 @@ def encoder(kind: type) -> tuple[int, Callable[[Any], bytes]] | None:
 
 def encode_polars(frame: Any) -> bytes:
     """Return the IPC stream of a polars DataFrame."""
+    for name in object_columns(frame):
+        raise Refused(f"the polars column {name!r} has the dtype Object; cast it to another type")
     sink = io.BytesIO()
     try:
         frame.write_ipc_stream(sink, compression="uncompressed")
         body = sink.getvalue()
         decoded = decode_polars(body)
-    except BaseException as error:
-        if not _is_polars_error(error):
-            raise
+    except panics.or_errors() as error:
         raise Refused(
             f"a polars DataFrame with schema {frame.schema} cannot be converted to Arrow ({error}); cast its "
             "columns to other types"
         ) from error
-    if decoded.schema != frame.schema or not decoded.equals(frame, null_equal=True):
+    if not _has_same_types(decoded, frame) or not decoded.equals(frame, null_equal=True):
         raise Refused(
             "this polars DataFrame would change if it were serialized and read back (schema before: "
             f"{frame.schema}, schema after: {decoded.schema}); cast its columns to other types"
         )
     return body
+
+
+def _has_same_types(decoded: Any, frame: Any) -> bool:
+    if decoded.schema == frame.schema:
+        return True
+    # Older versions leave the precision of a decimal open, and treat that as the largest one.
+    return str(decoded.schema) == str(frame.schema).replace("(precision=None,", "(precision=38,")
 
 
 def decode_polars(body: bytes) -> Any:
@@ -53,12 +62,5 @@ def decode_polars(body: bytes) -> Any:
     check_stream(body)
     try:
         return polars.read_ipc_stream(io.BytesIO(body))
-    except BaseException as error:
-        if not _is_polars_error(error):
-            raise
+    except panics.or_errors() as error:
         raise ValueError(f"polars cannot read the Arrow stream ({type(error).__name__}: {error})") from error
-
-
-def _is_polars_error(error: BaseException) -> bool:
-    # polars' PanicException is not a subclass of Exception.
-    return isinstance(error, Exception) or type(error).__name__ == "PanicException"

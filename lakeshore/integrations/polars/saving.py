@@ -13,6 +13,7 @@ from typing import Any, Final
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.deferred import Deferred, load_once
 from lakeshore.cells.pickling.reductions import Call
+from lakeshore.integrations.polars.objects import object_columns
 from lakeshore.kernel.saving.features import LEAN_REDUCERS
 
 _LEAST_BYTES: Final = 64 << 10
@@ -22,6 +23,8 @@ _MOST_ROWS: Final = 1 << 18
 
 
 def _reduce(obj: Any, *_unused: object) -> Any:
+    if object_columns(obj):  # the pickler refuses it
+        return None
     polars = sys.modules["polars"]
     columns = obj.get_columns() if isinstance(obj, polars.DataFrame) else [obj]
     is_plain = type(obj) in (polars.DataFrame, polars.Series) and len(vars(obj)) == 1
@@ -41,10 +44,18 @@ def _deferred(column: Any) -> Call:
 def _pickles_of(column: Any) -> Iterator[bytes]:
     """Yield a column's slices. It keeps its chunks, on which the rounding of a sum depends."""
     for chunk in column.get_chunks():
-        n_rows = min(_MOST_ROWS, 1 + len(chunk) * _SLICE_BYTES // (chunk.estimated_size() + 1))
+        n_rows = min(_MOST_ROWS, 1 + len(chunk) * _SLICE_BYTES // (_own_bytes(chunk) + 1))
         n_rows = 1 << (n_rows.bit_length() - 1)  # so that a small change leaves the other slices alone
         for start in range(0, len(chunk), n_rows):
             yield pickle.dumps((start, chunk.slice(start, n_rows)), 5)
+
+
+def _own_bytes(chunk: Any) -> int:
+    """Return a size that loading does not change. Older versions also count the unused bytes of strings."""
+    polars = sys.modules["polars"]
+    if chunk.dtype == polars.String:
+        return int(chunk.str.len_bytes().cast(polars.UInt64).sum())
+    return int(chunk.estimated_size())
 
 
 def load_column(name: str, flags: dict[str, bool], data: Any) -> Any:

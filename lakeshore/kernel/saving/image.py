@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, cast
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base import panics
 from lakeshore.cells import arrays, module_state
 from lakeshore.cells.clients import kinds
 from lakeshore.cells.own_modules import module_origins
@@ -109,7 +110,7 @@ class Losses:
         """Count an error in the block as the loss of a value."""
         try:
             yield
-        except Exception as error:  # noqa: BLE001 - the user's code and libraries may raise anything
+        except panics.or_errors() as error:  # the user's code and libraries may raise anything
             self.values.setdefault(name, _reason(error))
 
     def missing(self) -> dict[str, str]:

@@ -16,6 +16,7 @@ from numbers import Integral
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.base import panics
 from lakeshore.base.text import one_line, size, visible
 from lakeshore.charts.numbers import number
 from lakeshore.errors import LakeshoreError
@@ -132,7 +133,7 @@ def short_repr(value: Any) -> str:
         return description
     try:
         return " ".join(_SHORT.repr(value).split())
-    except Exception as error:  # noqa: BLE001 - a repr is the user's code and may raise anything
+    except panics.or_errors() as error:  # a repr is the user's code and may raise anything
         return f"<{type(value).__name__}: its repr raised {type(error).__name__}>"
 
 
@@ -151,7 +152,7 @@ def describe(value: Any) -> str | None:
         pixels, mode = getattr(value, "size", None), getattr(value, "mode", None)
         if isinstance(mode, str) and isinstance(pixels, tuple) and len(pixels) == 2:
             return f"{kind} {mode} {pixels[0]} × {pixels[1]}"
-    except Exception as error:  # noqa: BLE001 - attributes of a third-party class may raise anything
+    except panics.or_errors() as error:  # attributes of a third-party class may raise anything
         return f"<{kind}: {type(error).__name__}>"
     return None
 
@@ -177,7 +178,7 @@ def figure(value: Any) -> Figure | None:
     """Return a rich value as a figure, or None if it only has a text form."""
     try:
         return bundle_figure(_mime_bundle(value), fallback=short_repr(value))
-    except Exception as error:  # noqa: BLE001 - a _repr_*_ method is the user's code and may raise anything
+    except panics.or_errors() as error:  # a _repr_*_ method is the user's code and may raise anything
         note = clip(f"{type(value).__name__}: displaying it raised {type(error).__name__}: {error}")
         return Figure(f"<p>{escape(note)}</p>", note)
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base import panics
 from lakeshore.base.text import size, some
 from lakeshore.functions.pickler import ByteCounter, size_of
 
@@ -113,7 +114,8 @@ def _size_of(value: Any) -> int:
         if not getattr(value.dtype, "hasobject", False):
             return int(value.nbytes)
     counter = ByteCounter()
-    with contextlib.suppress(Exception):  # it may refer to a class that only cloudpickle can send
+    # it may refer to a class that only cloudpickle can send
+    with contextlib.suppress(Exception), panics.AsErrors():
         pickle.dump(value, counter, protocol=5)
         return counter.size
     return size_of(value)

@@ -42,7 +42,8 @@ def assert_same(got, sent):
         pd.testing.assert_index_equal(got, sent, exact=True)
     elif isinstance(sent, pa.Table | pl.DataFrame):
         assert got.equals(sent)
-        assert got.schema == sent.schema
+        # Older versions of polars leave the precision open.
+        assert got.schema == sent.schema or str(got.schema) == str(sent.schema).replace("None,", "38,")
     elif isinstance(sent, Image.Image):
         assert (got.mode, got.size, got.format, got.tobytes()) == (
             sent.mode,

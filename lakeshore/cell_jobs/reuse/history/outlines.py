@@ -22,6 +22,7 @@ from blake3 import blake3
 
 from lakeshore.analysis import parts
 from lakeshore.analysis.search import Search
+from lakeshore.base import panics
 from lakeshore.cell_jobs.reuse.derivations import may_share
 from lakeshore.cell_jobs.reuse.survey import home_of
 
@@ -100,7 +101,8 @@ def checksum_of(data: Any) -> bytes | None:
 
 def _add_data(outline: Outline, contents: parts.Contents, obj: object) -> None:
     outline.marks[id(obj)] = 0
-    with contextlib.suppress(Exception):  # it is sparse or lazy, and each library has its own error
+    # it is sparse or lazy, and each library has its own error
+    with contextlib.suppress(Exception), panics.AsErrors():
         outline.marks[id(obj)] = hash(contents.sample and contents.sample(obj))
         outline.has_hidden_parts |= bool(contents.has_hidden_parts and contents.has_hidden_parts(obj))
         if contents.address and (address := contents.address(obj)):
