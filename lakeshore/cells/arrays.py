@@ -2,6 +2,7 @@
 
 An *anchor* is a contiguous array whose bytes are stored in the pickle. Every array or tensor within an
 anchor's memory is pickled as a view of it. For a tensor on a device, that memory is a copy in main memory.
+An array of Python objects can be an anchor too, whose items are stored instead of its bytes.
 
 NumPy's arrays are how lakeshore itself represents memory, so this module is not an integration. It imports
 NumPy only for a value that needs it.
@@ -40,6 +41,23 @@ def is_array(obj: object) -> bool:
     """Return whether `obj` is a plain, non-empty NumPy array that contains no Python objects."""
     array: Any = obj
     return _is_exactly(obj, "ndarray") and not array.dtype.hasobject and array.nbytes > 0
+
+
+def is_object_array(obj: object) -> bool:
+    """Return whether `obj` is a plain, non-empty NumPy array whose memory has nothing but Python objects."""
+    array: Any = obj
+    if not _is_exactly(obj, "ndarray") or array.dtype.kind != "O" or not array.size:
+        return False
+    while array is not None:  # the field of a structured array has other data between its items
+        if is_any_array(array) and array.dtype.kind != "O":
+            return False
+        array = getattr(array, "base", None)
+    return True
+
+
+def has_views(obj: object) -> bool:
+    """Return whether `obj` is an array that can be an anchor, or a view of one."""
+    return _is_exactly(obj, "ndarray") and (is_array(obj) or is_object_array(obj))
 
 
 def _is_exactly(obj: object, name: str) -> bool:
@@ -161,6 +179,13 @@ class Span:
         return importlib.import_module("numpy").asarray(self)
 
 
+def _objects_between(low: int, high: int, first: Any, *, writable: bool) -> Any:
+    """Return a range of the memory that the array of objects `first` is a part of, as such an array."""
+    span = Span(low, high, first, writable=writable)
+    span.__array_interface__ |= {"shape": ((high - low) // first.itemsize,), "typestr": "|O"}
+    return span.array()
+
+
 def _movable_of(array: Any) -> Movable | None:
     span = array.base
     return span.movable if type(span) is Span else None
@@ -218,7 +243,7 @@ class Anchors:
         loose = {id(array): _extent_of(array) for array in arrays if self.around(array) is None}
         new = []
         for group in _overlapping(loose.values()):
-            is_of_tensor = type(group[0].array.base) is Span
+            is_of_tensor = type(group[0].array.base) is Span and is_array(group[0].array)
             if len(group) > 1 or is_of_tensor:
                 new.append(_anchor_of(group))
         return Anchors([*self, *new])
@@ -246,6 +271,8 @@ def _anchor_of(group: list[_Extent]) -> Any:
         is_whole = array.flags.forc and bounds(array) == (low, high) and type(array.base) is not Span
         if is_whole and array.flags.writeable == writable:
             return array
+    if members[0].dtype.hasobject:
+        return _objects_between(low, high, members[0], writable=writable)
     spans = [array.base for array in members if type(array.base) is Span and bounds(array) == (low, high)]
     whole = Span(low, high, members, writable=writable)
     whole.former = next((span.former for span in spans if span.former is not None), None)
@@ -287,7 +314,7 @@ def line_starts(array: Any) -> Iterable[int]:
 
 def with_surroundings(array: Any) -> list[Any]:
     """Return an array, and the memory that it is spread over if saving that is cheaper than gathering it."""
-    if array.flags.forc or array.nbytes < _COPIED_BYTES:
+    if array.flags.forc or array.nbytes < _COPIED_BYTES or array.dtype.hasobject:
         return [array]
     if is_array(array.base) and array.base.flags.forc and array.base.nbytes <= 2 * array.nbytes:
         return [array, array.base]
@@ -348,10 +375,50 @@ def make_view(
     movable = _movable_of(anchor)
     if movable is not None:
         movable.pin()
-    view = importlib.import_module("numpy").ndarray(shape, dtype, raw(anchor), offset, strides)
+    view = None if anchor.flags.forc else _view_of_strided(anchor, offset, shape, strides, dtype)
+    if view is None:
+        view = importlib.import_module("numpy").ndarray(shape, dtype, raw(anchor), offset, strides)
     if not writable:
         view.flags.writeable = False
     return view
+
+
+def make_object_view(
+    shape: tuple[int, ...], dtype: Any, anchor: Any, offset: int, strides: tuple[int, ...]
+) -> Any:
+    """Rebuild a view of an anchor of objects."""
+    view = None if anchor.flags.forc else _view_of_strided(anchor, offset, shape, strides, dtype)
+    if view is None:
+        items = anchor.reshape(-1, order="A")
+        view = importlib.import_module("numpy").ndarray(shape, dtype, items, offset, strides)
+    return view
+
+
+def _view_of_strided(
+    array: Any, offset: int, shape: tuple[int, ...], strides: tuple[int, ...], dtype: Any
+) -> Any:
+    """Return the view of an array that another process has taken of its contiguous copy.
+
+    Return None if strides cannot express that view, as after ``ravel``, which would have copied the array.
+    """
+    numpy = sys.modules["numpy"]
+    if dtype.itemsize != array.itemsize or any(each % array.itemsize for each in (offset, *strides)):
+        return None
+
+    def index_at(position: int) -> Any:
+        return numpy.array(numpy.unravel_index(position // array.itemsize, array.shape))
+
+    first = index_at(offset)
+    # Each row of these has the change of the array's index for one step along an axis of the view.
+    indexes = [index_at(offset + step) if n > 1 else first for n, step in zip(shape, strides, strict=True)]
+    steps = numpy.array(indexes, int).reshape(-1, array.ndim) - first
+    whole = steps * (numpy.array(shape, int).reshape(-1, 1) - 1)
+    lowest = first + whole.clip(max=0).sum(axis=0)
+    highest = first + whole.clip(min=0).sum(axis=0)
+    if (lowest < 0).any() or (highest >= array.shape).any():
+        return None
+    corner = array[tuple(slice(index, None) for index in first)].view(dtype)
+    return numpy.lib.stride_tricks.as_strided(corner, shape, tuple(steps @ array.strides))
 
 
 def copy_into(target: Any, new: Any) -> None:

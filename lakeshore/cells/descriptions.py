@@ -12,6 +12,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.search import Search
+from lakeshore.base import panics
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.text import one_line, plural
@@ -29,7 +30,7 @@ def descriptions(
 ) -> dict[str, str]:
     """Describe the `assigned` variables, and those that contain one of the `changed` objects."""
     wanted = set(map(id, changed))
-    memory = arrays.Anchors(filter(arrays.is_array, changed))
+    memory = arrays.Anchors(filter(arrays.has_views, changed))
     return {
         name: one_line(describe(value), 80)
         for name, value in variables.items()
@@ -46,7 +47,8 @@ def describe(value: Any) -> str:
     for base, unit in _UNITS.items():
         if kind is base:
             return f"{kind.__name__}, {len(value):,} {plural(len(value), unit)}"
-    with contextlib.suppress(Exception):  # another package's object, such as a model, which has no shape
+    # another package's object, such as a model, which has no shape
+    with contextlib.suppress(Exception), panics.AsErrors():
         if value is None or kind in (bool, int, float):
             return str(value)
         if registry.has_trait(kind.__module__, Trait.HAS_SHAPES):
@@ -81,4 +83,4 @@ def _is_view(obj: Any, memory: arrays.Anchors) -> bool:
     address = arrays.address_of_tensor(obj)
     if address:
         obj = arrays.Span(address, address + 1, obj, writable=False).array()
-    return arrays.is_array(obj) and memory.around(obj) is not None
+    return arrays.has_views(obj) and memory.around(obj) is not None

@@ -12,11 +12,13 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.lazy_imports import LAZY_MODULES, has_become
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base import panics
 from lakeshore.base.text import first_line, size
 from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.parcel import Packer, Parcel, unpack
+from lakeshore.cells.pickling import links
 from lakeshore.cells.pickling.changes import Changes
 from lakeshore.cells.pickling.hashers import NoHash
 from lakeshore.cells.pickling.picklers import Copy, Probe, can_pickle, digest_of
@@ -102,6 +104,7 @@ def pack_outcome(table: Table, before: Mapping[str, Any], outcome: Outcome) -> t
             packer.add(name, value)
     for name, value in outcome.others.items():
         packer.add(name, value, loose=True)
+    packer.add_links(is_result=True)
     parcel = packer.pack(first=(UPDATES,))
     targets = [target_of(update) for update in changes.updates]
     changed = [table.numbers[key] for key in ids_of(targets)]
@@ -257,10 +260,13 @@ def apply(ending: Ending, parcel: Parcel, table: Table, into: dict[str, Any]) ->
 
 
 def _update_all(updates: list[Update], table: Table, applied: Applied) -> None:
+    relinks = links.preserving(map(target_of, updates))
     for update, target, *arguments in updates:
         try:
             displaced = update(target, *arguments)
             if displaced is not None:
                 applied.displaced.append(displaced)
-        except Exception:  # noqa: BLE001 - it runs the `__setstate__` of the user's classes
+        except panics.or_errors():  # it runs the `__setstate__` of the user's classes
             applied.stale.append(table.numbers[id(target)])
+    for relink in relinks:
+        relink()

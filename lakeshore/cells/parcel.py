@@ -38,6 +38,7 @@ from lakeshore.cells.pickling import passes, set_order
 from lakeshore.cells.pickling.deferred import size_of_part
 from lakeshore.cells.pickling.hashers import NoHash, PartsProbe
 from lakeshore.cells.pickling.input_digests import InputProbe
+from lakeshore.cells.pickling.links import CURRENT_LINKS, LINKING, CurrentLinks, NewLinks
 from lakeshore.cells.pickling.picklers import Hasher, Probe, TooLarge, VariablePickler
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, MISSING, Table
@@ -158,11 +159,25 @@ _BY_NAME: Final = (*DEFINITIONS, _Attributes)
 
 
 class _PartsPickler(VariablePickler):
-    """Also gives each column of plain Python objects its own buffer. Digests do not depend on this."""
+    """Also gives each column of plain Python objects its own buffer. Digests do not depend on this.
+
+    Attributes
+    ----------
+    linkable : dict
+        The objects that it has written and that can have links, by `id`.
+    """
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.linkable: dict[int, Any] = {}
 
     def reducer_override(self, obj: Any) -> Any:
+        if LINKING.for_class(type(obj)) is not None:
+            self.linkable[id(obj)] = obj
         if not columns.has_objects(obj) or self.table.is_for_old_kernel or self.table.is_for_save:
             return super().reducer_override(obj)
+        if (view := self._reduce_object_view(obj)) is not None:
+            return view
         lines: list[Any] = columns.lines_of(obj)
         for place, line in enumerate(lines):
             if ATOMS.issuperset(map(type, line)):
@@ -222,6 +237,7 @@ class Packer:
         self.refused: dict[str, str] = {}
         self.references: dict[str, list[int]] = {}
         self.hidden: credentials.Hidden | None = None
+        self._links: NewLinks  # during `pack`
 
     @functools.cached_property
     def _owners(self) -> dict[int, object]:
@@ -264,6 +280,12 @@ class Packer:
         self.refused.pop(name, None)
         self.probes[name] = probe
 
+    def add_links(self, *, is_result: bool) -> None:
+        """Add the present links of the objects that the other process has, if they can have any."""
+        links = CurrentLinks(self._table, is_result=is_result)
+        if links.calls():
+            self.add(CURRENT_LINKS, links, loose=True)
+
     def _new_probe(self, limit: float) -> Probe:
         if self._hasher is None:
             return InputProbe(self._table, self._anchors, limit)
@@ -295,7 +317,8 @@ class Packer:
         needed = self._anchors.extended(array for probe in shared for array in probe.arrays)
         preferred = {arrays.bounds(anchor): anchor for anchor in anchors}
         chosen = arrays.Anchors(preferred.get(arrays.bounds(anchor), anchor) for anchor in needed)
-        carriers = {id(anchor) for anchor in chosen}
+        carriers = self._carriers(chosen)
+        self._links = NewLinks(self._table.numbers)
         self.hidden = self._find_credentials()
         parcel = Parcel()
         ranks = self._ranks()
@@ -319,6 +342,16 @@ class Packer:
         for name in sorted(self.probes, key=place):
             self._append(parcel, name, chosen, carriers)
         return parcel
+
+    def _carriers(self, anchors: arrays.Anchors) -> set[int]:
+        """Return the `id` of each lasting object that a value may be pickled with, although it lacks it."""
+        carriers = set(map(id, anchors))
+        # A view of objects brings all items of its anchor, which the values with the other views have.
+        new = arrays.Anchors(each for each in anchors if each.dtype.hasobject)
+        for probe in self.probes.values():
+            if any(new.around(array) is not None for array in probe.arrays):
+                carriers.update(probe.seen)
+        return carriers
 
     def clients_in(self, name: str) -> list[Any]:
         """Return the clients in a value that was added, apart from those that the table had before."""
@@ -359,7 +392,7 @@ class Packer:
         return {}
 
     def _append(self, parcel: Parcel, name: str, anchors: arrays.Anchors, carriers: set[int]) -> None:
-        """Pickle one value, and number its objects. `carriers` has the `id` of each of the `anchors`."""
+        """Pickle one value, and number its objects. See `_carriers`."""
         value: Any = self.probes[name].root
         is_loose = name in self._loose
         if is_loose:  # it can be loaded by itself, so it must not be a view of an anchor that is new
@@ -371,6 +404,8 @@ class Packer:
         try:
             with warnings.catch_warnings(action="ignore"):
                 pickler.dump(value)
+            if not is_loose:
+                self._links.append(pickler, pickler.linkable)
             if self._table.refine is not None:
                 _append_set_orders(pickler, value if name == UPDATED_SETS else ())
             parts = [memoryview(file), *map(pickler.columns.view_of, buffers)]

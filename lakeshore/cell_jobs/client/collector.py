@@ -13,6 +13,7 @@ from lakeshore.analysis.lazy_imports import LAZY_MODULES
 from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.parsing import WORD, compile_source
 from lakeshore.cell_jobs.client.code import Code
+from lakeshore.cell_jobs.client.linked import linked_variables
 from lakeshore.cell_jobs.client.lookups import Guesses
 from lakeshore.cell_jobs.held.job_inputs import JobInputs, base_name
 from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
@@ -20,6 +21,7 @@ from lakeshore.cell_jobs.held.variables import Group
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.own_modules.module_origins import Origin
 from lakeshore.cells.parcel import Packer
+from lakeshore.cells.pickling.links import LINKING
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import Lookups
 from lakeshore.cells.resident.footprints import tensors_among
@@ -105,6 +107,7 @@ class Collector:
                 is_internal = name.startswith("_") or name in _OF_IPYTHON
                 if not (is_wanted or is_internal) and self.job_inputs.has_leaves(name, value):
                     self._want(name)
+        self._want_linked()
         self._want_named_modules(code)
         self._want_changed_modules()
         hidden = self._shell.user_ns_hidden
@@ -158,6 +161,15 @@ class Collector:
         is_refused = not self._variables.keys().isdisjoint(self.packer.refused)
         are_likely = bool(spare) or takes_all or guesses.has_queries or is_refused
         return Lookups(spare=sorted(spare), unsent=[], are_likely=are_likely)
+
+    def _want_linked(self) -> None:
+        """Add the variables that the cell can change through the values that it gets."""
+        unsent = self._variables.keys() - self._sent() - self._shell.user_ns_hidden.keys() - _OF_IPYTHON
+        candidates = {name: self._variables[name] for name in sorted(unsent)}
+        others = {name: value for name, value in candidates.items() if type(value) is not Placeholder}
+        for name in linked_variables(self.packer.probes.values(), others):
+            is_part = LINKING.for_class(type(others[name])) is not None
+            self._want(name, math.inf if is_part else GUESSED_BYTES)
 
     def _want_all(self, texts: Iterable[str]) -> None:
         """Add the variables that strings mention, at any size, and all other variables that are small."""

@@ -124,7 +124,7 @@ class JobInputs:
 
     def memory_of_bases(self) -> list[Any]:
         """Return the arrays that the groups refer to. A tensor in their memory must be a view of them."""
-        return [obj for group in self.groups for obj in group.base if arrays.is_array(obj)]
+        return [obj for group in self.groups for obj in group.base if arrays.has_views(obj)]
 
     def check_bases(self, refused: Collection[str]) -> None:
         """Raise `CaptureError` if the base of a group is among the values that could not be pickled."""

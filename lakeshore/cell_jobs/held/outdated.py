@@ -36,7 +36,7 @@ class _Outdated:
     def __init__(self, held_variables: HeldVariables) -> None:
         objects = [obj for group in held_variables.groups.values() for obj in group.outdated()]
         self._ids = set(map(id, objects))
-        self._memory = [(*arrays.bounds(obj), id(obj)) for obj in objects if arrays.is_array(obj)]
+        self._memory = [(*arrays.bounds(obj), id(obj)) for obj in objects if arrays.has_views(obj)]
         self._storages = {storage_of(tensor): id(tensor) for tensor in tensors_among(objects)}
         self._storages.pop(None, None)
 

@@ -8,6 +8,7 @@ import warnings
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base import panics
 from lakeshore.base.graphs import reached_from
 from lakeshore.cells import arrays
 from lakeshore.cells.bulks.watching import Batch, batches_of
@@ -135,7 +136,7 @@ class Watch:
     def _unread_state(self, obj: object) -> State:
         try:
             return State(_UNREAD, self._differ.form(obj))
-        except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
+        except panics.or_errors():  # a user's object may raise anything when pickled
             return State(None)
 
     def _note(self, number: int, now: State) -> None:
@@ -166,7 +167,7 @@ class Watch:
             number = todo.pop()
             obj = table.objects[number]
             table.numbers.pop(id(obj), None)
-            if arrays.is_array(obj):  # its views can no longer refer to it
+            if arrays.has_views(obj):  # its views can no longer refer to it
                 differ.anchors = table.anchors()
             for n in holders[number] - replaced - set(self._lost):
                 holder = table.objects[n]
@@ -193,7 +194,7 @@ def _unread_part(kind: type) -> State:
 def in_update_order(objects: Mapping[int, object]) -> list[int]:
     """Return the numbers of these objects in the order in which to update them."""
     # Update arrays first, since they have no parts. Parts usually have higher numbers than their owner.
-    return sorted(objects, key=lambda n: (not arrays.is_array(objects[n]), -n))
+    return sorted(objects, key=lambda n: (not arrays.has_views(objects[n]), -n))
 
 
 def names_holding(numbers: Collection[int], variables: Mapping[str, Any], table: Table) -> list[str]:

@@ -28,7 +28,7 @@ from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.code_objects import function_content
 from lakeshore.analysis.modules import is_own, loaded_class, names_installed_module
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations import libraries, registry
 from lakeshore.base.integrations.features import HEAP_TYPE
 from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.bulks import slices
@@ -42,6 +42,7 @@ from lakeshore.cells.own_modules.module_globals import reduce_with_globals
 from lakeshore.cells.own_modules.module_origins import is_as_imported, is_replacement
 from lakeshore.cells.pickling import passes, stack
 from lakeshore.cells.pickling.deferred import size_of_part
+from lakeshore.cells.pickling.object_views import reduce_object_view
 from lakeshore.cells.pickling.reducers import FUNCTION_REDUCERS, MODELS, REDUCERS
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table
@@ -220,6 +221,8 @@ class VariablePickler(Pickler):
             return reduce_live(obj)
         if arrays.is_array(obj):
             return self._reduce_array(obj)
+        if (view := self._reduce_object_view(obj)) is not None:
+            return view
         if self.table.shares_files and arrays.is_mapped(obj):
             self.files.add(str(obj.filename))
             return arrays.reduce_mapped(obj)
@@ -230,7 +233,7 @@ class VariablePickler(Pickler):
         reduced = self._reduce_instance(obj, kind)
         if self.table.refine is not None:
             reduced = self.table.refine(obj, reduced, self)
-        if known is not None and reduced is NotImplemented:
+        if known is not None and reduced is NotImplemented and not arrays.is_object_array(obj):
             known[id(obj)] = obj
         return reduced
 
@@ -242,6 +245,10 @@ class VariablePickler(Pickler):
         if anchor is None or anchor is array:
             self.columns.starts += arrays.line_starts(array)
         return arrays.reduce_array(array, anchors, arrays.raw_or_deferred)
+
+    def _reduce_object_view(self, obj: object) -> Any:
+        is_shared = arrays.is_object_array(obj) and id(obj) not in self.table.unshared
+        return reduce_object_view(obj, self.anchors) if is_shared else None
 
     def _reduce_ordered(self, obj: OrderedDict[Any, Any], *, reserves_ids: bool) -> Any:
         """Reduce an `OrderedDict` as it would itself, only faster, since each PyTorch module has a dozen."""
@@ -349,6 +356,10 @@ class VariablePickler(Pickler):
                 home = sys.modules.get(kind.__module__.partition(".")[0], home)
             if name := self.table.name_in(home, obj):
                 return rebuild.module_global, (home.__name__, name, kind.__name__)
+        if kind.__name__ == "PyCapsule":  # `from numpy import *` gives one in NumPy 1
+            for package in registry.imported():
+                if name := self.table.name_in(sys.modules[package], obj):
+                    return rebuild.module_global, (package, name, kind.__name__)
         reduce = None if kind in self.dispatch_table else REDUCERS.for_class(kind)
         reduce = reduce or opened.standard_reducer(kind)
         if reduce is None and CLIENTS.for_class(kind) and kind not in self.dispatch_table:
@@ -629,7 +640,7 @@ class Probe(VariablePickler):
             return self._reduce_ordered(obj, reserves_ids=False)  # stored digests contain the plain ids
         if type(obj) is CodeType:
             return rebuild.cell, function_content(obj)
-        if type(obj) not in self.table.ordinary and arrays.is_array(obj):
+        if type(obj) not in self.table.ordinary and arrays.has_views(obj):
             if id(obj) not in self.table.unshared:
                 self.arrays += arrays.with_surroundings(obj) if self.table.is_for_save else [obj]
         elif type(obj).__dictoffset__ and not isinstance(obj, type):

@@ -172,7 +172,7 @@ class Table:
     def anchors(self) -> arrays.Anchors:
         """Return the numbered arrays that other arrays may be views of, with the devices' current data."""
         numbers = self.without_parts() if self.bulks else self.numbers.values()
-        candidates = filter(arrays.is_array, map(self.objects.__getitem__, numbers))
+        candidates = filter(arrays.has_views, map(self.objects.__getitem__, numbers))
         found = [array for array in candidates if id(array) in self.numbers]
         for array in found:
             arrays.leave_freed_memory(array)

@@ -122,7 +122,7 @@ class Surveyor:
                     found.objects[id(obj)] = obj
             elif not self._table.is_constant(kind) and not self._is_pickled_by_name(obj):
                 found.objects[id(obj)] = obj
-        found.arrays = list(filter(arrays.is_array, found.objects.values()))
+        found.arrays = list(filter(arrays.has_views, found.objects.values()))
         return found
 
     def _is_pickled_by_name(self, obj: Any) -> bool:

@@ -132,7 +132,7 @@ class LiveGroup:
         }
         self._shared: dict[int, list[int]] = {}
         self._storages = set(filter(None, map(storage_of, tensors_among(objects))))
-        self._memory = sorted(arrays.bounds(obj) for obj in objects if arrays.is_array(obj))
+        self._memory = sorted(arrays.bounds(obj) for obj in objects if arrays.has_views(obj))
         self._ids = frozenset(ids_of(table.objects[first:]))
         of_base = table_of(base, table).for_one_pass()
         anchors = of_base.anchors()

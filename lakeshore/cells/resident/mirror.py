@@ -336,7 +336,7 @@ class _Comparison:
     def _may_copy_parts(obj: object) -> bool:
         kind = type(obj)
         is_plain = kind in (*PLAIN_CONTAINERS, tuple, FunctionType, CellType) or issubclass(kind, NAMESPACES)
-        if is_plain or arrays.is_array(obj) or arrays.is_tensor(obj):
+        if is_plain or arrays.has_views(obj) or arrays.is_tensor(obj):
             return False
         is_default = kind.__reduce__ is object.__reduce__ and kind.__reduce_ex__ is object.__reduce_ex__
         return not is_default or hasattr(kind, "__setstate__")
@@ -378,6 +378,7 @@ def _delta(table: Table, values: Mapping[str, Any], comparison: _Comparison) -> 
         packer.add(UPDATES, [comparison.updates[n] for n in order])
     for name, value in values.items():
         packer.add(name, value)
+    packer.add_links(is_result=False)
     parcel = packer.pack(first=(UPDATES,), anchors=table.anchors())
     numbers = [live.numbers.get(id(obj), 0) for obj in table.objects[1:]]
     if packer.refused or 0 in numbers:

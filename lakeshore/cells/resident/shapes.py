@@ -13,6 +13,7 @@ import xxhash
 
 from lakeshore.analysis.modules import names_installed_module
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base import panics
 from lakeshore.cells import arrays
 from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS, WITHOUT_REFERENCES
 from lakeshore.cells.bulks.scalars import exact_values, is_scalar
@@ -83,7 +84,7 @@ class Shapes:
                 shape = self._read(list(summary))
                 return shape._replace(form=shape.digest)
             return self._of_simple(obj) or self._of_any(obj)
-        except Exception:  # noqa: BLE001 - a user's object may raise anything when pickled
+        except panics.or_errors():  # a user's object may raise anything when pickled
             return Shape(None)
 
     def _of_any(self, obj: Any) -> Shape:
@@ -182,7 +183,7 @@ class Shapes:
 
     def _layout(self, obj: Any) -> object:
         differ = self.differ
-        if arrays.is_array(obj):
+        if arrays.has_views(obj):
             anchor = differ.anchors.around(obj)
             if anchor is None or anchor is obj:
                 return obj.flags.writeable

@@ -20,6 +20,7 @@ from lakeshore.cells import arrays
 from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.parcel import Packer
 from lakeshore.cells.pickling.hashers import NoHash, try_to_read
+from lakeshore.cells.pickling.links import links_of
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.reachable import referents
@@ -61,6 +62,9 @@ class Piece:
         The reason, if it will exist only in this process.
     memory : dict
         The size of each new block of memory that it has a view of, by the `id` of an array of that block.
+    depends_on : set of int
+        The `id` of each block that it has only a part of, and of each owner that it has a link to. If that
+        is held, the piece must not return, since it would become a copy.
     probe : Probe or None
         The probe that has read it, until it is packed.
     """
@@ -72,6 +76,7 @@ class Piece:
     why_not_stored: str | None = None
     is_update: bool = False
     memory: dict[int, int] = field(default_factory=dict)
+    depends_on: set[int] = field(default_factory=set)
     probe: Probe | None = None
 
     @property
@@ -238,11 +243,16 @@ def divide(
     of_held = {key for result in large for key in result.memory()}
 
     batch = set() if pieces.batch is None else {pieces.batch}
-    returned = batch | _fitting(results, of_held, large_bytes)
-    # A view that returned without the held array that it is of would be a copy.
-    while not (viewed := _only_viewed(pieces.all, returned)) <= of_held:
+    candidates = results
+    while True:
+        returned = batch | _fitting(candidates, of_held, large_bytes)
+        # A view that returned without the held array that it is of would be a copy.
+        viewed = _only_viewed(pieces.all, returned)
+        dependent = _depending_on_held(pieces.all, returned) - batch
+        if viewed <= of_held and not dependent:
+            break
         of_held |= viewed
-        returned = batch | _fitting(results, of_held, large_bytes)
+        candidates = [result for result in candidates if dependent.isdisjoint(result.pieces)]
     held = [piece for piece in pieces.all if piece not in returned]
     in_order = [piece for piece in pieces.all if piece in returned]
     return ResultSplit(in_order, _groups(held, in_order, results, table))
@@ -269,16 +279,35 @@ def _only_viewed(pieces: list[Piece], returned: set[Piece]) -> set[int]:
     return (of_held & viewed) - whole
 
 
+def _depending_on_held(pieces: list[Piece], returned: set[Piece]) -> set[Piece]:
+    """Return the returned pieces that depend on something which only held pieces have."""
+    needed = {key for piece in returned for key in piece.depends_on}
+    if not needed:
+        return set()
+    absent: set[int] = set()
+    for piece in pieces:
+        if piece not in returned and piece.why_not_stored is None:
+            absent |= needed & piece.memory.keys() | needed & piece.footprint.objects.keys()
+    for piece in returned:
+        absent -= (piece.memory.keys() - piece.depends_on) | (absent & piece.footprint.objects.keys())
+    return {piece for piece in returned if not absent.isdisjoint(piece.depends_on)}
+
+
 def _find_memory(pieces: list[Piece], table: Table) -> None:
-    """Fill in `Piece.memory`. A small view of a large new array is as large as that array."""
+    """Fill in `memory` and `depends_on`. A small view of a large new array is as large as that array."""
     known = table.anchors()
     anchors = known.extended(array for piece in pieces for array in piece.footprint.arrays)
     for piece in pieces:
+        whole = set()
         for array in piece.footprint.arrays:
             if known.around(array) is None and arrays.original_of(array, known) is None:
                 anchor = anchors.around(array)
                 block = array if anchor is None else anchor
                 piece.memory[id(block)] = block.nbytes
+                if array.nbytes >= block.nbytes:
+                    whole.add(id(block))
+        owners = {id(link.owner) for link in links_of(piece.footprint.objects.values())}
+        piece.depends_on = (piece.memory.keys() - whole) | (owners - table.numbers.keys())
 
 
 def _results(pieces: Pieces, table: Table, inputs: Mapping[str, Any], large_bytes: int) -> list[_Result]:
@@ -360,7 +389,7 @@ def _keys(piece: Piece) -> Iterable[Hashable]:
     """Return what identifies the objects and the memory of a piece."""
     footprint = piece.footprint
     objects = (key for key, obj in footprint.objects.items() if not _is_temporary(obj))
-    return [*objects, *piece.memory, *footprint.storages]
+    return [*objects, *piece.memory, *piece.depends_on, *footprint.storages]
 
 
 def _is_temporary(obj: Any) -> bool:

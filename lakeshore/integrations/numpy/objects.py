@@ -23,6 +23,7 @@ from lakeshore.cells import arrays
 from lakeshore.cells.bulks.slices import SLICE_ITEMS
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.deferred import Deferred, Token, load_once
+from lakeshore.cells.pickling.reductions import Call
 from lakeshore.functions.columns import load_atoms, reduce_atoms
 from lakeshore.kernel.saving.features import SCALARS
 
@@ -51,7 +52,11 @@ def reduce_objects(array: Any, _: object, known: dict[Any, Any]) -> Any:
     if id(array) not in known:
         known[id(array)] = array, _buffers_of(array)
     _, buffers = known[id(array)]
-    return buffers and (load_objects, (array.shape, tuple(buffers)))
+    if buffers is None:
+        return None
+    loaded = Call(load_objects, (array.shape, tuple(buffers)))
+    # Views of the array refer to its items by their places in memory.
+    return (importlib.import_module("numpy").asfortranarray, (loaded,)) if array.flags.fnc else tuple(loaded)
 
 
 def _buffers_of(array: Any) -> list[pickle.PickleBuffer] | None:

@@ -1,4 +1,4 @@
-"""Pickle each table with its own memory."""
+"""Pickle each table with its own memory, unless pandas lets writes reach its views."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from typing import Any, Final
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.base.patching import report_once
 from lakeshore.cells import arrays
+from lakeshore.cells.pickling.links import LINKING
 from lakeshore.cells.pickling.reducers import REDUCERS, TRUSTED, Pickler
+from lakeshore.integrations.pandas import views
 
 
 def _reduce(table: Any, pickler: Pickler) -> Any:
@@ -19,6 +21,8 @@ def _reduce(table: Any, pickler: Pickler) -> Any:
     if problem := _BLOCKS.problem("pandas", table):
         report_once(f"{problem}.")
         return table.copy().__reduce_ex__(5)
+    if not views.copies_on_write():
+        return views.reduce_table(table, pickler)
     copy = table.copy(deep=False)
     manager = copy._mgr
     manager.blocks = tuple(_copy_of_block(block, pickler) for block in manager.blocks)
@@ -45,3 +49,6 @@ _BLOCKS: Final = Needs(
 TRUSTED.add("pandas:ExtensionDtype", value=True)
 REDUCERS.add("pandas:DataFrame", _reduce)
 REDUCERS.add("pandas:Series", _reduce)
+REDUCERS.add("pandas.api.extensions:ExtensionArray", views.reduce_values)
+LINKING.add("pandas:DataFrame", views.FRAMES)
+LINKING.add("pandas:Series", views.COLUMNS)

@@ -1,50 +1,40 @@
 """Pickle tables without the copies that this integration's `pickling` and pandas itself would make.
 
-Blocks that share memory still do after loading. pandas copies such a block before it writes to it, so its
-lists of their references are saved too: https://pandas.pydata.org/docs/development/copy_on_write.html
+Blocks that share memory still do after loading. With copy-on-write, pandas copies such a block before it
+writes to it, so its lists of their references are saved too:
+https://pandas.pydata.org/docs/development/copy_on_write.html
 """
 
 from __future__ import annotations
 
 import copy
 import pickle
-import sys
 from typing import Any, Final
 
 from lakeshore.base.integrations import libraries
 from lakeshore.base.integrations.facts import Needs
-from lakeshore.cells import arrays
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.reductions import Call, state_of, with_state
 from lakeshore.cells.pickling.table import Table
+from lakeshore.integrations.pandas.views import MEMORY, arrays_in, copies_on_write
 from lakeshore.kernel.saving.features import LEAN_REDUCERS, SCALARS, SINGLETONS
 from lakeshore.wire.large import LARGE
 
-_MEMORY: Final = {
-    ("pandas.core.arrays._mixins", "NDArrayBackedExtensionArray"): ("_ndarray",),
-    ("pandas.core.arrays.masked", "BaseMaskedArray"): ("_data", "_mask"),
-    ("pandas.arrays", "IntervalArray"): ("_left", "_right"),
-    ("pandas.arrays", "ArrowExtensionArray"): (),
-}
-"""The extension arrays whose slices are views, with the attributes that hold their mutable data."""
 _SHOWN: Final = "the references of results"
 
 
 def _reduce_table(obj: Any, table: Table, copies: dict[Any, Any]) -> Any:
     if id(obj) not in copies:
-        twin = obj.copy(deep=False)
-        twin._mgr.blocks = tuple(map(_view_of, twin._mgr.blocks))
-        twin._mgr.axes = list(obj._mgr.axes)  # tables share these objects, and with them their names
-        copies[id(obj)] = obj, twin
+        copies[id(obj)] = obj, _twin_of(obj)
     _, twin = copies[id(obj)]
     reduced = twin.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
     is_usual = state_of(reduced).get("_mgr") is twin._mgr  # a subclass may have a pickle of its own
-    copies_on_write = not sys.modules["pandas"].__version__.startswith("2.")
+    is_lazy_copy = copies_on_write()
     for block, original in zip(twin._mgr.blocks, obj._mgr.blocks, strict=True):
-        for array in _arrays_in(block.values) or ():
+        for array in arrays_in(block.values) or ():
             # An undo of `df.head()` should not have to load the whole table.
             is_excerpt = array.nbytes < LARGE <= getattr(array.base, "nbytes", 0)
-            if not is_usual or (is_excerpt and copies_on_write and original.refs.has_reference()):
+            if is_lazy_copy and (not is_usual or (is_excerpt and original.refs.has_reference())):
                 table.unshared[id(array)] = array
     manager = Call(with_references, (twin._mgr, [block.refs for block in obj._mgr.blocks]))
     # All tables have the same list of metadata, through which each one's pickle would depend on the first.
@@ -52,21 +42,31 @@ def _reduce_table(obj: Any, table: Table, copies: dict[Any, Any]) -> Any:
     return with_state(reduced, changed) if is_usual else reduced
 
 
-def _arrays_in(values: Any) -> list[Any] | None:
-    """Return the NumPy arrays in the values of a block, or None if they are unknown."""
-    if arrays.is_any_array(values):
-        return [values] if type(values).__module__ == "numpy" else None
-    for kind, names in _MEMORY.items():
-        if libraries.is_instance(values, *kind):
-            return [array for name in names for array in _arrays_in(getattr(values, name)) or ()]
-    return None
+def _twin_of(obj: Any) -> Any:
+    """Return a shallow copy of a table whose blocks are views."""
+    cache = dict(vars(obj).get("_item_cache", {}))
+    twin = obj.copy(deep=False)
+    vars(obj).get("_item_cache", {}).update(cache)  # the `copy` of pandas 2 clears it
+    twin._mgr.blocks = tuple(map(_view_of, twin._mgr.blocks))
+    twin._mgr.axes = list(obj._mgr.axes)  # tables share these objects, and with them their names
+    return twin
 
 
 def _view_of(block: Any) -> Any:
-    if _arrays_in(block.values) is None:
+    if block.is_extension and block.values.ndim == 1 and not copies_on_write():
+        return block  # a frame and its column have the same array, which a write may give other memory
+    if arrays_in(block.values) is None:
         passes.step(block.values.nbytes)
         return block.copy(deep=True)
     return block.make_block_same_class(block.values[:])
+
+
+def _reduce_strings(values: Any, _: Table, copies: dict[Any, Any]) -> Any:
+    """Save a view, since only the unchanged strings of a view are recognized without reading them."""
+    if copies_on_write():  # it is a view already
+        return None
+    _, view = copies.setdefault(id(values), (values, values[:]))
+    return view.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
 
 
 def _reduce_references(refs: Any, table: Table, copies: dict[Any, Any]) -> Any:
@@ -129,12 +129,13 @@ _NEEDS = Needs(
         "pandas.core.internals.blocks:Block.make_block_same_class",
         "pandas._libs.internals:BlockValuesRefs.add_index_reference",
     ],
-    attributes=["_mgr", "referenced_blocks", *(name for names in _MEMORY.values() for name in names)],
+    attributes=["_mgr", "referenced_blocks", *(name for names in MEMORY.values() for name in names)],
 )
 LEAN_REDUCERS.add("pandas:DataFrame", _reduce_table, _NEEDS)
 LEAN_REDUCERS.add("pandas:Series", _reduce_table, _NEEDS)
 LEAN_REDUCERS.add("pandas:Index", _reduce_index, _NEEDS)
 LEAN_REDUCERS.add("pandas._libs.internals:BlockValuesRefs", _reduce_references, _NEEDS)
+LEAN_REDUCERS.add("pandas.arrays:StringArray", _reduce_strings)
 LEAN_REDUCERS.add("pandas.arrays:ArrowExtensionArray", _reduce_arrow)
 # With protocol 5, a block makes a contiguous copy of its values.
 LEAN_REDUCERS.add("pandas.core.internals.blocks:Block", lambda block, *_: block.__reduce__())

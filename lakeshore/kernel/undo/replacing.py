@@ -77,7 +77,7 @@ class Replacement:
                 }
                 # An array within a value may be only a copy, as of the memory of a GPU.
                 inner = (link for link in links if id(self._shared[link]) not in variables)
-                unfit = {link.owner for link in inner if arrays.is_array(self._shared[link])}
+                unfit = {link.owner for link in inner if arrays.has_views(self._shared[link])}
                 if not unfit:
                     return
 

@@ -21,7 +21,7 @@ from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.kernel.saving.store import Store
 from lakeshore.wire.content import size_of
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings(r"ignore:\s*A value is trying to be set")]
 
 N = 140_000
 COLUMNS = {
@@ -142,7 +142,9 @@ def test_a_table_has_the_same_bytes_after_glances_and_beside_its_views(saves, ki
 def test_views_take_no_memory_of_their_own_after_loading(saves):
     table = pd.DataFrame({kind: COLUMNS[kind]() for kind in ("floats", "dates", "nullable", "strings")})
     table = pd.concat([table.assign(more=0.5)] * 2, ignore_index=True).copy()
-    saves.save(table=table, rest=table[9:], half=table[:N], renamed=table.add_prefix("x"))
+    renamed = table.copy(deep=False)  # `add_prefix` of pandas 2 would copy the data
+    renamed.columns = "x" + table.columns
+    saves.save(table=table, rest=table[9:], half=table[:N], renamed=renamed)
     parcel, _ = saves.store.read(next(heads(saves.store.folder)))
     assert parcel.size < 1.05 * table.memory_usage().sum()
     loaded = saves.load()

@@ -50,7 +50,7 @@ class _Pickler(VariablePickler):
 
     def reducer_override(self, obj: Any) -> Any:
         self.instances.append(obj)
-        if arrays.is_array(obj) and obj.base is not None and obj.size:
+        if arrays.has_views(obj) and obj.base is not None:
             start, end = arrays.bounds(obj)
             for each in self._inputs:
                 if any(low < end and start < high for low, high in map(arrays.bounds, each.arrays)):
