@@ -17,6 +17,7 @@ import re
 import shlex
 import subprocess
 import sys
+from importlib.util import find_spec
 from itertools import takewhile
 from pathlib import Path
 
@@ -99,6 +100,8 @@ def with_cells():
 @pytest.mark.slow
 @pytest.mark.parametrize("page", with_cells(), ids=lambda page: page.relative_to(ROOT).as_posix())
 def test_the_python_blocks_of_the_guide_run(page, kernel):
+    if "import torch" in "".join(cells(page)) and find_spec("torch") is None:
+        pytest.skip("PyTorch is not installed")
     for number, cell in enumerate(cells(page), 1):
         output = []
         reply = kernel.execute_interactive(
