@@ -9,7 +9,7 @@ import reprlib
 import threading
 import traceback
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from lakeshore import wire
@@ -281,7 +281,7 @@ def load(value: Any, plane: Plane, source: str, *, is_result: bool = False) -> A
         return value
     if not capabilities(plane).is_own(source, is_result=is_result):
         return value.joined()
-    check = functools.partial(_check_python, plane, invocation_of(source))
+    check: Callable[[], None] = functools.partial(_check_python, plane, invocation_of(source))
     try:
         with Assigned(before_code, check):
             return value.load(copy=False)

@@ -87,7 +87,8 @@ class Waker:
             self._front.show_progress(_ELSEWHERE)
             return
         row = await self._look_up()
-        if row and await errand(self._front, self._site.is_stranded, row):
+        is_stranded = False if row is None else await errand(self._front, self._site.is_stranded, row)
+        if row and is_stranded:
             await errand(self._front, self._site.plane.cancel, row["id"])
             row = None  # its cells are in the kernel's directory, where the next job finds them
         if row and row["state"] in (State.FAILED, State.CANCELLED) and self._mourned != record.job:
