@@ -49,6 +49,9 @@ CELL_MAGIC: Final = "run_cell_magic"
 
 _LOOPS: Final = (ast.For, ast.While)
 _WITHS: Final = (ast.With, ast.AsyncWith)
+_TRIES: Final = (ast.Try, ast.TryStar)
+_NUMBERED_LAST: Final = (ast.AsyncWith, ast.TryStar, ast.Match)
+"""The snapshots of some earlier releases do not count the statements within these."""
 _BUILTIN_NAMES: Final = frozenset(dir(builtins))
 _BUILTIN_METHODS: Final = frozenset({*dir(list), *dir(dict), *dir(set), *dir(str)})
 
@@ -135,7 +138,7 @@ def with_fast_flags(statement: ast.stmt) -> ast.stmt:
     IPython compiles each statement by itself, and ``%%time`` all together. Only a declaration within a
     function is allowed in both cases, and it applies to the module too.
     """
-    if not isinstance(statement, (ast.While, *_WITHS, ast.If, ast.Try)):
+    if not isinstance(statement, (ast.While, *_WITHS, ast.If, ast.Match, *_TRIES)):
         return statement
     names = {node.id for node in ast.walk(statement) if isinstance(node, ast.Name)}
     flags = ", ".join([OPEN, *DUE, *sorted(name for name in names if name.startswith(GATE))])
@@ -182,16 +185,18 @@ def _blocks_of(statement: ast.stmt) -> list[list[ast.stmt]]:
         return []
     if isinstance(statement, ast.If):
         return [statement.body, statement.orelse]
-    if isinstance(statement, (*_LOOPS, *_WITHS, ast.Try)):
+    if isinstance(statement, (*_LOOPS, *_WITHS, *_TRIES)):
         return [statement.body]
+    if isinstance(statement, ast.Match):
+        return [case.body for case in statement.cases]
     return []
 
 
-def _in_order(statements: list[ast.stmt], skipping: type | None = None) -> Iterator[ast.stmt]:
-    """Yield statements and those in their blocks, apart from the blocks of one type of statement."""
+def _in_order(statements: list[ast.stmt], skipping: tuple[type, ...] = ()) -> Iterator[ast.stmt]:
+    """Yield statements and those in their blocks, apart from the blocks of some types of statements."""
     for statement in statements:
         yield statement
-        for block in () if type(statement) is skipping else _blocks_of(statement):
+        for block in () if type(statement) in skipping else _blocks_of(statement):
             yield from _in_order(block, skipping)
 
 
@@ -245,13 +250,12 @@ class _Rewriter:
         self._number(statements)
 
     def _number(self, statements: list[ast.stmt]) -> None:
-        # Snapshots of earlier releases do not count the statements within `async with`, so those come last.
         waiting = [statements]
         while waiting:
-            for statement in _in_order(waiting.pop(0), skipping=ast.AsyncWith):
+            for statement in _in_order(waiting.pop(0), skipping=_NUMBERED_LAST):
                 self._numbers[statement] = len(self._numbers)
-                if isinstance(statement, ast.AsyncWith):
-                    waiting.append(statement.body)
+                if isinstance(statement, _NUMBERED_LAST):
+                    waiting += _blocks_of(statement)
 
     def _has_target(self, statements: list[ast.stmt]) -> bool:
         target = self._target
@@ -304,7 +308,9 @@ class _Rewriter:
             return [self._if(statement, scope)]
         if isinstance(statement, _WITHS):
             return self._with(statement, scope)
-        if isinstance(statement, ast.Try):
+        if isinstance(statement, ast.Match):
+            return [self._match(statement, scope)]
+        if isinstance(statement, _TRIES):
             return [changed(statement, body=self.block(statement.body, scope))]
         return self._simple(place)
 
@@ -341,6 +347,14 @@ class _Rewriter:
             test = at(test, ast.IfExp(_skipping(), taken, test))
         body = self.block(choice.body, scope)
         return changed(choice, test=test, body=body, orelse=self.block(choice.orelse, scope))
+
+    def _match(self, choice: ast.Match, scope: _Scope) -> ast.stmt:
+        cases = [changed(case, body=self.block(case.body, scope)) for case in choice.cases]
+        statement = changed(choice, cases=cases)
+        for old, new in zip(choice.cases, cases, strict=True):
+            if self._has_target(old.body):  # the snapshot has the variables of its pattern
+                return at(choice, ast.If(_skipping(), new.body, [statement]))
+        return statement
 
     def _with(self, statement: ast.With | ast.AsyncWith, scope: _Scope) -> list[ast.stmt]:
         slots = [self._slot(statement, "manager", index) for index in range(len(statement.items))]
