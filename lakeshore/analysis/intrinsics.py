@@ -9,6 +9,7 @@ from __future__ import annotations
 import dis
 import functools
 import pickle
+import sys
 from types import CodeType, FunctionType
 from typing import Any, Final
 
@@ -52,6 +53,22 @@ def function_for(name: str) -> FunctionType:
 
 def _compile(source: str) -> CodeType:
     return compile(source, "<lakeshore types>", "exec", dont_inherit=True)
+
+
+def trial() -> None:
+    """Create an alias and its parameters, and raise `ValueError` unless they have the right parts."""
+    if sys.version_info < (3, 12):
+        return
+    bounded = call("TYPEVAR_WITH_BOUND", "T", lambda *_: int)
+    constrained = call("TYPEVAR_WITH_CONSTRAINTS", "U", lambda *_: (int,))
+    alias = call("TYPEALIAS", ("A", (bounded,), lambda *_: int))
+    found = [bounded.__bound__, *constrained.__constraints__, alias.__value__]
+    for name in ("TYPEVAR", "TYPEVARTUPLE", "PARAMSPEC") if sys.version_info >= (3, 13) else ():
+        parameter = call(name, "V")
+        call("SET_TYPEPARAM_DEFAULT", parameter, lambda *_: int)
+        found.append(parameter.__default__)
+    if set(found) != {int} or alias.__type_params__ != (bounded,):
+        raise ValueError(f"expected only int, found {found!r}")
 
 
 def call(name: str, *arguments: object) -> Any:

@@ -13,7 +13,7 @@ import gc
 import sys
 from collections.abc import Callable
 from types import CellType, FunctionType
-from typing import Any, Final
+from typing import Any, Final, TypeGuard
 
 from lakeshore.analysis import bytecode, parts
 from lakeshore.analysis.lazy_imports import is_lazy
@@ -39,6 +39,22 @@ def closure_of(function: FunctionType) -> tuple[CellType, ...] | None:
     cells = list(function.__closure__ or ())
     cells[index] = CellType({name: attributes[name] for name in sorted(names) if name in attributes})
     return tuple(cells)
+
+
+def has_lazy_annotations(function: object) -> TypeGuard[FunctionType]:
+    """Return whether a value is a function whose annotations would resolve a lazy import."""
+    evaluator = getattr(function, "__annotate__", None) if type(function) is FunctionType else None
+    return type(evaluator) is FunctionType and any(map(is_lazy, _inputs_of(evaluator)))
+
+
+def without_annotations(function: FunctionType) -> FunctionType:
+    """Return a copy of a function for code that would evaluate the annotations without needing them."""
+    copy = FunctionType(
+        function.__code__, function.__globals__, function.__name__, None, closure_of(function)
+    )
+    for name in ("__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"):
+        setattr(copy, name, getattr(function, name))
+    return copy
 
 
 def annotation_state(owner: Any) -> dict[str, Any]:

@@ -14,12 +14,14 @@ from typing import Any, Final
 from cloudpickle import cloudpickle as engine
 
 from lakeshore.analysis import intrinsics
-from lakeshore.analysis.modules import names_installed_module, namespace_of
+from lakeshore.analysis.modules import is_own, names_installed_module, namespace_of
 from lakeshore.analysis.new_builtins import SENTINEL
 from lakeshore.functions import deferred
+from lakeshore.functions.self_checks import SelfCheck
 
 _ALIAS: Final[Any] = getattr(typing, "TypeAliasType", None)
 _NO_DEFAULT: Final = getattr(typing, "NoDefault", None)
+CHECK: Final = SelfCheck("save type aliases without evaluating them", intrinsics.trial)
 _VARIANCES: Final = ("covariant", "contravariant", "infer_variance")
 
 
@@ -28,26 +30,27 @@ class NamedTypes:
 
     Parameters
     ----------
-    is_for_any_release : bool
-        Whether the pickle must not name functions that earlier releases lack.
+    is_for_variables : bool
+        See `Pickler.is_for_variables`.
     """
 
-    def __init__(self, *, is_for_any_release: bool) -> None:
-        self._is_for_any_release = is_for_any_release
+    def __init__(self, *, is_for_variables: bool) -> None:
+        self._is_for_variables = is_for_variables
         # The pickler only recognizes a cycle through an evaluator if it gets the same one each time.
         self._fixed: dict[FunctionType, Callable[..., object]] = {}
 
     def reduce(self, obj: Any) -> Any:
         """Return the reduction of an object: its name if a library exports it, and otherwise its parts."""
-        kind = type(obj)
+        kind: Any = type(obj)
         if kind is typing.ForwardRef:
             return _reduce_forward_reference(obj)
         if kind is typing.ParamSpecArgs or kind is typing.ParamSpecKwargs:
             return getattr, (obj.__origin__, "args" if kind is typing.ParamSpecArgs else "kwargs")
-        if kind is typing.TypeVar and engine._lookup_module_and_qualname(obj, obj.__name__):
+        is_installed = names_installed_module(obj.__module__)
+        can_import = is_installed or self._is_for_variables
+        if kind is typing.TypeVar and can_import and engine._lookup_module_and_qualname(obj, obj.__name__):
             return NotImplemented
-        is_exported = namespace_of(sys.modules.get(obj.__module__)).get(obj.__name__) is obj
-        if is_exported and names_installed_module(obj.__module__):
+        if is_installed and _is_exported(obj):
             return obj.__name__
         if kind is typing.NewType:
             return kind, (obj.__name__, obj.__supertype__)
@@ -57,17 +60,20 @@ class NamedTypes:
             return self._reduce_alias(obj)
         if sys.version_info >= (3, 12):
             return self._reduce_parameter(obj)
-        return NotImplemented if kind is typing.TypeVar else (kind, (obj.__name__,))
+        if kind is typing.TypeVar:
+            return engine._make_typevar, engine._decompose_typevar(obj)
+        return kind, (obj.__name__,)
 
     def _reduce_alias(self, alias: Any) -> Any:
         evaluators = _evaluators_in(alias)
         if not evaluators:
-            make = functools.partial(type(alias), type_params=alias.__type_params__)
+            make = functools.partial(_ALIAS, type_params=alias.__type_params__)
             return make, (alias.__name__, alias.__value__)
         value = self._portable(alias, "__value__", evaluators[0])
         return self._intrinsic("TYPEALIAS"), ((alias.__name__, alias.__type_params__ or None, value),)
 
     def _reduce_parameter(self, parameter: Any) -> Any:
+        kind: Any = type(parameter)
         evaluators = _evaluators_in(parameter)
         has_default = sys.version_info >= (3, 13) and parameter.has_default()
         default = None
@@ -81,7 +87,7 @@ class NamedTypes:
                 self._portable(parameter, f"__{part}__", evaluators[0]),
             )
         elif default is not None:  # a constructor would set a default, which would take precedence
-            make = self._intrinsic(type(parameter).__name__.upper())
+            make = self._intrinsic(kind.__name__.upper())
             arguments = (parameter.__name__,)
         else:
             options: dict[str, Any] = {
@@ -91,7 +97,7 @@ class NamedTypes:
                 options["bound"] = parameter.__bound__
             if has_default:
                 options["default"] = parameter.__default__
-            make = functools.partial(type(parameter), **options)
+            make = functools.partial(kind, **options)
             arguments = parameter.__name__, *getattr(parameter, "__constraints__", ())
         if default is None:
             return make, arguments, _module_as_state(parameter)
@@ -109,7 +115,17 @@ class NamedTypes:
 
     def _intrinsic(self, name: str) -> Callable[..., Any]:
         function = intrinsics.function_for(name)  # it is pickled by value
-        return function if self._is_for_any_release else functools.partial(intrinsics.call, name)
+        return functools.partial(intrinsics.call, name) if self._is_for_variables else function
+
+
+def _is_exported(obj: Any) -> bool:
+    return namespace_of(sys.modules.get(obj.__module__)).get(obj.__name__) is obj
+
+
+def is_own_constant(obj: Any) -> bool:
+    """Return whether an object is an alias or a sentinel that one of the user's modules defines."""
+    is_constant = type(obj) is _ALIAS or type(obj) in SENTINEL
+    return is_constant and is_own(sys.modules.get(obj.__module__)) and _is_exported(obj)
 
 
 def is_hidden_base(cls: type) -> bool:
@@ -124,8 +140,12 @@ def _module_as_state(obj: object) -> tuple[None, dict[str, str]]:
 
 
 def _evaluators_in(obj: object) -> list[FunctionType]:
-    """Return the evaluators of an alias or a parameter, that of a default last. Only 3.14 names them."""
-    return [part for part in gc.get_referents(obj) if type(part) is FunctionType]
+    """Return the evaluators of an alias or a parameter, that of a default last. Only 3.14 names them.
+
+    Without them, the values are pickled, which fails for an undefined name or a recursive alias.
+    """
+    evaluators = [part for part in gc.get_referents(obj) if type(part) is FunctionType]
+    return evaluators if evaluators and CHECK.passes() else []
 
 
 def _has_cached_result(obj: object) -> bool:
@@ -146,7 +166,7 @@ def _has_constraints(parameter: Any) -> bool:
 def _reduce_forward_reference(reference: Any) -> Any:
     """Omit the globals and the raw dictionary of a class. Python finds both through the owner."""
     make = functools.partial(
-        type(reference),
+        typing.ForwardRef,
         module=reference.__forward_module__,
         is_argument=reference.__forward_is_argument__,
         is_class=reference.__forward_is_class__,

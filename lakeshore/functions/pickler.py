@@ -112,6 +112,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     dispatch_table = cloudpickle.Pickler.dispatch_table.new_child(reducers.BY_TYPE)
     is_for_any_release = False
     """Whether earlier releases must be able to load the pickle."""
+    is_for_variables = False
+    """Whether the pickle may name the user's modules, and `intrinsics.call`, which earlier releases lack."""
     has_outlines = True
     """Whether classes have outlines. A digest needs none, since they only repeat the attributes."""
 
@@ -141,7 +143,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._source_bytes = 0
         self._cells: dict[int, tuple[CellType, CellType]] = {}
         self._accepted: dict[int, tuple[type, Layout | None]] = {}  # by `id`, as a class may be unhashable
-        self._named_types = named_types.NamedTypes(is_for_any_release=self.is_for_any_release)
+        self._named_types = named_types.NamedTypes(is_for_variables=self.is_for_variables)
         self._label = label
         self._files: dict[str, str] = {}
         self._local_modules = {"__main__": False, "builtins": False, engine.__name__: False}
@@ -303,7 +305,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     def _dynamic_function_reduce(self, func: FunctionType) -> Any:
         # cloudpickle would evaluate the annotations, so it gets a copy that has none.
-        state, slots = engine._function_getstate(_without_annotations(func))
+        state, slots = engine._function_getstate(deferred.without_annotations(func))
         slots |= deferred.annotation_state(func) | deferred.generic_state(func)
         if "__annotate__" in slots:
             del slots["__annotations__"]
@@ -328,14 +330,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             pairs = zip(deferred.closure_of(func) or (), closure, strict=True)
             closure = tuple(self._cells.setdefault(id(cell), (cell, new))[1] for cell, new in pairs)
         return code, space, name, defaults, closure
-
-
-def _without_annotations(function: FunctionType) -> FunctionType:
-    code = function.__code__
-    copy = FunctionType(code, function.__globals__, function.__name__, None, deferred.closure_of(function))
-    for name in ("__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"):
-        setattr(copy, name, getattr(function, name))
-    return copy
 
 
 def _keep_inside(

@@ -13,7 +13,6 @@ from typing import Any
 
 from cloudpickle import cloudpickle as engine
 
-from lakeshore.analysis.modules import names_installed_module
 from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.functions import iterators
 from lakeshore.functions.reference import by_reference
@@ -42,23 +41,9 @@ def _partial_method(value: functools.partialmethod[Any]) -> Any:
     return functools.partial(functools.partialmethod, value.func, *value.args, **value.keywords), ()
 
 
-def _named_type(value: Any) -> Any:
-    """Reduce a NewType, ParamSpec, TypeVarTuple or ``type`` alias, by value unless it is installed."""
-    make = type(value)
-    if names_installed_module(value.__module__):
-        return value.__name__
-    if make is typing.NewType:
-        return make, (value.__name__, value.__supertype__)
-    if make is _TYPE_ALIAS:
-        return functools.partial(make, type_params=value.__type_params__), (value.__name__, value.__value__)
-    return make, (value.__name__,)
-
-
 def _weak_dictionary(value: Any) -> Any:
     return type(value), (dict(value),)
 
-
-_TYPE_ALIAS: Any = getattr(typing, "TypeAliasType", typing.NewType)  # Python 3.11 has no `type` statement
 
 BY_TYPE: dict[type, Callable[[Any], Any]] = {
     **iterators.REDUCERS,
@@ -67,10 +52,6 @@ BY_TYPE: dict[type, Callable[[Any], Any]] = {
     functools.partialmethod: _partial_method,
     weakref.WeakKeyDictionary: _weak_dictionary,
     weakref.WeakValueDictionary: _weak_dictionary,
-    typing.NewType: _named_type,
-    typing.ParamSpec: _named_type,
-    typing.TypeVarTuple: _named_type,
-    _TYPE_ALIAS: _named_type,
 }
 
 

@@ -19,6 +19,7 @@ from lakeshore.context import active_context
 from lakeshore.errors import PackError
 from lakeshore.functions import uses
 from lakeshore.functions.body import BodyWrapper
+from lakeshore.functions.deferred import has_lazy_annotations, without_annotations
 from lakeshore.functions.job_name import JobName
 from lakeshore.functions.logs import logging_setup
 from lakeshore.functions.reference import by_reference, with_code
@@ -131,7 +132,7 @@ def _signature(fn: Callable[..., Any]) -> _Signature | None:
         pass
     known = None
     try:
-        signature = signature_of(fn)
+        signature = signature_of(without_annotations(fn) if has_lazy_annotations(fn) else fn)
     except (ValueError, TypeError):  # a builtin without a signature
         pass
     else:

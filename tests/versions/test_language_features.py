@@ -10,14 +10,13 @@ from running import RUN
 
 DEFINITIONS = [PRELUDE, *(case.code for case in CASES)]
 CHECKS = "\n".join(["found = {}", *(f"found[{case.name!r}] = repr(({case.check}))" for case in CASES)])
-SHOW = "print(*found.items(), sep='\\n')"
 QUEUE = "from lakeshore import SyncQueue\nq = SyncQueue('default')"
 SUBMIT = "%%lakeshore submit\n"
 IS_LOADED = "[name for name in ('colorsys', 'tabnanny') if name in __import__('sys').modules]"
 
 
 def found_by(k):
-    return [line for line in k.run(SHOW).text.splitlines() if line.startswith("(")]
+    return k.ok("list(found.values())").splitlines()
 
 
 def test_jobs_and_recoveries_agree_with_a_plain_kernel(kernel, notebook):
@@ -29,7 +28,6 @@ def test_jobs_and_recoveries_agree_with_a_plain_kernel(kernel, notebook):
     in_submit = found_by(k)
     k.ok(CHECKS)
     expected = found_by(k)
-    assert len(expected) == len(CASES)
     assert in_run == expected
     assert in_submit == expected
 
@@ -81,7 +79,20 @@ lazy import tabnanny
 rows = [*(step(n), m) for n in range(5) for m in "a" if m]
 out = rows, rgb_to_hsv(0, 1, 1)
 """
+IN_CASE = """
+match {"count": 5}:
+    case []:
+        out = step(9)
+    case {"count": count}:
+        try:
+            out = []
+            for n in range(count):
+                out.append(step(n) + count)
+        except* KeyError:
+            pass
+"""
 LOOPS = [
+    (11, "", IN_CASE),
     (11, IN_FUNCTION, "out: int = total()"),
     (12, GENERIC, "out = total(0)"),
     (14, "", CHAIN),
@@ -124,9 +135,10 @@ def test_lazy_imports_stay_lazy(kernel, notebook, folder):
     assert k.ok(RUN + "value = hue((0, 1, 1))", f"value, {IS_LOADED}") == "(0.5, [])"
     assert k.ok(RUN + "tax = prices.tax()", "tax") == "1"
     (folder / "prices.py").write_text("lazy import colorsys\ndef tax(): return 20")
-    assert k.ok(RUN + "tax = prices.tax()", "tax") == "20"
+    k = kernel()  # it must not reuse that job
+    assert k.ok(imports, RUN + "tax = prices.tax()", "tax") == "20"
     cell = f"{SUBMIT}lazy import wave\nyield prices.tax()\nwave.__name__"
-    assert k.ok(QUEUE, cell, "q.result(q.jobs()[0].id, timeout=60)") == "'wave'"
+    assert k.ok(QUEUE, cell, "q.result(_lakeshore, timeout=60)") == "'wave'"
 
     nb = notebook()
     nb.ok(imports)

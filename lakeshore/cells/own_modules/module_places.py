@@ -30,8 +30,10 @@ from typing import Any, Final
 
 from lakeshore.analysis.function_copies import cells_of
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, is_users_definition, namespace_of
+from lakeshore.analysis.new_builtins import SENTINEL
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations.libraries import attributes_of
+from lakeshore.functions.deferred import CLASS_ATTRIBUTES
 
 ABSENT: Final = object()
 """The value of a place that does not exist."""
@@ -74,7 +76,7 @@ def _is_generic(value: object) -> bool:
 
 def _is_class_state(cls: type, name: str, value: object) -> bool:
     if name[:2] == "__":  # apart from methods, these are caches and the records of libraries
-        return type(value) in (FunctionType, staticmethod, classmethod)
+        return type(value) in (FunctionType, staticmethod, classmethod) and name not in CLASS_ATTRIBUTES
     is_of_enum = issubclass(cls, enum.Enum) and (name[0] == name[-1] == "_" or type(value) is cls)
     return not is_of_enum
 
@@ -144,7 +146,7 @@ def is_data(value: object) -> bool:
     kind = type(value)
     if kind in ATOMS or kind in (MethodType, functools.partial):
         return True
-    if issubclass(kind, (type, ModuleType)) or "__wrapped__" in attributes_of(value):
+    if issubclass(kind, (type, ModuleType, *SENTINEL)) or "__wrapped__" in attributes_of(value):
         return False
     if kind.__name__ == "code" or any("__get__" in vars(base) for base in kind.__mro__):
         return False

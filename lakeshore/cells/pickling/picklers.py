@@ -47,7 +47,7 @@ from lakeshore.cells.pickling.reducers import FUNCTION_REDUCERS, MODELS, REDUCER
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table
 from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, hook_items, is_hook_table
-from lakeshore.functions import capture, deferred
+from lakeshore.functions import capture, deferred, named_types
 from lakeshore.functions.pickler import Culprit, Pickler
 from lakeshore.functions.reference import is_installed_global, reference_of
 from lakeshore.functions.uses import module_of
@@ -104,6 +104,8 @@ class VariablePickler(Pickler):
     own_numbers : dict
         What a save has in place of those numbers, so that its bytes do not depend on other variables.
     """
+
+    is_for_variables = True
 
     def __init__(
         self, file: Any, table: Table, anchors: arrays.Anchors, buffer_callback: Callable[[Any], object]
@@ -348,6 +350,9 @@ class VariablePickler(Pickler):
         self.last = obj
         if self.table.reduce_live is not None and (live := self.table.reduce_live(obj)) is not None:
             return live
+        if named_types.is_own_constant(obj):
+            self.modules.add(obj.__module__)
+            return rebuild.module_global, (obj.__module__, obj.__name__, kind.__name__)
         is_of_package = names_installed_module(kind.__module__)
         if is_of_package and not self.table.is_constant(kind):
             # A library's own instance, such as a sentinel, stands for the one in the other process.

@@ -467,7 +467,7 @@ class _Callees:
 
     def _variable(self, name: str, *, imports_any: bool = False) -> object:
         """Return a variable of the notebook, and resolve it if it is a lazy import of the user's module."""
-        value = self._namespace.get(name)
+        value: Any = self._namespace.get(name)
         if lazy_imports.is_lazy(value) and (imports_any or find_own(lazy_imports.read(value).top)):
             with contextlib.suppress(Exception):  # the job reports the error
                 return value.resolve()

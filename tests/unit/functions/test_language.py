@@ -2,6 +2,7 @@
 
 import __future__
 
+import pickle
 import sys
 import types
 
@@ -14,7 +15,7 @@ from lakeshore.cells.parcel import Packer, unpack
 from lakeshore.cells.pickling.changes import Watch
 from lakeshore.cells.pickling.picklers import digest_of
 from lakeshore.cells.pickling.table import Table
-from lakeshore.functions import pickler, results
+from lakeshore.functions import pickler
 
 each_case = pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 
@@ -110,7 +111,29 @@ def test_pickling_resolves_no_lazy_import(notebook, monkeypatch):
 
 
 @since(12)
-def test_a_result_with_an_alias_names_no_function_that_earlier_releases_lack(notebook):
-    data = results.pickled(notebook("type A[T: int] = list[T]")["A"]).data
-    assert b"function_for" not in data
+def test_an_alias_by_value_names_no_function_that_earlier_releases_lack(notebook):
+    data = pickler.dumps(notebook("type A[T: int] = list[T]")["A"])
     assert b"call" not in data
+
+
+@since(12)
+def test_without_internals_only_a_recursive_alias_is_refused(notebook, monkeypatch):
+    monkeypatch.setenv("LAKESHORE_NO_INTERNALS", "1")
+    names = notebook("type Pair[T: int] = tuple[T, T]")
+    assert repr(moved(names, notebook)["Pair"].__value__) == "tuple[T, T]"
+    with pytest.raises(pickle.PicklingError):
+        pickler.dumps(notebook("type Json = list[Json]")["Json"])
+
+
+@since(15)
+def test_the_constants_of_an_own_module_keep_their_identity(notebook, monkeypatch, tmp_path):
+    code = "UNSET = sentinel('UNSET')\ntype Json = list[Json]\nclass Node:\n    next: Node"
+    (tmp_path / "own_kinds.py").write_text(code)
+    monkeypatch.syspath_prepend(tmp_path)
+    try:
+        old = notebook("import own_kinds\nfrom own_kinds import UNSET, Json")
+        new = moved(old, notebook)
+    finally:
+        del sys.modules["own_kinds"]
+    assert new["UNSET"] is old["UNSET"] is old["own_kinds"].UNSET
+    assert new["Json"] is old["Json"]

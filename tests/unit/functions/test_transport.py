@@ -15,6 +15,7 @@ import pytest
 
 import lakeshore
 from lakeshore import NotImportable, PickleRefused, RuntimeMismatch, TransportError, thunk, udf, wire
+from lakeshore.functions.source import annotations_of
 from lakeshore.functions.transport import describe, resolve
 
 
@@ -300,6 +301,11 @@ def test_a_partial_method_is_sent_by_value():
     assert back(lambda: Box().six())() == 6
 
 
+def test_a_module_by_value_may_have_a_type_variable(module):
+    m = module("ls_generic", "import typing\nT = typing.TypeVar('T')\nclass Box(typing.Generic[T]): pass")
+    assert back(lambda: m.Box.__parameters__ == (m.T,))()
+
+
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="Python evaluates annotations at once")
 def test_annotations_may_name_what_does_not_exist(module):
     text = """
@@ -307,7 +313,7 @@ def test_annotations_may_name_what_does_not_exist(module):
     class Node:
         next: Missing
     def plain(x: Missing | None, node: Node) -> Missing.real:
-        return x, Node.__annotations__
+        return x, Node
     @functools.wraps(plain)
     def wrapper(*args):
         return plain(*args)
@@ -316,8 +322,8 @@ def test_annotations_may_name_what_does_not_exist(module):
     hints = {"x": "Missing | None", "node": "Node", "return": "Missing.real"}
     for fn in (m.plain, m.wrapper):
         loaded = back(fn)
-        assert loaded(1, 2) == (1, {"next": "Missing"})
-        assert loaded.__annotations__ == hints
+        assert annotations_of(loaded(1, 2)[1]) == {"next": "Missing"}
+        assert annotations_of(loaded) == hints
         with pytest.raises(TypeError, match=r"\(x: Missing \| None"):
             thunk(fn, 1)
     m.Missing = int  # it is defined later
