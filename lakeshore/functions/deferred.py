@@ -61,9 +61,9 @@ def annotation_state(owner: Any) -> dict[str, Any]:
     """Return the attribute that gives a copy of a function or a class the same annotations."""
     evaluator = getattr(owner, "__annotate__", None) if sys.version_info >= (3, 14) else None
     if type(evaluator) is not FunctionType:
-        return {"__annotations__": dict(owner.__annotations__)}
+        return {"__annotations__": owner.__annotations__}
     values = result_in_place_of(evaluator, _evaluated_annotations(owner))
-    return {"__annotations__": dict(values[0])} if values else {"__annotate__": evaluator}
+    return {"__annotations__": values[0]} if values else {"__annotate__": evaluator}
 
 
 def generic_state(function: FunctionType) -> dict[str, Any]:

@@ -327,7 +327,7 @@ def _copy(function: object) -> FunctionType | None:
     evaluator = state.get("__annotate__")
     if "__type_params__" in state or (evaluator is not None and evaluator.__closure__):
         return None
-    names, notes = dict(function.__globals__), state.get("__annotations__", {})
+    names, notes = dict(function.__globals__), dict(state.get("__annotations__", {}))
     parts = [value for name, value in names.items() if name != "__builtins__"]
     if function.__dict__ or not all(
         map(_is_fixed, (*parts, *(function.__defaults__ or ()), *notes.values()))

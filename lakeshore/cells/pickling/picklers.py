@@ -313,6 +313,8 @@ class VariablePickler(Pickler):
         made = function.__code__, names, function.__name__, deferred.closure_of(function)
         state = {name: getattr(function, name) for name in rebuild.FUNCTION_ATTRIBUTES}
         state |= deferred.annotation_state(function) | deferred.generic_state(function)
+        if "__annotations__" in state:  # `functools.wraps` shares the dict, and stored digests have a copy
+            state["__annotations__"] = dict(state["__annotations__"])
         state["__dict__"] = self.table.attributes_of(function)
         return rebuild.function, made, state, None, None, rebuild.set_attributes
 
