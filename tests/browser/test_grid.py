@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from importlib.util import find_spec
 
 import pytest
 from playwright.sync_api import expect
@@ -47,8 +48,8 @@ ALIGNED = """() => {
 }"""
 
 
+@pytest.mark.skipif(find_spec("torch") is None, reason="PyTorch is not installed")
 def test_a_sweep_shows_its_live_table_is_extended_and_gives_its_best_model(project: Project) -> None:
-    pytest.importorskip("torch")
     front = project.front
     patience = under_load(120_000)
     project.open(MODEL, SWEEP.format(rates="[0.5,0.1]"), SWEEP.format(rates="[0.5,0.1,0.01]"))

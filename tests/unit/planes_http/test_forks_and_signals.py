@@ -36,7 +36,6 @@ def child(work):
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_a_forked_child_has_connections_of_its_own(server, connect):
     plane = connect(server)
     plane.submit("gpu", b"e", id="before")
@@ -61,7 +60,6 @@ def test_a_forked_child_has_connections_of_its_own(server, connect):
     assert {"before", "after", *(f"child-{n}" for n in range(10))} <= ids
 
 
-@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_a_closed_client_stays_closed_in_a_child(server, connect):
     plane = connect(server)
     plane.close()

@@ -383,7 +383,7 @@ def after_interruption(job, make, epochs, taken):
 
 @needs_fork
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:This (DataLoader will create|process .* is multi-threaded)")
+@pytest.mark.filterwarnings("ignore:This DataLoader will create")
 class TestWorkers:
     @pytest.fixture
     def loader(self, torch):
