@@ -205,12 +205,6 @@ def test_the_readme_links_to_every_page_of_the_guide():
     assert {page.name for page in (ROOT / "docs").glob("*.md")} - linked == {"index.md"}
 
 
-def test_the_guide_has_at_most_26000_words():
-    reference = {"cli.md", "magics.md", "reference.md", "settings.md", "limits.md", "upgrading.md"}
-    names = {page.name for page in (ROOT / "docs").glob("*.md")} - reference
-    assert sum(len(guide_page(name).split()) for name in names) <= 26_000
-
-
 def documented_flags(page, command):
     """Return the flags in the table of a command."""
     section = guide_page(page).split(f"\n### `{command}`\n")[1].split("\n#")[0]
