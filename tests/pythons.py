@@ -30,7 +30,8 @@ def _candidates(minor):
 
 
 @functools.cache
-def _find(minor, imports):
+def find(minor, imports="venv"):
+    """Return the path of a Python 3.`minor` that has these modules, or None."""
     check = f"import sys\nassert sys.version_info[:2] == (3, {minor})\nimport {imports}"
     for program in _candidates(minor):
         if subprocess.run([program, "-I", "-c", check], capture_output=True, timeout=120).returncode == 0:
@@ -42,7 +43,7 @@ def interpreter(minor, *, has_lakeshore=False):
     """Return the path of a Python 3.`minor`, or skip the test."""
     if minor == sys.version_info.minor:
         return sys.executable
-    found = _find(minor, "lakeshore" if has_lakeshore else "venv")
+    found = find(minor, "lakeshore" if has_lakeshore else "venv")
     if found is None:
         pytest.skip(f"no other Python: name an environment of 3.{minor} with lakeshore in TEST_PYTHONS")
     return found

@@ -5,9 +5,9 @@ import random
 import re
 import signal
 import sys
-from pathlib import Path
 
 import pytest
+import pythons
 import slurm_cluster
 from lab_machine import ROOT, LabMachine, install, make_laptop, needs_sshd
 from waiting import wait_until
@@ -21,8 +21,7 @@ SECONDS = 600
 
 def other_python():
     """Return a Python of another minor version than the host's if there is one, so that it must be sent."""
-    found = sorted(Path.home().glob(".pyenv/versions/3.1[23].*/bin/python"))
-    return str(found[0]) if found else sys.executable
+    return next(filter(None, map(pythons.find, reversed(pythons.OTHERS))), sys.executable)
 
 
 def project(folder, name, files):
