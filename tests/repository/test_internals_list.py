@@ -22,10 +22,10 @@ def internals_in(source):
                 names.add(name)
             case ast.Call(func=ast.Attribute(value=ast.Name(id="ctypes"))):
                 if re.search(r"\bid\(", ast.unparse(node)):  # an id is an address
-                    names.add("address")
+                    names.add("ctypes on id")
             case ast.Call(func=ast.Name(id="getattr"), args=[_, ast.Constant(value=name), *_]):
                 names.add(name)
-    return names & {"address", *MEMORY, *BYTECODE, *FRAMES}
+    return names & {"ctypes on id", *MEMORY, *BYTECODE, *FRAMES}
 
 
 @pytest.mark.slow
@@ -44,7 +44,7 @@ def test_each_module_that_depends_on_the_interpreter_is_listed():
     ("source", "found"),
     [
         ("from dis import opmap", {"dis"}),
-        ("import ctypes\nctypes.cast(id(items), pointer)", {"address"}),
+        ("import ctypes\nctypes.cast(id(items), pointer)", {"ctypes on id"}),
         ("import ctypes\nctypes.CDLL(None).prctl(1)", set()),
         ("from sys import getrefcount as count", {"getrefcount"}),
         ("getattr(task, 'cr_frame', None)", {"cr_frame"}),

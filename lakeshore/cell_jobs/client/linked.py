@@ -12,6 +12,7 @@ from typing import Any, Final
 from lakeshore.analysis.search import Search
 from lakeshore.cells.pickling.links import LINKING, Link, links_of
 from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.functions.self_checks import counts_references
 
 _MOST_SEARCHED: Final = 200
 """The maximum number of objects per variable that are searched for a linked one."""
@@ -36,5 +37,7 @@ def linked_variables(probes: Iterable[Probe], variables: Mapping[str, Any]) -> l
 
 def _is_held_elsewhere(link: Link) -> bool:
     """Return whether more than its owner refers to a part, which is not so after a mere glance at it."""
+    if not counts_references():
+        return True
     of_link = 1 + sum(argument is link.part for call in link.calls for argument in call.arguments)
     return sys.getrefcount(link.part) > of_link + 2  # the owner, and the argument of this call
