@@ -68,10 +68,10 @@ class Outcome:
 
 PLAN = (  # the longest come first, so that the short ones fill the gaps at the end
     Run("hosts", "3.14", processes=HALF),
-    Run("browser", "3.13"),
-    Run("libraries", OLDEST),
     Run("cells", "3.14", processes=HALF),
     Run("queue", NEWEST, processes=HALF),
+    Run("libraries", OLDEST),
+    Run("browser", "3.13"),
     Run("tables", WITH_OLD_LIBRARIES, ALL),
     *(Run("versions", version) for version in (NEWEST, "3.14", WITH_OLD_LIBRARIES)),
     *(Run("language", version, "quick") for version in reversed(VERSIONS[1:])),
