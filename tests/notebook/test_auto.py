@@ -76,7 +76,8 @@ def test_errors_have_the_lines_of_the_cell(k):
     assert k.ok("os.environ['AUTO_TEST']") == "'1'"
     for cell in ("x = 2\nx = (", "x = 2\nreturn x"):
         seen = k.run(cell)
-        assert seen.error == "SyntaxError" and "line 2" in seen.text
+        assert seen.error in ("SyntaxError", "_IncompleteInputError")  # as in a plain cell since Python 3.13
+        assert "line 2" in seen.text
     assert k.ok("x") == "1"
 
 

@@ -48,7 +48,9 @@ logging.getLogger("formatted").addHandler(handler)
 @pytest.mark.slow
 def test_a_cell_runs_and_is_reused_beside_objects_that_raise(tmp_path):
     setup = (
-        "import logging, odd, odd_proxy, pandas, sklearn\nproxy = odd.Proxy()",
+        "import contextlib, logging, odd, pandas, sys\nproxy = odd.Proxy()",
+        "with contextlib.suppress(OSError): import sklearn",  # since 3.13, `import` passes on these errors
+        "odd_proxy, sklearn = sys.modules['odd_proxy'], sys.modules['sklearn']",
         "logging.getLogger('mine').setLevel(7); values = [1]",
     )
     cell = "values.append(logging.getLogger('mine').level)\nnames = len(globals())"

@@ -333,7 +333,7 @@ def test_no_kernel_outlives_its_job(isolation, make, home):
         worker.send_signal(signal.SIGTERM)
         worker.send_signal(signal.SIGINT)
         worker.wait(60)
-        assert not exists(third)
+        wait_until(lambda: not exists(third))  # another process kills it once the worker has gone
     assert q.status(job)["state"] == "queued" and q.status(job)["attempt"] == 0
 
 
