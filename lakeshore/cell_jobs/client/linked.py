@@ -6,11 +6,11 @@ In pandas 2, ``df["age"] /= 2`` also changes a variable that was assigned ``df["
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from lakeshore.analysis.search import Search
-from lakeshore.cells.pickling.links import LINKING, Link, links_of
+from lakeshore.cells.pickling.links import Link, links_of
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.functions.self_checks import counts_references
 
@@ -18,12 +18,11 @@ _MOST_SEARCHED: Final = 200
 """The maximum number of objects per variable that are searched for a linked one."""
 
 
-def linked_variables(probes: Iterable[Probe], variables: Mapping[str, Any]) -> list[str]:
+def linked_variables(probes: Collection[Probe], variables: Mapping[str, Any]) -> list[str]:
     """Return the variables that are or hold a linked part of one of the objects that probes have read."""
-    if not LINKING.active():
-        return []
-    sent = {key: obj for probe in probes for key, (index, obj) in probe.seen.items() if index}
-    links = [link for link in links_of(sent.values()) if link.is_mutual and id(link.part) not in sent]
+    of_sent = links_of(obj for probe in probes for index, obj in probe.seen.values() if index)
+    mutual = (link for link in of_sent if link.is_mutual)
+    links = [link for link in mutual if not any(id(link.part) in probe.seen for probe in probes)]
     parts = {id(link.part) for link in links if _is_held_elsewhere(link)}
     if not parts:
         return []

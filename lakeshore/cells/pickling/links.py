@@ -9,6 +9,7 @@ from __future__ import annotations
 import pickle
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, KeysView
+from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 from lakeshore.base.integrations.features import Feature
@@ -53,9 +54,11 @@ LINKING: Final = Feature[Linking]("pickling")
 
 
 def _linkable(objects: Iterable[object]) -> list[tuple[Any, Linking]]:
-    if not LINKING.active():  # there may be millions
+    candidates = list(objects)
+    # There may be millions, mostly in long runs of one class, which may be unhashable.
+    if not any(LINKING.for_class(kind) for kind, _ in groupby(candidates, type)):
         return []
-    return [(obj, linking) for obj in objects if (linking := LINKING.for_class(type(obj)))]
+    return [(obj, linking) for obj in candidates if (linking := LINKING.for_class(type(obj)))]
 
 
 def links_of(objects: Iterable[object]) -> list[Link]:
@@ -114,8 +117,8 @@ class CurrentLinks:
         """Return the calls that replace the links in the other process."""
         table = self._table
         numbers = table.numbers
-        numbered = (table.objects[n] for n in table.without_parts() if id(table.objects[n]) in numbers)
-        found = _linkable(numbered)
+        candidates = _linkable(map(table.objects.__getitem__, table.without_parts()))
+        found = [(obj, linking) for obj, linking in candidates if id(obj) in numbers]
         links = links_of(obj for obj, _ in found)
         complete = [link for link in links if id(link.part) in numbers and id(link.owner) in numbers]
         unlinking = [call for obj, linking in found for call in linking.unlink(obj, self._is_result)]
