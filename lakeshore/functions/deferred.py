@@ -95,7 +95,7 @@ def result_in_place_of(evaluator: FunctionType, cached: list[Any]) -> list[Any]:
     if any(map(is_lazy, inputs)) or not (cached or reads_data):
         return cached
     with contextlib.suppress(Exception):  # an annotation may raise anything
-        result = evaluator(_VALUE) if evaluator.__code__.co_argcount else evaluator()
+        result = evaluator(_VALUE) if sys.version_info >= (3, 14) else evaluator()  # PEP 749
         if reads_data:
             return cached or [result]
         if result == cached[0]:

@@ -32,6 +32,7 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore import settings
+from lakeshore.base.file_version import FileVersion
 from lakeshore.base.patching import report_once
 
 if not hasattr(settings, "uses_internals"):  # a running process of release 0.3 has had its files upgraded
@@ -120,8 +121,8 @@ def _answer_of(trial: Callable[[], None]) -> str:
 def _build_of(file: Path) -> str:
     """Identify this interpreter, and the code in a trial's directory. Machines may share a home."""
     files = [Path(sys.executable), *sorted(file.parent.glob("*.py"))]
-    stamps = [(status.st_size, status.st_mtime_ns) for status in map(os.stat, files)]
-    build = (sys.version, sys.abiflags, os.uname().machine, stamps)
+    versions = [FileVersion.of(each.stat()).portable for each in files]
+    build = (sys.version, sys.abiflags, os.uname().machine, versions)
     return hashlib.sha256(repr(build).encode()).hexdigest()[:24]
 
 

@@ -41,7 +41,8 @@ def test_objects_are_searched_in_one_place() -> None:
     # These choose how to serialize data, for which they must see every number and repeated reference.
     serializers = ("cells/bulks/", "functions/branches.py", "functions/separate.py")
     found = {name for name in files_with(is_search, "get_referents") if not name.startswith(serializers)}
-    assert found == {"analysis/search.py"}
+    # These only take one object apart.
+    assert found - {"analysis/lazy_imports.py", "analysis/referents.py"} == {"analysis/search.py"}
 
 
 def test_the_version_of_a_file_is_defined_in_one_place() -> None:
