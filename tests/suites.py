@@ -30,7 +30,16 @@ SELECTIONS = {
         f"tests/unit/{name}/" for name in ("analysis", "cells", "functions", "kernel", "reuse", "tracking")
     ),
     # What runs with the libraries of tests/oldest.txt.
-    "tables": ("tests/unit/cells/test_round_trip.py",),
+    "tables": (
+        "tests/kernel/test_data_like_plain.py",
+        "tests/kernel/test_restored_values.py",
+        "tests/notebook/test_changed_data.py",
+        "tests/unit/cells/test_panics.py",
+        "tests/unit/cells/test_round_trip.py",
+        "tests/unit/cells/test_table_views.py",
+        "tests/unit/kernel/test_saved_tables.py",
+        "tests/unit/wire/test_tables.py",
+    ),
 }
 """Files from several suites, which CI runs for a purpose of their own."""
 NAMES = (*PATHS, *SELECTIONS)
