@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import inspect
 import sys
 from collections.abc import Callable
 from types import CellType, FunctionType
@@ -59,6 +60,9 @@ def without_annotations(function: FunctionType) -> FunctionType:
 
 def annotation_state(owner: Any) -> dict[str, Any]:
     """Return the attribute that gives a copy of a function or a class the same annotations."""
+    if sys.version_info < (3, 14) and isinstance(owner, type):
+        # Reading the attribute would add it to the class, and so change the digest of each instance.
+        return {"__annotations__": inspect.get_annotations(owner)}
     evaluator = getattr(owner, "__annotate__", None) if sys.version_info >= (3, 14) else None
     if type(evaluator) is not FunctionType:
         return {"__annotations__": owner.__annotations__}
