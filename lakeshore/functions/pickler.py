@@ -23,6 +23,7 @@ from lakeshore.analysis.modules import find_own, is_installed
 from lakeshore.base import panics
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Trait
+from lakeshore.base.integrations.features import HEAP_TYPE
 from lakeshore.base.stored_code import before_code
 from lakeshore.errors import TransportError
 from lakeshore.functions import bundles, capture, deferred, named_types, outlines, reducers, registries
@@ -166,6 +167,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         elif issubclass(kind, type):
             if named_types.is_hidden_base(obj):
                 return getattr, (sys.modules[obj.__module__], f"_{obj.__name__}")
+            if _precedes_its_module(obj):
+                return NotImplemented  # pickle imports the module, whereas cloudpickle would copy the class
             local = self._is_local(obj) and obj not in engine._BUILTIN_TYPE_NAMES
             reduced = engine._dynamic_class_reduce(obj) if local else super().reducer_override(obj)
             if isinstance(reduced, tuple) and reduced[0] in _CLASS_MAKERS:
@@ -348,6 +351,13 @@ def _keep_inside(
 
 _CLASS_MAKERS = (engine._make_skeleton_class, engine._make_skeleton_enum)
 _MEMBER_OWN = ("_value_", "_name_", "__objclass__", "_sort_order_")
+
+
+def _precedes_its_module(cls: type) -> bool:
+    """Return whether a class of Python itself is in use before its module, as those of t-strings can be."""
+    if cls.__flags__ & HEAP_TYPE or cls.__module__ in sys.modules:
+        return False
+    return registry.package_of(cls.__module__) in sys.stdlib_module_names
 
 
 def _complete_class(cls: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:

@@ -181,3 +181,9 @@ def test_a_save_of_another_python_is_explained(notebook, monkeypatch):
     text = notebook().run("scores").text
     assert f"Python 3.{sys.version_info.minor}" in text
     assert f"3.{OTHERS[0]}" in text
+
+
+@since(14)
+def test_the_parts_of_a_template_string_reach_a_job(kernel):
+    cell = RUN + "more = [*parts, *t'{2}']"
+    assert kernel().ok("parts = list(t'{1}')", cell, "[part.value for part in more]") == "[1, 2]"
