@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import contextlib
+import enum
 import importlib
 import inspect
 import io
@@ -57,7 +58,7 @@ def _own_names(module: Any) -> list[str]:
 
 def parameters(value: Any) -> str | None:
     """Return a callable's parameters as source text, each default as ``...``; None where it has none."""
-    if not callable(value):
+    if not callable(value) or isinstance(value, enum.EnumType):  # an enumeration has Python's own signature
         return None
     try:
         signature = inspect.signature(value)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 GUIDE = Path(__file__).parents[2] / "docs" / "patches.md"
 PROGRAM = """
-import concurrent.futures.thread, getpass, json, multiprocessing.reduction, sys
+import concurrent.futures.thread, getpass, json, multiprocessing.reduction, sys, types
 import joblib
 from IPython.core.interactiveshell import InteractiveShell
 
@@ -26,10 +26,17 @@ def functions():
     }
 
 before = functions()
+lazy = {  # since Python 3.15, their first use replaces these
+    (index, name)
+    for index, module in enumerate(modules)
+    for name, value in vars(module).items()
+    if type(value) is getattr(types, "LazyImportType", None)
+}
 
 def replaced():
     now = functions()
-    return sorted({key[1] for key in before.keys() | now.keys() if before.get(key) is not now.get(key)})
+    keys = (before.keys() | now.keys()) - lazy
+    return sorted({key[1] for key in keys if before.get(key) is not now.get(key)})
 
 # The task is sent by value, so it finds this function through a module.
 sys.modules["probe"] = type(sys)("probe")

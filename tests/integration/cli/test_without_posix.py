@@ -35,6 +35,7 @@ for module, names in {
         vars(module).pop(name, None)
 sys.modules.update(dict.fromkeys(["fcntl", "termios", "resource", "pwd", "grp"]))
 shutil.disk_usage = lambda path: type("Usage", (), {"free": 2**40, "total": 2**40})  # it used statvfs
+shutil._winapi = type("Api", (), {"NeedCurrentDirectoryForExePath": bool})  # `which` asks it since 3.12
 sys.platform = "win32"
 """
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import operator
 import os
 import tempfile
 import threading
@@ -55,9 +56,9 @@ def test_an_object_that_is_passed_twice_arrives_as_one(q: SyncQueue, spread: Any
 @pytest.mark.parametrize("rows", [3, 100_000])
 def test_an_array_keeps_its_order(q: SyncQueue, spread: Any, rows: int) -> None:
     array = np.asfortranarray(np.arange(rows * 2.0).reshape(rows, 2))
-    assert spread(q, np.isfortran, (array,)) == [True]
+    assert spread(q, operator.attrgetter("flags.fnc"), (array,)) == [True]
     (result,) = spread(q, np.negative, (array,))
-    assert np.isfortran(result)
+    assert result.flags.fnc
     assert (result == -array).all()
 
 
