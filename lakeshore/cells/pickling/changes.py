@@ -8,6 +8,7 @@ import warnings
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.lazy_imports import is_lazy
 from lakeshore.base import panics
 from lakeshore.base.graphs import reached_from
 from lakeshore.cells import arrays
@@ -69,7 +70,8 @@ class Watch:
             for n in numbers:
                 obj = table.objects[n]
                 # Number 0 is the namespace, which is compared by name.
-                if n > 0 and n not in self._outdated and can_change(obj):
+                # A lazy import is constant, but its pickle lists the members that are pending at the time.
+                if n > 0 and n not in self._outdated and can_change(obj) and not is_lazy(obj):
                     self._before[n] = self._differ.state(obj)
 
     def fork(self, table: Table) -> Watch:

@@ -110,6 +110,19 @@ def test_pickling_resolves_no_lazy_import(notebook, monkeypatch):
     assert "colorsys" not in sys.modules
 
 
+@since(15)
+def test_resolving_a_lazy_import_changes_no_object(notebook, tmp_path, monkeypatch):
+    (tmp_path / "lazy_rates.py").write_text("RATE = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    names = notebook("lazy from lazy_rates import RATE\nlazy import lazy_rates")
+    table = Table(names)
+    table.add(names["lazy_rates"])
+    watch = Watch(table)
+    exec("RATE, lazy_rates.RATE", names)
+    del sys.modules["lazy_rates"]
+    assert watch.changes() == ([], [], [])
+
+
 @since(12)
 def test_an_alias_by_value_names_no_function_that_earlier_releases_lack(notebook):
     data = pickler.dumps(notebook("type A[T: int] = list[T]")["A"])
