@@ -187,3 +187,8 @@ def test_a_save_of_another_python_is_explained(notebook, monkeypatch):
 def test_the_parts_of_a_template_string_reach_a_job(kernel):
     cell = RUN + "more = [*parts, *t'{2}']"
     assert kernel().ok("parts = list(t'{1}')", cell, "[part.value for part in more]") == "[1, 2]"
+
+
+@since(15)
+def test_a_frozendict_keeps_its_finished_items(kernel):
+    assert resumed(kernel, "out = len(frozendict((n, step(n)) for n in range(6)))") == "6"

@@ -18,6 +18,7 @@ from types import BuiltinMethodType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import namespace_of
+from lakeshore.analysis.new_builtins import FROZEN_DICT
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.cells.pickling.picklers import probe
@@ -40,7 +41,7 @@ class Use(enum.Enum):
 
 
 _FUNCTIONS: Final[dict[Any, Use]] = {
-    **dict.fromkeys([list, tuple, sorted, dict, collections.OrderedDict], Use.COLLECTS),
+    **dict.fromkeys([list, tuple, sorted, dict, *FROZEN_DICT, collections.OrderedDict], Use.COLLECTS),
     **dict.fromkeys([sum, min, max, set, frozenset, collections.Counter, math.fsum, math.prod], Use.REDUCES),
     **dict.fromkeys([any, all], Use.APPLIES),
 }

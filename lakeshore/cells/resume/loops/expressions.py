@@ -19,7 +19,7 @@ from lakeshore.cells.resume.nodes import LOOPS, Slot, at, changed, held, is_held
 
 GATE: Final = "__lakeshore_gate_"
 """The beginning of the name of each expression's flag."""
-_READERS: Final = frozenset({"list", "tuple", "set", "dict", "sorted", "sum", "extend", "join"})
+_READERS: Final = frozenset({"list", "tuple", "set", "dict", "frozendict", "sorted", "sum", "extend", "join"})
 """The names of the functions whose argument is examined even if it does not look like an iterator."""
 _FIELDS: Final[dict[type, tuple[str, ...]]] = {
     ast.Attribute: ("value",),
