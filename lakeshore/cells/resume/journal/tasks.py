@@ -77,8 +77,12 @@ def _is_new(value: Any) -> bool:
 
 
 def _is_single() -> bool:
-    callers = itertools.islice(traceback.walk_stack(sys._getframe(3)), 3)
-    return any(frame.f_code.co_qualname in _SINGLE for frame, _ in callers)
+    for frame, _ in itertools.islice(traceback.walk_stack(sys._getframe(3)), 3):
+        if frame.f_code.co_qualname in _SINGLE:
+            return True
+        if frame.f_code.co_flags & inspect.CO_COROUTINE:  # since Python 3.12, `wait_for` awaits it directly
+            return False
+    return False
 
 
 def _nested_in(coroutine: Any) -> Iterator[Any]:
