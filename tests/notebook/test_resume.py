@@ -67,6 +67,7 @@ def fit(weights, epochs=5):
 
 
 def test_blocks_are_continued_and_left_once(notebook):
+    pytest.importorskip("torch")
     start = """
 import torch
 torch.manual_seed(0)

@@ -92,8 +92,9 @@ def test_errors_and_cancellations_are_unchanged(long):
 task = asyncio.create_task(grade(1))
 task.cancel()
 result = task.get_coro().__name__, repr(await gather(task, grade('x'), return_exceptions=True))
-result += tuple(using(ProcessPoolExecutor(2), lambda pool: [repr(pool.submit(int, 'x').exception())]))
-del task
+processes = ProcessPoolExecutor(2, multiprocessing.get_context('fork'))
+result += tuple(using(processes, lambda pool: [repr(pool.submit(int, 'x').exception())]))
+del task, processes
 """
     assert "never awaited" not in long(START, cell, crash=False).text
 
