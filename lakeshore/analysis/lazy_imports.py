@@ -5,10 +5,12 @@ Reading a global or a module's attribute resolves such an import. Taking it from
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import gc
 import sys
 import types
+from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import names_installed_module
@@ -77,21 +79,40 @@ def read(value: object) -> LazyImport:
     return LazyImport(module, f"import {module} as value")
 
 
+def pending() -> list[str]:
+    """Return the modules and their members that lazy imports have named, and that are not loaded."""
+    names = list(getattr(sys, "lazy_modules", ()))
+    return sorted(name for name in names if name not in sys.modules)
+
+
 def pending_in(package: str) -> list[str]:
-    """Return the members of a package that lazy imports have named, and that are not loaded.
+    """Return the members of a package that are `pending`.
 
     After ``lazy import a.b`` and ``lazy import a.c``, the variable only knows ``a.c``, but ``a.b`` works too.
     """
-    names = list(getattr(sys, "lazy_modules", ()))
-    return sorted(name for name in names if name.startswith(f"{package}.") and name not in sys.modules)
+    return [name for name in pending() if name.startswith(f"{package}.")]
 
 
-def create(statement: str, pending: list[str]) -> Any:
+def naming(name: str) -> LazyImport:
+    """Return an import of a `pending` name. Only the form with ``from`` suits a member that is no module."""
+    package, _, member = name.rpartition(".")
+    if package:
+        return LazyImport(package, f"from {package} import {member}")
+    return LazyImport(name, f"import {name}")
+
+
+def declare(names: Iterable[str]) -> None:
+    """Make names `pending`, so that a package imports such a member when it is first read."""
+    for name in names:
+        with contextlib.suppress(SyntaxError):  # `importlib` can load a package of any name
+            exec(f"lazy {naming(name).statement}", {})  # noqa: S102 - only the statement records the name
+
+
+def create(statement: str, members: list[str]) -> Any:
     """Return the value that a statement assigns if it is lazy. Stored pickles refer to this function."""
-    for name in pending:
-        exec(f"lazy import {name}", {})  # noqa: S102 - there is no function for all forms of the statement
+    declare(members)
     names: dict[str, Any] = {}
-    exec(f"lazy {statement}", names)  # noqa: S102 - as above
+    exec(f"lazy {statement}", names)  # noqa: S102 - there is no function for all of its forms
     del names["__builtins__"]
     (value,) = names.values()
     return value

@@ -149,6 +149,34 @@ def test_lazy_imports_stay_lazy(kernel, notebook, folder):
     assert nb.ok("hue((0, 1, 1)), prices.colorsys.__name__") == "(0.5, 'colorsys')"
 
 
+def write_package(folder, name):
+    (folder / name).mkdir()
+    (folder / name / "__init__.py").write_text("")
+    for value, member in enumerate(["one", "two", "three"], 1):
+        (folder / name / f"{member}.py").write_text(f"V = {value}\nL = []")
+
+
+@since(15)
+def test_undo_reverses_the_first_use_of_a_lazy_import(notebook, folder):
+    (folder / "fresh.py").write_text("L = []\nN = 1")
+    write_package(folder, "lib")
+    nb = notebook()
+
+    def undo_last(*cells):
+        for cell in cells:
+            nb.ok(cell)
+            nb.wait_until_saved()
+        nb.ok("%lakeshore undo")
+
+    undo_last("lazy import fresh", "fresh.L.append(1); fresh.N = 2")
+    assert nb.ok("fresh.L, fresh.N") == "([], 1)"
+    assert nb.ok("%lakeshore kernel restore 2", "fresh.L, fresh.N") == "([1], 2)"
+    undo_last("lazy import lib.one\nlazy import lib.two", "lib.one.L.append(1)", "lib.two.L.append(2)")
+    assert nb.ok("lib.one.L, lib.two.L") == "([1], [])"
+    undo_last("lazy from lib.three import L", "L.append(3)")
+    assert nb.ok("L, L is lib.three.L") == "([], True)"
+
+
 @since(15)
 def test_frozen_dicts_and_sentinels_are_arguments_and_results(kernel):
     k = kernel()

@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import NotRequired, TypedDict
 
 from lakeshore import settings
+from lakeshore.analysis import lazy_imports
+from lakeshore.analysis.modules import is_own_source, loaded_own_modules, namespace_of
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.settings import environment, process_settings
@@ -30,6 +32,8 @@ class ProcessFacts(TypedDict):
         The file and the imported source of each of the user's modules.
     keys, private
         The origins of the credentials in variables, and of those in the environment by name.
+    pending_imports : list of str
+        The result of `lazy_imports.pending`, unless it is empty.
     """
 
     environment: environment.Changes
@@ -42,6 +46,7 @@ class ProcessFacts(TypedDict):
     first_folder: NotRequired[str]
     keys: NotRequired[list[Origin]]
     private: NotRequired[dict[str, Origin]]
+    pending_imports: NotRequired[list[str]]
 
 
 class ProcessState:
@@ -89,7 +94,7 @@ class ProcessState:
         with contextlib.suppress(OSError):  # it has been deleted
             folder = Path.cwd()
         module_origins.record_new()
-        return ProcessFacts(
+        facts = ProcessFacts(
             environment={name: value for name, value in self._changes().items() if name not in private},
             path=list(map(str, sys.path)),
             first_path=self._path,
@@ -107,6 +112,27 @@ class ProcessState:
             keys=list(self._secrets.origins.values()),
             private={name: origin for name, origin in private.items() if origin is not None},
         )
+        if pending := lazy_imports.pending():
+            facts["pending_imports"] = pending
+        return facts
+
+    def undo_lazy_imports(self, facts: ProcessFacts, on_failure: contextlib.ExitStack) -> None:
+        """Unload the user's modules that are newer than a save, if one was a pending import at that time.
+
+        The save has no state of such a module, but its variables lead to it. The next use imports it again.
+        """
+        pending = facts.get("pending_imports", [])
+        newer = set(loaded_own_modules()).difference(self._modules, facts["modules"])
+        if not any(f"{each}.".startswith(f"{name}.") for each in pending for name in newer):
+            return
+        for name in [name for name in sorted(newer, reverse=True) if is_own_source(sys.modules[name])]:
+            module = sys.modules.pop(name)
+            on_failure.callback(sys.modules.update, {name: module})
+            package, _, member = name.rpartition(".")
+            if namespace_of(sys.modules.get(package)).get(member) is module:
+                on_failure.callback(setattr, sys.modules[package], member, module)
+                delattr(sys.modules[package], member)
+        lazy_imports.declare(pending)
 
     def recover_keys(self, facts: ProcessFacts) -> dict[str, str]:
         """Read the credentials from their files, and return the environment variables that are lost."""

@@ -108,6 +108,8 @@ class Replacement:
                 gc.collect()
             else:
                 self._prepare_rollback(on_failure)
+            # This comes first, since ``lazy from`` takes the member at once if its module is loaded.
+            self._image.process.undo_lazy_imports(self._facts.process, on_failure)
             values, losses = self._unpack()
             if losses.missing() and not is_forced:
                 return self._image.missing(losses)
