@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.analysis import lazy_imports
 from lakeshore.base.install import install_command
 from lakeshore.base.patching import tolerating
 from lakeshore.base.text import encodable
@@ -208,6 +209,7 @@ def _load(
     table = variables.table
     close_outdated()
     process_settings.import_all(cell["imports"])
+    lazy_imports.declare(cell.get("pending_imports", ()))
     register_sources(shell, sources_of(cell))
     table.namespace.update(dict.fromkeys(cell["deletes"]))
     early_settings.apply(parcel)
@@ -397,6 +399,8 @@ def _add_execution(ending: Ending, shell: JobShell, cell: Cell) -> None:
     ending["traceback"] = [encodable(line) for line in shell.traceback]
     ending["has_value"] = bool(shell.values)
     ending["imported"] = [name for name in cell["own_imports"] if name in sys.modules]
+    if pending := [name for name in lazy_imports.pending() if name in cell["own_imports"]]:
+        ending["pending_imports"] = pending
 
 
 @without_collections()

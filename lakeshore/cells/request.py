@@ -227,6 +227,8 @@ class Cell(TypedDict):
         The prefixes of the paths of the plane's store, which may be in the project. Old kernels omit it.
     imports : list of str
         The modules that the notebook has imported.
+    pending_imports : list of str
+        The result of `lazy_imports.pending`, unless it is empty.
     modules : dict
         A `SentModule` for the user's modules. Beside the kernel, it only replaces a file that was edited.
     unsent_modules : list of str
@@ -267,6 +269,7 @@ class Cell(TypedDict):
     texts: list[str]
     own_files: NotRequired[list[str]]
     imports: list[str]
+    pending_imports: NotRequired[list[str]]
     modules: dict[str, list[Any]]
     unsent_modules: NotRequired[list[str]]
     environment: dict[str, str | None]

@@ -17,7 +17,7 @@ from typing import Any, Self, cast
 import cloudpickle
 from cloudpickle import cloudpickle as engine
 
-from lakeshore.analysis import lazy_imports
+from lakeshore.analysis import bytecode, lazy_imports
 from lakeshore.analysis.code_objects import constructor_arguments
 from lakeshore.analysis.modules import find_own, is_installed
 from lakeshore.base import panics
@@ -302,6 +302,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 "the module __main__ cannot be sent to a worker, because that would send the whole "
                 "notebook or script"
             )
+        for name in lazy_imports.pending_in(module.__name__):  # a worker cannot import them later
+            with contextlib.suppress(Exception):  # the job fails only if it uses the member
+                getattr(module, name.removeprefix(f"{module.__name__}.").partition(".")[0])
         hidden = ("__builtins__", "__loader__", "__spec__", "__cached__")
         state = {name: value for name, value in vars(module).items() if name not in hidden}
         return ModuleType, (module.__name__,), state
@@ -319,6 +322,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         taken = slots["__globals__"]
         for name, value in extra_globals(func).items():
             taken.setdefault(name, value)
+        slots[_SUBMODULES] += _pending_members(func.__code__, taken.values())
         block = block_of(func.__code__)
         if block is not None and self._source_bytes + len(block.text) <= SOURCE_BYTES:
             block = block._replace(file=self._traveling_file(block.file))
@@ -333,6 +337,21 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             pairs = zip(deferred.closure_of(func) or (), closure, strict=True)
             closure = tuple(self._cells.setdefault(id(cell), (cell, new))[1] for cell, new in pairs)
         return code, space, name, defaults, closure
+
+
+def _pending_members(code: CodeType, values: Iterable[object]) -> list[Any]:
+    """Return a lazy import for each pending member of an installed package that the code may read."""
+    pending = lazy_imports.pending()
+    if not pending:
+        return []
+    packages = [each.__name__ for each in values if type(each) is ModuleType and is_installed(each)]
+    prefixes = tuple(f"{name}." for name in packages)
+    identifiers = bytecode.identifiers(code)
+    return [
+        lazy_imports.create(lazy_imports.naming(name).statement, [])
+        for name in pending
+        if name.startswith(prefixes) and name.rpartition(".")[2] in identifiers
+    ]
 
 
 def _keep_inside(

@@ -91,6 +91,8 @@ class Ending(TypedDict, total=False):
         Whether the last expression had a value, even one that could not be stored.
     imported : list of str
         The cell's own imports that succeeded.
+    pending_imports : list of str
+        Those that are lazy and still unresolved, if there are any.
     prepended, appended : list of str
         The entries that it added to `sys.path`. Only written on the notebook's machine.
     folder : str or None
@@ -120,6 +122,7 @@ class Ending(TypedDict, total=False):
     traceback: list[str]
     has_value: bool
     imported: list[str]
+    pending_imports: list[str]
     prepended: list[str]
     appended: list[str]
     folder: str | None

@@ -178,6 +178,33 @@ def test_undo_reverses_the_first_use_of_a_lazy_import(notebook, folder):
 
 
 @since(15)
+def test_pending_submodules_reach_jobs(kernel, folder):
+    write_package(folder, "lib")
+    write_package(folder, "pkg")
+    imports = "lazy import lib.one\nlazy import lib.two\nlazy import xml.dom.minidom\nlib.one.V, xml.dom"
+    cell = RUN + "found = lib.two.V, xml.dom.minidom.Node.TEXT_NODE"
+    assert kernel().ok(imports, cell, "found") == "(2, 3)"
+    (folder / "lib" / "two.py").write_text("V = 20")
+    k = kernel()  # it must not reuse that job
+    assert k.ok(imports, cell, "found") == "(20, 3)"
+    k.ok(RUN + "lazy import wsgiref.util\nlazy import wsgiref.headers\nwsgiref.util")
+    assert k.ok("wsgiref.headers.__name__") == "'wsgiref.headers'"
+    k.ok(QUEUE, "lazy import pkg.one\nlazy import xml.sax.saxutils\nxml.dom")
+    k.ok(f"{SUBMIT}def read(): return pkg.one.V, xml.sax.saxutils.escape('<')\njob = read()")
+    assert k.ok("q.result(job, timeout=60)") == "(1, '&lt;')"
+
+
+@since(15)
+def test_pending_submodules_survive_a_recovery(notebook, folder):
+    write_package(folder, "lib")
+    nb = notebook()
+    nb.ok("lazy import lib.one\nlazy import lib.two\nlazy import xml.dom.minidom", "lib.one.V, xml.dom")
+    nb.kill()
+    assert nb.ok("'lib.two' in __import__('sys').modules") == "False"
+    assert nb.ok("lib.two.V, xml.dom.minidom.Node.TEXT_NODE") == "(2, 3)"
+
+
+@since(15)
 def test_frozen_dicts_and_sentinels_are_arguments_and_results(kernel):
     k = kernel()
     k.ok(QUEUE, "UNSET = sentinel('UNSET')\noptions = frozendict(seed=UNSET, layers=[1])")

@@ -14,6 +14,7 @@ from pathlib import Path, PurePath
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.bytecode import string_constants
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import parse_source
@@ -250,6 +251,8 @@ def collect(
         may_retry=options.may_retry,
         lookups=lookups,
     )
+    if pending := lazy_imports.pending():
+        cell["pending_imports"] = pending
     if code.replay is not None:
         add_replay(cell, code.replay)
     notes = [left_behind_note(label, "notebook") for label in packer.left_behind]

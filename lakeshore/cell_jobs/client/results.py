@@ -8,6 +8,7 @@ import sys
 from collections.abc import Collection, Iterator
 from typing import Any, NamedTuple
 
+from lakeshore.analysis import lazy_imports
 from lakeshore.cell_jobs.client.holders import old_holders
 from lakeshore.cell_jobs.client.stale import stale_note
 from lakeshore.cell_jobs.held import unloadable
@@ -72,6 +73,7 @@ def _apply_process_settings(ending: Ending, imports: list[str]) -> None:
         with contextlib.suppress(OSError):  # it has been removed since
             os.chdir(folder)
     process_settings.import_all([name for name in imports if name in ending["imported"]])
+    lazy_imports.declare(ending.get("pending_imports", ()))
     loggers.follow_log_files()
 
 

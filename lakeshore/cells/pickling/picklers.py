@@ -26,7 +26,7 @@ from blake3 import blake3
 
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.code_objects import function_content
-from lakeshore.analysis.modules import is_own, loaded_class, names_installed_module
+from lakeshore.analysis.modules import find_own, is_own, loaded_class, names_installed_module
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.base.integrations.features import HEAP_TYPE
@@ -336,12 +336,20 @@ class VariablePickler(Pickler):
     def _reduce_lazy_import(self, value: Any) -> Any:
         found = lazy_imports.read(value)
         self.codes.add(found.code)  # its module is then sent like one that a function imports
+        self._add_pending(found.top)
         return found.reduction()
+
+    def _add_pending(self, package: str) -> None:
+        """Count the pending members of the user's package as imports, so that their files are sent too."""
+        members = lazy_imports.pending_in(package)
+        if members and find_own(package.partition(".")[0]) is not None:
+            self.codes.update(lazy_imports.naming(name).code for name in members)
 
     def _reduce_named_module(self, module: ModuleType) -> Any:
         if is_own(module):
             self.by_value.add(id(module))
             self.modules.add(module.__name__)
+            self._add_pending(module.__name__)
             if not self.table.has_module_places:
                 with leaving_clients():
                     return reduce_with_globals(module, self.can_send)

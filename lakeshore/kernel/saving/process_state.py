@@ -168,6 +168,7 @@ class ProcessState:
         chosen = self._changes()
         with importing_saved(facts["sources"]):
             process_settings.import_all(facts["modules"])
+        lazy_imports.declare(facts.get("pending_imports", ()))
         chosen |= facts["environment"]
         environment.apply(chosen)  # an import may have overwritten the user's later choice
         # The same imports will set the other variables in the next process too.

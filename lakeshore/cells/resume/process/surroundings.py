@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 import sys
 from pathlib import Path
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 
-from lakeshore.analysis import imports
+from lakeshore.analysis import imports, lazy_imports
 from lakeshore.base.integrations.registry import facts_of, packages
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.resume.aspects import Aspect, Session
@@ -31,6 +31,7 @@ class _Facts(TypedDict):
     path: list[str] | None
     folder: bytes | None
     modules: list[str]
+    pending_imports: NotRequired[list[str]]
 
 
 class Surroundings(Aspect):
@@ -55,13 +56,16 @@ class Surroundings(Aspect):
         public = (name for package in packages() for name in facts_of(package).public_variables)
         plain = [name for name in public if {"@", "?"}.isdisjoint(changed.get(name) or "")]
         stored, private = environment.split(changed, {*self.session.cell["environment"], *plain})
-        return _Facts(
+        facts = _Facts(
             environment=stored,
             private={name: self._source_of(name, value or "") for name, value in private.items()},
             path=None if sys.path == self._path else list(map(str, sys.path)),
             folder=None if Path.cwd() == self._folder else bytes(Path.cwd()),
             modules=self._imported(),
         )
+        if pending := lazy_imports.pending():
+            facts["pending_imports"] = pending
+        return facts
 
     def _source_of(self, name: str, value: str) -> _Source:
         start = self.session.cell["code"].find(value)
@@ -103,6 +107,7 @@ class Surroundings(Aspect):
             os.chdir(facts["folder"])
         before = environment.current()
         process_settings.import_all(facts["modules"])
+        lazy_imports.declare(facts.get("pending_imports", ()))
         # Like those of the first attempt, these changes do not return to the notebook.
         by_imports = environment.changes(before, facts["environment"])
         self.session.reads.set_by_imports.update(by_imports)
