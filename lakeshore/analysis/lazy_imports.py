@@ -13,8 +13,6 @@ import types
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis.modules import names_installed_module
-
 LAZY_IMPORT: Final[Any] = getattr(types, "LazyImportType", None)
 """The type of an unresolved import, or None before Python 3.15."""
 LAZY_MODULES: Final = "__lazy_modules__"
@@ -119,8 +117,8 @@ def create(statement: str, members: list[str]) -> Any:
 
 
 def has_become(before: object, now: object) -> bool:
-    """Return whether a variable has changed only because Python has resolved its import of a library."""
-    if not is_lazy(before) or is_lazy(now) or not names_installed_module(read(before).module):
+    """Return whether a variable has changed only because Python has resolved its import."""
+    if not is_lazy(before) or is_lazy(now) or read(before).module not in sys.modules:
         return False
     names: dict[str, Any] = {}
     try:

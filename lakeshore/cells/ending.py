@@ -10,13 +10,16 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis.lazy_imports import LAZY_MODULES, has_become
+from lakeshore.analysis import lazy_imports
+from lakeshore.analysis.lazy_imports import LAZY_MODULES
+from lakeshore.analysis.modules import is_own, names_installed_module
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
 from lakeshore.base.text import first_line, size
 from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.descriptions import descriptions
+from lakeshore.cells.own_modules.module_origins import origin_of
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling import links
 from lakeshore.cells.pickling.changes import Changes
@@ -79,9 +82,23 @@ def assigned_variables(table: Table, before: Mapping[str, Any], changes: Changes
         # A tuple has no number and no update, so it is sent again in case one of its items was replaced.
         may_hold_replaced = changes.replaced and type(value) not in ATOMS and id(value) not in table.numbers
         earlier = before.get(name, MISSING)
-        if (earlier is not value or may_hold_replaced) and not has_become(earlier, value):
+        if (earlier is not value or may_hold_replaced) and not _was_only_resolved(earlier, value):
             assigned[name] = value
     return assigned
+
+
+def _was_only_resolved(before: object, now: Any) -> bool:
+    """Return whether a variable was a lazy import, which gives the same value in the notebook."""
+    if not lazy_imports.has_become(before, now):
+        return False
+    name = lazy_imports.read(before).module
+    if names_installed_module(name):
+        return True
+    if not is_own(sys.modules[name]):
+        return False
+    origins = [origin_of(each.__name__) for each in (sys.modules[name], now) if is_own(each)]
+    # A change deep within an object may be invisible, so a module with objects returns through its variable.
+    return not any(origin.has_objects or origin.has_changed() for origin in origins)
 
 
 def pack_changes(

@@ -205,6 +205,18 @@ def test_pending_submodules_survive_a_recovery(notebook, folder):
 
 
 @since(15)
+def test_a_job_returns_a_lazily_imported_module_only_if_it_has_changed(kernel, folder):
+    for name in ("read", "assigned", "called"):
+        (folder / f"{name}.py").write_text("K = 1\ndef put(k):\n    global K\n    K = k")
+    k = kernel()
+    k.ok("lazy from read import K\nlazy import read, assigned\nlazy from called import put")
+    k.ok(QUEUE, RUN + "total = K + read.K")
+    assert k.ok("list(SyncQueue('q').variables(_lakeshore))") == "['total']"
+    assert k.ok(RUN + "assigned.K = 2; put(3)", "import called\nassigned.K, called.K") == "(2, 3)"
+    assert k.ok(RUN + "read.K = 4", "read.K") == "4"
+
+
+@since(15)
 def test_frozen_dicts_and_sentinels_are_arguments_and_results(kernel):
     k = kernel()
     k.ok(QUEUE, "UNSET = sentinel('UNSET')\noptions = frozendict(seed=UNSET, layers=[1])")

@@ -9,10 +9,13 @@ import contextlib
 import functools
 import sys
 from collections.abc import Awaitable, Iterator
+from itertools import accumulate
 from types import ModuleType
 from typing import Any, Final
 
-from lakeshore.analysis.modules import is_own, loaded_own_modules, namespace_of
+from lakeshore.analysis.modules import is_fixed_module, is_own, loaded_own_modules, namespace_of
+from lakeshore.base.integrations import libraries
+from lakeshore.base.integrations.imports import patched
 from lakeshore.base.patching import Patches, RunCode
 from lakeshore.base.text import some
 from lakeshore.cells.module_state import left_behind
@@ -42,6 +45,7 @@ class ModuleUse:
         self._known = cell["identity"].get("used_modules", cell["identity"]["modules"]).keys()
         self._others = cell["identity"].get("other_modules", {})
         self._unsent = cell.get("unsent_modules", [])
+        self._pending = cell.get("pending_imports", [])
         self._before = set(loaded_own_modules())
         self._found: set[str] = set()
         self._left_before = self._left_behind()
@@ -55,7 +59,7 @@ class ModuleUse:
             module.__class__ = self._watched_class
         for name in self._known:
             self._remembered.recall(name)
-        with Patches() as patches:
+        with Patches() as patches, _recording_lazy_imports(self._pending):
             patches.add(lambda: shell, "run_code", _recording)
             yield
             for module in watched:
@@ -136,6 +140,20 @@ class ModuleUse:
         unused = self._before - self._known - self._found
         names = [name for name in loaded_own_modules() if name not in unused]
         return {place for name in names for place in left_behind(name, can_send)}
+
+
+def _recording_lazy_imports(pending: list[str]) -> contextlib.AbstractContextManager[None]:
+    """Record a lazily imported module at once, since the statement that resolves it may also change it."""
+    names = {name for each in pending for name in accumulate(each.split("."), "{}.{}".format)}
+    watched = [name for name in names if name not in sys.modules and not is_fixed_module(name)]
+    return patched(dict.fromkeys(watched, _record_loaded)) if watched else contextlib.nullcontext()
+
+
+def _record_loaded(_patches: Patches, module: ModuleType) -> None:
+    """Record a module whose code has just run, and the modules that it has imported."""
+    for name in loaded_own_modules():
+        if sys.modules[name] is module or libraries.loaded(name) is not None:
+            origin_of(name)
 
 
 def _recording(run_code: RunCode) -> RunCode:
