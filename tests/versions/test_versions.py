@@ -192,3 +192,11 @@ def test_the_parts_of_a_template_string_reach_a_job(kernel):
 @since(15)
 def test_a_frozendict_keeps_its_finished_items(kernel):
     assert resumed(kernel, "out = len(frozendict((n, step(n)) for n in range(6)))") == "6"
+
+
+@since(14)
+def test_a_pool_works_with_the_default_of_a_fork_server(kernel, notebook, folder):
+    (folder / "tools.py").write_text("def double(n):\n    return 2 * n")
+    cell = "import multiprocessing as mp, tools\nwith mp.Pool(1) as pool: out = pool.map(tools.double, [1])"
+    assert kernel().ok(RUN + cell, "out") == "[2]"
+    assert notebook().ok(cell, "out") == "[2]"
