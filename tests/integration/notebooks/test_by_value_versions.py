@@ -29,6 +29,7 @@ def job(x, opened=opened):
 print(SyncQueue("gpu").submit(thunk(job, 1)), end="")
 """
 PARTIAL = """
+import functools
 from lakeshore import SyncQueue, thunk
 print(SyncQueue("gpu").submit(thunk(functools.partial(pow, 2), 5)), end="")
 """
