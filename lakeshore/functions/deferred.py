@@ -58,14 +58,20 @@ def without_annotations(function: FunctionType) -> FunctionType:
     return copy
 
 
-def annotation_state(owner: Any) -> dict[str, Any]:
-    """Return the attribute that gives a copy of a function or a class the same annotations."""
+def annotation_state(owner: Any, *, evaluates: bool = False) -> dict[str, Any]:
+    """Return the attribute that gives a copy of a function or a class the same annotations.
+
+    With `evaluates`, it has their values unless those are undefined or need a lazy import.
+    """
     if sys.version_info < (3, 14) and isinstance(owner, type):
         # Reading the attribute would add it to the class, and so change the digest of each instance.
         return {"__annotations__": inspect.get_annotations(owner)}
     evaluator = getattr(owner, "__annotate__", None) if sys.version_info >= (3, 14) else None
     if type(evaluator) is not FunctionType:
         return {"__annotations__": owner.__annotations__}
+    if evaluates and not any(map(is_lazy, _inputs_of(evaluator))):
+        with contextlib.suppress(Exception):  # an annotation may raise anything
+            return {"__annotations__": owner.__annotations__}
     values = result_in_place_of(evaluator, _evaluated_annotations(owner))
     return {"__annotations__": values[0]} if values else {"__annotate__": evaluator}
 

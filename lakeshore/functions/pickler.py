@@ -115,6 +115,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Whether earlier releases must be able to load the pickle."""
     is_for_variables = False
     """Whether the pickle may name the user's modules, and `intrinsics.call`, which earlier releases lack."""
+    evaluates_annotations = False
+    """Whether deferred annotations are replaced with their values, as in the stored digests of calls."""
     has_outlines = True
     """Whether classes have outlines. A digest needs none, since they only repeat the attributes."""
 
@@ -174,7 +176,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             if isinstance(reduced, tuple) and reduced[0] in _CLASS_MAKERS:
                 self.risky = True
                 self.by_name_only = False
-                return self._with_registration(obj, _complete_class(obj, reduced))
+                complete = _complete_class(obj, reduced, evaluates=self.evaluates_annotations)
+                return self._with_registration(obj, complete)
             return reduced
         elif kind is ModuleType:
             if not is_installed(obj):
@@ -379,13 +382,14 @@ def _precedes_its_module(cls: type) -> bool:
     return registry.package_of(cls.__module__) in sys.stdlib_module_names
 
 
-def _complete_class(cls: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+def _complete_class(cls: type, reduced: tuple[Any, ...], *, evaluates: bool) -> tuple[Any, ...]:
     """Add what cloudpickle omits to the reduction of a class: annotations, slots and enum member state."""
     make, args, (attributes, slot_state), *rest = reduced
     if sys.version_info >= (3, 14) and "__annotations__" not in attributes:
         for name in deferred.CLASS_ATTRIBUTES:
             attributes.pop(name, None)
-        attributes |= {name: value for name, value in deferred.annotation_state(cls).items() if value}
+        annotations = deferred.annotation_state(cls, evaluates=evaluates)
+        attributes |= {name: value for name, value in annotations.items() if value}
     if make is engine._make_skeleton_enum:
         members = {
             name: own

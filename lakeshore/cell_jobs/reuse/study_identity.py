@@ -144,6 +144,8 @@ class _TaskProbe(Probe):
     The pickle is only hashed and never loaded, so `rebuild.cell` merely stands for any function.
     """
 
+    evaluates_annotations = True
+
     def __init__(self, found: _Found) -> None:
         super().__init__(Table({}, shares_files=False), arrays.Anchors())
         self._found = found
@@ -221,7 +223,7 @@ class _TaskProbe(Probe):
             sorted(used.items()),
             deferred.closure_of(function),
             attributes,
-            *deferred.annotation_state(function).values(),
+            *deferred.annotation_state(function, evaluates=True).values(),
             vars(function),
             imported,
         )

@@ -312,7 +312,8 @@ class VariablePickler(Pickler):
                 self.modules.add(names)
         made = function.__code__, names, function.__name__, deferred.closure_of(function)
         state = {name: getattr(function, name) for name in rebuild.FUNCTION_ATTRIBUTES}
-        state |= deferred.annotation_state(function) | deferred.generic_state(function)
+        state |= deferred.annotation_state(function, evaluates=self.evaluates_annotations)
+        state |= deferred.generic_state(function)
         if "__annotations__" in state:  # `functools.wraps` shares the dict, and stored digests have a copy
             state["__annotations__"] = dict(state["__annotations__"])
         state["__dict__"] = self.table.attributes_of(function)
@@ -695,7 +696,9 @@ def digest_of(value: object, namespace: dict[str, Any], limit: float = math.inf)
 
 
 def call_digest(part: object, namespace: dict[str, Any]) -> bytes | None:
-    """Return `digest_of` a part of a call. Such digests are stored, so modules keep their earlier form."""
+    """Return `digest_of` a part of a call. Such digests are stored, so they keep their earlier form."""
     table = Table(namespace)
     table.has_module_places = False
-    return _digest_with(table, part)
+    reader = Probe(table, arrays.Anchors(), math.inf)
+    reader.evaluates_annotations = True
+    return reader.digest if reader.try_dump(part) else None
