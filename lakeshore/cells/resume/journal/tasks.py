@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from types import CodeType, CoroutineType, ModuleType
 from typing import Any, Final
 
+from lakeshore.analysis.bytecode import suspends
 from lakeshore.base.integrations.imports import Patch
 from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.features import intercept
@@ -80,7 +81,7 @@ def _is_single() -> bool:
     for frame, _ in itertools.islice(traceback.walk_stack(sys._getframe(3)), 3):
         if frame.f_code.co_qualname in _SINGLE:
             return True
-        if frame.f_code.co_flags & inspect.CO_COROUTINE:  # since Python 3.12, `wait_for` awaits it directly
+        if suspends(frame.f_code):  # since Python 3.12, `wait_for` awaits a coroutine directly
             return False
     return False
 
