@@ -1,5 +1,6 @@
 """Digests are those of 49769ae, so the cells, studies and schedules that it stored are recognized."""
 
+import re
 import subprocess
 import sys
 
@@ -51,8 +52,10 @@ values = {
     "functions": (functools.partial(step, by=3), lambda x: x + len(shared), helpers.scaled, helpers, os),
 }
 """
-# A cell's variables are sent with their deferred annotations, which the release evaluated. See upgrading.md.
-CELL_VALUES = VALUES if sys.version_info < (3, 14) else f"from __future__ import annotations{VALUES}"
+IN_CELL = VALUES
+if sys.version_info >= (3, 14):  # unlike in the release, a cell's annotations stay deferred
+    IN_CELL = f"class Config:\n    rate = 0.1\nclass Slim(int): pass\n{VALUES}"
+    IN_CELL = re.sub(r"@dataclasses.*\n.*\n.*\n", "", IN_CELL)
 CELL = f"""
 import time
 from IPython.core.interactiveshell import InteractiveShell
@@ -61,7 +64,7 @@ from lakeshore import SyncQueue
 shell = InteractiveShell.instance()
 for cell in (
     "%load_ext lakeshore",
-    {CELL_VALUES!r},
+    {IN_CELL!r},
     "import random\\nrandom.seed(0)\\nos.environ['EPOCHS'] = '2'\\nnoise = np.random.rand(3)",
     "%%lakeshore run q\\ntotal = sum(step('[1, 2]')) + len(values) + len(noise) + random.randrange(9)",
 ):
@@ -92,7 +95,7 @@ from IPython.core.interactiveshell import InteractiveShell
 from lakeshore import SyncQueue, wire
 
 shell = InteractiveShell.instance()
-for cell in ("%load_ext lakeshore", {CELL_VALUES!r}, "%%lakeshore submit q\\nstep([Config(), array, shared])"):
+for cell in ("%load_ext lakeshore", {IN_CELL!r}, "%%lakeshore submit q\\nstep([Config(), array, shared])"):
     shell.run_cell(cell, store_history=True).raise_error()
 q = SyncQueue("q")
 envelopes = [wire.Envelope.from_bytes(q.plane.envelope(row["id"])) for row in q.invocations()]
