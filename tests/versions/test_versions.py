@@ -16,7 +16,13 @@ JSON = "type Json = dict[str, Json] | list[Json] | int"
 NODE = (
     "from dataclasses import dataclass\n@dataclass\nclass Node:\n    value: int\n    next: Node | None = None"
 )
-STEP = "def step(n):\n    reached(n, 3)\n    return n"
+STEP = """
+import time
+def step(n):
+    time.sleep(0.05)  # an expression whose items are faster is not saved
+    reached(n, 3)
+    return n
+"""
 
 needs_pandas_2 = pytest.mark.skipif(not metadata.version("pandas").startswith("2."), reason="needs pandas 2")
 
