@@ -206,3 +206,15 @@ def test_a_pool_works_with_the_default_of_a_fork_server(kernel, notebook, folder
     cell = "import multiprocessing as mp, tools\nwith mp.Pool(1) as pool: out = pool.map(tools.double, [1])"
     assert kernel().ok(RUN + cell, "out") == "[2]"
     assert notebook().ok(cell, "out") == "[2]"
+
+
+def test_a_database_of_duckdb_is_recovered_or_named(notebook):
+    pytest.importorskip("duckdb")
+    nb = notebook()
+    nb.ok("import duckdb\nscores = [1]\nduck = duckdb.connect()")
+    nb.ok("duck.execute('create table t as select 7').fetchall()")
+    nb.ok("duckdb.sql('create table shared as select 8')")
+    note = recover(nb)
+    assert nb.ok("scores") == "[1]"
+    assert "duck:" in note or nb.ok("duck.execute('from t').fetchall()") == "[(7,)]", note
+    assert "`duckdb.sql`" in note or nb.ok("duckdb.sql('from shared').fetchall()") == "[(8,)]", note
