@@ -214,7 +214,12 @@ def test_a_prepared_host_gets_the_new_code_and_keeps_its_work(lab, laptop, noteb
     assert new.ok(f"%%lakeshore run gpu\nversion = {VERSION}", "version") == NEW
     running.close()
     running = notebook(kernel="lakeshore-gpubox")
+    address = lab.agent / "kernels" / running.record.id / "address"
+    assert address.exists()
     stop(running)
+    wait_until(lambda: not address.exists())  # until then, the old keeper would take the next cell
+    running.close()
+    running = notebook(kernel="lakeshore-gpubox")
     assert (running.ok(CHECK), running.ok(f"finished and {VERSION}")) == (CHECKED, NEW)
 
 
