@@ -21,6 +21,7 @@ from IPython.core.interactiveshell import InteractiveShell
 
 shell = InteractiveShell.instance()
 sysconfig.get_config_vars()
+user = os.getuid()
 for module, names in {
     os: "fork register_at_fork killpg getuid geteuid getgid getpgid setsid mkfifo pread pwrite fchmod "
     "sysconf statvfs uname sched_getaffinity pidfd_open fdatasync "
@@ -37,6 +38,11 @@ sys.modules.update(dict.fromkeys(["fcntl", "termios", "resource", "pwd", "grp"])
 shutil.disk_usage = lambda path: type("Usage", (), {"free": 2**40, "total": 2**40})  # it used statvfs
 shutil._winapi = type("Api", (), {"NeedCurrentDirectoryForExePath": bool})  # `which` asks it since 3.12
 sys.platform = "win32"
+
+from lakeshore.base import posix
+
+# Windows has a temporary directory for each user, whereas all users of this machine share /tmp.
+posix.private_folder = lambda name, make=posix.private_folder: make(f"{name}-{user}")
 """
 
 SCENARIO = """

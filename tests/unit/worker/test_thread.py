@@ -12,6 +12,7 @@ import pytest
 from waiting import wait_until, within
 
 from lakeshore import Dispatch, JobCancelled, WorkerThread, thunk
+from lakeshore.base import locks
 
 
 def test_a_worker_thread_starts_once_and_stops(q):
@@ -114,7 +115,7 @@ def stuck(q, registered, monkeypatch):
     monkeypatch.setattr("lakeshore.worker.thread.STOP_WAIT", 600.0)
     monkeypatch.setattr("lakeshore.worker.thread.STUCK_AFTER", 0.1)
     monkeypatch.setattr("lakeshore.worker.heartbeat.RELEASE_AT_ONCE_AFTER", 0.1)
-    gate, began = threading.Lock(), threading.Event()
+    gate, began = locks.Lock(), threading.Event()
     gate.acquire()
 
     def job():
