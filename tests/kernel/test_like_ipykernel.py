@@ -5,10 +5,8 @@ import os
 import unittest
 
 import jupyter_kernel_test
-import nbformat
 import pytest
-from kernel_front import GATE, SECONDS, notebooks, processes_of
-from nbclient import NotebookClient
+from kernel_front import GATE, SECONDS, notebooks
 from waiting import wait_until
 
 
@@ -128,20 +126,6 @@ def test_only_the_owner_can_reach_the_kernel(nb):
     )
     assert nb.ok(f"import os, sys\n{modes}") == "['700', 'ipc']"
     assert os.stat(os.path.join(os.environ["LAKESHORE_HOME"], "kernels")).st_mode & 0o077 == 0
-
-
-def test_a_program_starts_empty_and_leaves_nothing(notebook, folder, home, monkeypatch):
-    earlier = notebook()
-    earlier.ok("model = 1")
-    earlier.close(now=False)
-    wait_until(lambda: not processes_of(home))
-    before = set((home / "kernels").iterdir())
-    monkeypatch.setenv("JPY_SESSION_NAME", str(earlier.path))
-    document = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell("'model' in dir()")])
-    NotebookClient(document, kernel_name="lakeshore").execute(cwd=str(folder))
-    assert [output.data["text/plain"] for output in document.cells[0].outputs] == ["False"]
-    wait_until(lambda: not processes_of(home))
-    assert set((home / "kernels").iterdir()) == before
 
 
 def passing_conformance_tests(name):

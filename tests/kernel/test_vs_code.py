@@ -144,3 +144,9 @@ def test_other_code_without_history_gets_real_answers(editor):
     client.ask("sys.executable = 'changed'")
     assert client.ask(PLAIN_QUESTIONS[0]) == "changed\n"
     assert client.set_up().ask("print(sys.executable)") == "changed\n"
+
+
+def test_a_session_on_a_local_jupyter_server_belongs_to_the_file(editor, folder, monkeypatch):
+    monkeypatch.setenv("JPY_SESSION_NAME", str(folder / f"train-{uuid.uuid4()}.ipynb"))
+    editor().set_up().ok("lr = 0.1")
+    assert [record.notebook for record in all_records()] == [str(folder / "train.ipynb")]

@@ -95,13 +95,16 @@ def note_cell(record: KernelRecord, request: Message) -> bool:
 def path_from_server() -> str | None:
     """Return the notebook for which Jupyter Server has started this process."""
     name = os.environ.get("JPY_SESSION_NAME")
+    # The parent alone is not enough, since `setproctitle` overwrites the environment that others can read.
     with contextlib.suppress(psutil.Error):
-        if psutil.Process(os.getppid()).environ().get("JPY_SESSION_NAME") == name:
-            return None  # a program that runs within that notebook has passed the variable on
+        ancestor = psutil.Process()
+        while ancestor := ancestor.parent():
+            if ancestor.environ().get("JPY_SESSION_NAME") == name:
+                return None  # a program that runs within that notebook has passed the variable on
     # The kernel starts in the notebook's directory. Some servers give a path relative to their own.
     return os.path.realpath(name if Path(name).is_absolute() else Path(name).name) if name else None
 
 
 def is_of_program(request: Message) -> bool:
-    """Return whether a cell comes from a program such as nbclient, nbval or papermill."""
+    """Return whether a request comes from a program, such as nbclient or a coding agent."""
     return "cellId" not in request.read("metadata") and not request.content.get("allow_stdin")

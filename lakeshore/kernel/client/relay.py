@@ -62,6 +62,7 @@ class Relay:
         front.on_output = self._on_output
         self._own_cells = OwnCells(front, lambda: self.binding, self.switch_to)
         self._has_had_cell = False
+        self._offers: list[str] = []
         self._is_vs_code = False
         self._set_up = vs_code.SetUp()
         self._is_leaving = False
@@ -126,6 +127,7 @@ class Relay:
 
     async def switch_to(self, record: KernelRecord | None) -> None:
         """Leave the present kernel for another one, or for a new one."""
+        self._offers.clear()
         left = self.binding
         left.record.connection = ""
         left.record.parent = 0
@@ -152,23 +154,23 @@ class Relay:
         await self.binding.line.flush(_ATTACH_SECONDS)
 
     async def _take_set_up(self, exchange: Waiting) -> None:
-        if self._notebook is None and (path := vs_code.notebook_of(exchange.request)):
+        # Through Jupyter Server, VS Code gives its session a name that is not the name of a file.
+        lacks_file = self._notebook is None or (self._notebook.inode is None and not self._is_vs_code)
+        if lacks_file and (path := vs_code.notebook_of(exchange.request)):
             await self._open_in_vs_code(path, exchange.request)
-        if self._notebook is None or self._is_vs_code:
+        if lacks_file or self._is_vs_code:
             self._set_up.take(exchange, self.binding.line, is_named=self._is_vs_code)
 
-    async def _reconsider(self, request: Message) -> None:
-        """Correct the choice of the kernel by what the first requests reveal."""
+    async def _identify(self, exchange: Waiting) -> None:
+        """Relate the notebook's cells to a kernel, by what the first requests reveal."""
+        request = exchange.request
         if self._notebook is None or request.content.get("silent"):
             return
         cell_id = identity.cell_id_of(request)
-        if self._is_vs_code:
-            # It sends no ids. Those of the file identify the notebook even if its cells are not saved.
+        if self._is_vs_code or (exchange.is_cell and cell_id is None):
+            # VS Code and tools send no ids. Those of the file identify the notebook without their code.
             known = self.binding.record.cell_ids
             known += self._notebook.cell_ids.difference(known)
-        elif identity.is_of_program(request):
-            self._notebook = None
-            await self.switch_to(None)
         elif cell_id is not None and not self.binding.record.sources:  # the file may not have been saved
             self._notebook.cell_ids.add(cell_id)
             if (record := self._own_kernel()) is not None:
@@ -187,12 +189,18 @@ class Relay:
             others = filter(self._notebook.may_own, records_of(self._site.spec))
             if other := next(others, None):
                 first = "close it where it is open, and " if other.is_attached else ""
-                self._front.say(
+                self._offers.append(
                     f"lakeshore: this kernel is empty. To use the earlier kernel of a notebook named "
                     f"{Path(other.notebook or '').name} instead, {first}run "
-                    f"`%lakeshore kernel restore {other.id}`.",
-                    cell,
+                    f"`%lakeshore kernel restore {other.id}`."
                 )
+
+    def _offer(self, cell: Waiting) -> None:
+        """Show the offers of other variables, until a cell has shown them to the user and not to a tool."""
+        for offer in self._offers:
+            self._front.say(offer, cell)
+        if not identity.is_of_program(cell.request):
+            self._offers.clear()
 
     # Messages
 
@@ -251,7 +259,7 @@ class Relay:
                     await self._take_set_up(exchange)
                 if exchange.is_complete:
                     continue
-                await self._reconsider(message)
+                await self._identify(exchange)
             request = Request(message, exchange.number, exchange.is_cell, behind)
             if not exchange.is_cell:
                 self._set_up.send(self.binding.line)
@@ -272,7 +280,7 @@ class Relay:
         elif not self._has_had_cell and self._notebook is not None:
             hint = await hint_for(self._notebook, self.binding.record)
             if hint is not None:
-                self._front.say(hint, cell)
+                self._offers.append(hint)
         if cell.is_complete:
             return
         is_up_to_date = cell.request.session in self._extension.pages and self.binding.record.sources
@@ -280,6 +288,7 @@ class Relay:
             if not self._has_had_cell:
                 self._introduce(cell)
             self._summaries.before_cell(cell)
+        self._offer(cell)
         self._has_had_cell = True
         record = self.binding.record
         is_changed = identity.note_cell(record, cell.request) or record.is_restarted
