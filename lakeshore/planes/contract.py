@@ -15,6 +15,7 @@ import re
 import reprlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Literal, NamedTuple, NotRequired, Protocol, TypedDict, cast, runtime_checkable
 
 from lakeshore.base import hooks
@@ -23,6 +24,7 @@ from lakeshore.settings import MAX_BYTES
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.codecs import CONTENT_MARK
 from lakeshore.wire.content import link
+from lakeshore.wire.owned import FillingOpener
 
 KINDS: tuple[str, ...] = ("fifo", "priority", "filo", "boltzmann")
 """The claim orders, which `Store._next_row` implements. "priority" is an alias of "fifo"."""
@@ -567,7 +569,9 @@ def linked(plane: Plane, data: bytes, label: str | None = None) -> bytes:
     If `label` is given, a long transfer displays a progress bar with that label.
     """
     store = getattr(plane, "content_store", None) if type(data) is bytes and CONTENT_MARK in data else None
-    return data if store is None else link(data, lambda name: store.load(name, label))
+    if store is None:
+        return data
+    return link(data, FillingOpener(partial(store.load, label=label), partial(store.load_into, label=label)))
 
 
 def invocation_of(journal: str) -> str:

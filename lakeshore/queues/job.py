@@ -21,6 +21,7 @@ from lakeshore.ids import new_id
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, Plane, Submission, check_tags, ids_of, invocation_of
 from lakeshore.queues.batch import Batch
+from lakeshore.wire.owned import takes_buffers
 
 
 class Job:
@@ -283,7 +284,7 @@ def load(value: Any, plane: Plane, source: str, *, is_result: bool = False) -> A
         return value.joined()
     check: Callable[[], None] = functools.partial(_check_python, plane, invocation_of(source))
     try:
-        with Assigned(before_code, check):
+        with Assigned(before_code, check), Assigned(takes_buffers, True):
             return value.load(copy=False)
     except UnpackError:
         check()  # a class of another Python may also fail to load before its first function

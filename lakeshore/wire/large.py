@@ -104,7 +104,7 @@ class Parts:
 
 
 class Fields(list[Any]):
-    """The already unpacked items of a leaf's body. The last item is a view that the value may keep."""
+    """The unpacked items of a leaf's body. The last is a view that the value may keep, or `Pending`."""
 
 
 @dataclass(slots=True, eq=False)

@@ -6,6 +6,7 @@ and identifies any part that cannot be serialized.
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import enum
 import io
@@ -21,7 +22,7 @@ from msgpack import ExtType, unpackb
 
 from lakeshore.base import panics
 from lakeshore.errors import DispatchError, PackError, PickleRefused, UnpackError
-from lakeshore.wire import content, large, registry
+from lakeshore.wire import content, large, patches, registry
 from lakeshore.wire.codecs import (
     DECODERS,
     ENCODERS,
@@ -33,12 +34,15 @@ from lakeshore.wire.codecs import (
     plain_packb,
 )
 from lakeshore.wire.content import Linked, Opener, Split
+from lakeshore.wire.owned import FillingOpener, Pending
 from lakeshore.wire.pieces import EXT32, Assembled, Recipe
 
 MAX_DEPTH = 512
 _FAST_EXTS = 4  # the nesting depth of ExtTypes at which Python takes over, as each level uses C stack
 _TUPLE, _SET, _FROZENSET, _SCALAR, _SLICE = 5, 15, 16, 17, 23
-_ARRAY, _TABLE, _PICKLED, _STORED = 1, 19, 26, 27
+_ARRAY, _TENSOR, _TABLE, _PICKLED, _STORED = 1, 2, 19, 26, 27
+_READS_PENDING = frozenset({_ARRAY, _TENSOR, content.TRANSPOSED})
+"""The codes of the parts whose decoders accept `Pending`."""
 _READS_VIEWS = frozenset({19, 21})
 """The ext codes of tables, whose decoders can read from a view without copying."""
 _MOST_SPLIT = 1000
@@ -524,6 +528,9 @@ def _load_stored(stored: Any) -> Any:
         code, head, recipes = load(head, ExtType)
     if code == content.VIEW and isinstance(opener, content.LazyOpener):
         return stored
+    if code in _READS_PENDING and head and isinstance(opener, FillingOpener):
+        with contextlib.suppress(MemoryError):  # the opener explains a lack of memory below
+            return _filled(code, head, recipes, opener)
     try:
         data = [Assembled(recipe, partial(_open, opener)) for recipe in recipes]
     except _Left:
@@ -548,6 +555,33 @@ def _open(opener: Opener, name: str) -> memoryview:
     return view
 
 
+def _filled(code: int, head: bytes, recipes: list[Recipe], opener: FillingOpener) -> Any:
+    """Return an array or a tensor that owns its memory. The bytes of either are never cut into pieces."""
+    [[piece]] = recipes
+    name, *patch_names = map(content.check_name, piece)
+
+    def read_into(target: memoryview) -> None:
+        try:
+            opener.fill(name, target)
+        except Exception as error:
+            raise _Unread(error) from error
+        for patch_name in patch_names:
+            patches.apply(_open(opener, patch_name), target)
+
+    is_transposed = code == content.TRANSPOSED
+    raw = Pending(content.size_of(name), read_into, is_transposed)
+    return _decoder_of(_ARRAY if is_transposed else code)(large.Fields([*load(head, ExtType), raw]))
+
+
+def _decoder_of(code: int) -> Callable[[Any], Any]:
+    decoder = registry.decoder(code)
+    if decoder is None:
+        raise UnpackError(
+            f"cannot unpack stored content with the unknown type code {code}. Upgrade lakeshore."
+        )
+    return decoder
+
+
 def _part_of(code: int, head: bytes, view: memoryview) -> Any:
     if code == content.TRANSPOSED:
         return _part_of(_ARRAY, head, view).T
@@ -555,11 +589,7 @@ def _part_of(code: int, head: bytes, view: memoryview) -> Any:
         return _decode(view, MAX_DEPTH, views=False)
     if code in (content.VIEW, large.BYTES):
         return view if code == content.VIEW else bytes(view)
-    decoder: Callable[[Any], Any] | None = registry.decoder(code)
-    if decoder is None:
-        raise UnpackError(
-            f"cannot unpack stored content with the unknown type code {code}. Upgrade lakeshore."
-        )
+    decoder = _decoder_of(code)
     if head:
         return decoder(large.Fields([*load(head, ExtType), view]))
     return decoder(view if code in _READS_VIEWS else bytes(view))

@@ -51,6 +51,7 @@ from lakeshore.wire import readers
 from lakeshore.wire.codecs import CONTENT_MARK
 from lakeshore.wire.content import LazyOpener, Opener, Split
 from lakeshore.wire.large import BYTES, Packed, cut
+from lakeshore.wire.owned import FillingOpener
 from lakeshore.worker import display, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.full_disk import NoSpace
@@ -651,7 +652,10 @@ class _Run:
                 names.append(name)
                 return self._open(name)
 
-            saved = self._sink.resume(partial(checkpoints.read, opener=opener))
+            def fill(name: str, target: memoryview) -> None:
+                target[:] = opener(name)
+
+            saved = self._sink.resume(partial(checkpoints.read, opener=FillingOpener(opener, fill)))
             self._checkpoint_content = tuple(names)
         if saved is None:
             return default

@@ -20,6 +20,7 @@ import numpy as np
 
 from lakeshore.wire.codecs import MAX_FIELDS, Refused, fields, plain_packb
 from lakeshore.wire.large import LARGE, Fields, Parts, Source, with_raw
+from lakeshore.wire.owned import Pending
 
 _KINDS = "biufcSUVmM"
 _TEXT = re.compile(r"[<>=|]?[biufcSUVmM?][0-9]{0,10}(?:\[[0-9]{0,10}[A-Za-z]{1,7}\])?|[a-z]{3,11}[0-9]{0,3}")
@@ -85,9 +86,11 @@ def decode_array(body: bytes | memoryview | Fields) -> np.ndarray[Any, Any]:
     dtype = _read_dtype(text)
     if type(shape) is not list or not all(type(n) is int and n >= 0 for n in shape):
         raise ValueError("expected non-negative ints for the shape of an array")
-    size = len(raw) if isinstance(raw, (bytes, memoryview)) else -1
+    size = len(raw) if isinstance(raw, (bytes, memoryview, Pending)) else -1
     if math.prod(shape) * dtype.itemsize != size or dtype.itemsize == 0:
         raise ValueError("the size of an array's data does not match its shape and dtype")
+    if type(raw) is Pending:
+        return _read_pending(raw, dtype, shape)
     view = np.frombuffer(raw, dtype).reshape(shape)
     array = view if type(body) is Fields else _without_padding(view)
     if array is view and type(body) is not Fields:
@@ -95,6 +98,14 @@ def decode_array(body: bytes | memoryview | Fields) -> np.ndarray[Any, Any]:
     _check_values(array)
     if type(body) is bytes and body.startswith(_FORTRAN_HEADER):
         return np.asfortranarray(array)
+    return array
+
+
+def _read_pending(raw: Pending, dtype: np.dtype[Any], shape: list[int]) -> np.ndarray[Any, Any]:
+    """Return an array that owns its memory."""
+    array = np.empty(shape[::-1], dtype, order="F") if raw.is_transposed else np.empty(shape, dtype)
+    raw.read_into(array.reshape(-1, order="A").view(np.uint8).data)
+    _check_values(array.T if raw.is_transposed else array)
     return array
 
 

@@ -20,6 +20,7 @@ import torch
 from lakeshore.wire import readers
 from lakeshore.wire.codecs import Refused, fields, plain_packb
 from lakeshore.wire.large import LARGE, Fields, Parts, with_raw
+from lakeshore.wire.owned import Pending
 
 _NAMES = (
     *("bool", "uint8", "uint16", "uint32", "uint64", "int8", "int16", "int32", "int64"),
@@ -131,14 +132,17 @@ def decode_tensor(body: bytes | Fields) -> torch.Tensor:
 
 def _items(raw: object, dtype: torch.dtype, count: int, *, may_share: bool) -> torch.Tensor:
     """Return a flat tensor with these bytes."""
-    if not isinstance(raw, (bytes, memoryview)) or count * dtype.itemsize != len(raw):
+    if not isinstance(raw, (bytes, memoryview, Pending)) or count * dtype.itemsize != len(raw):
         raise ValueError("the size of a tensor's data does not match its shape and dtype")
     if not raw:
         return torch.empty(0, dtype=dtype)
-    memory = raw if may_share else bytearray(raw)
-    if dtype is torch.bool and torch.frombuffer(memory, dtype=torch.uint8).max() > 1:
+    if isinstance(raw, Pending):
+        items = torch.empty(count, dtype=dtype, device="cpu")
+        raw.read_into(memoryview(memory_of(items)).cast("B"))
+    else:
+        items = torch.frombuffer(raw if may_share else bytearray(raw), dtype=dtype)
+    if dtype is torch.bool and items.view(torch.uint8).max() > 1:
         raise ValueError(
             "the data of a bool tensor must contain only the bytes 0 and 1, but another byte was found"
         )
-    items = torch.frombuffer(memory, dtype=dtype)
     return items.clone() if len(raw) < LARGE else items  # only a tensor that owns its memory can grow

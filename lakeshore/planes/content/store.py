@@ -204,18 +204,24 @@ class ContentStore(ABC):
 
     def load(self, name: str, label: str | None = None) -> memoryview:
         """Read a content into a new buffer. With `label`, a long transfer shows a progress bar."""
-        data = bytearray()
+        data = bytearray()  # not preallocated, because the size in the name is untrusted
+        self.load_into(name, data, label)
+        return memoryview(data)
+
+    def load_into(self, name: str, target: bytearray | memoryview, label: str | None = None) -> None:
+        """Read a content into an empty `bytearray`, or into a view of its size, and verify it."""
+        end = 0
         with Bar("reading", size_of(name)) as bar, _memory_errors(name):
             if label is not None:
                 bar.begin(lambda: label, size_of(name))
             for piece in self.pieces(name):
-                data += piece  # not preallocated, because the size in the name is untrusted
+                target[end : end + len(piece)] = piece
+                end += len(piece)
                 if label is not None:
-                    bar.advance(len(data))
-        if name_of(Source.of(data)) != name:
+                    bar.advance(end)
+        if name_of(Source.of(target)) != name:
             self.check(name)
             raise self.unusable(name)
-        return memoryview(data)
 
 
 def mapped(name: str, folder: ContentFolder, fetch: Callable[[bool], object]) -> memoryview:

@@ -10,6 +10,8 @@ import signal
 import subprocess
 import sys
 import threading
+import tracemalloc
+from collections import OrderedDict
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -242,6 +244,74 @@ def test_equal_arguments_are_separate_and_a_changed_array_is_new_data(site):
     second = site.q.submit(thunk(overwrite, data, data.copy()))
     site.work(2)
     assert (site.q.result(first), site.q.result(second)) == (before, data.sum())
+
+
+@pytest.mark.quick
+@everywhere
+def test_large_results_and_yielded_arrays_can_be_resized_in_place(site):
+    def make():
+        flat = np.arange(300_000.0)
+        changed = flat.copy()
+        changed[7] = -1  # this one can be stored as a patch
+        records = np.ones(300_000, [("flag", "?"), ("name", "U2")])
+        return [flat, changed, np.asfortranarray(flat.reshape(300, 1000)), flat.astype("M8[s]"), records]
+
+    def stream():
+        yield from make()
+
+    returned, yielded = site.q.submit(thunk(lambda: {"arrays": tuple(make())})), site.q.submit(thunk(stream))
+    site.work(2)
+    for arrays in [*site.q.result(returned)["arrays"]], [*site.q.stream(yielded)]:
+        for expected in reversed(make()):
+            got = arrays.pop()
+            assert got.flags.fnc == expected.flags.fnc
+            np.testing.assert_array_equal(got, expected, strict=True)
+            got.resize(400_000)
+            np.testing.assert_array_equal(got[: expected.size], expected.ravel("A"))
+
+
+def test_a_large_result_needs_its_memory_only_once(tmp_path):
+    with contextlib.closing(Dispatch(tmp_path / "store.sqlite")) as plane:
+        q = SyncQueue("q", dispatch=plane)
+        job = q.submit(thunk(lambda: np.ones(10 * MB)))
+        run_worker(q, once=True)
+        tracemalloc.start()
+        try:
+            result = q.result(job)
+            _, peak = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+    assert result.nbytes <= peak < 1.3 * result.nbytes
+
+
+@pytest.mark.parametrize("site", ["sqlite"], indirect=True)
+def test_the_array_of_a_checkpoint_can_be_resized_in_place(site):
+    def grow():
+        rows = run.resume(np.ones(300_000))
+        rows.resize(len(rows) + 1)
+        run.checkpoint(rows)
+        rows.resize(len(rows) + 1)
+        if len(rows) == 300_002:
+            raise OSError("interrupted")
+        return len(rows), float(rows.sum())
+
+    job = site.q.submit(thunk(grow))
+    site.work(2)
+    assert site.q.result(job) == (300_003, 300_000)
+
+
+@pytest.mark.parametrize("site", ["sqlite"], indirect=True)
+def test_the_large_tensors_of_a_result_can_be_resized_in_place(site):
+    torch = pytest.importorskip("torch")
+    tensor = torch.arange(400_000.0)
+    values = [tensor, tensor.reshape(400, 1000).T, tensor.repeat(3) > 5]
+    plain = site.q.submit(thunk(lambda: values))
+    pickled = site.q.submit(thunk(lambda: OrderedDict(enumerate([*values, tensor[:1000].clone()]))))
+    site.work(2)
+    for tensors in site.q.result(plain), site.q.result(pickled).values():
+        for got, expected in zip(tensors, [*values, tensor[:1000]], strict=False):
+            assert torch.equal(got, expected)
+            assert got.resize_(2_000_000).numel() == 2_000_000
 
 
 @everywhere_and_in_a_child
