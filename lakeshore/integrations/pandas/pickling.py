@@ -9,7 +9,7 @@ from lakeshore.base.patching import report_once
 from lakeshore.cells import arrays
 from lakeshore.cells.pickling.links import LINKING
 from lakeshore.cells.pickling.reducers import REDUCERS, TRUSTED, Pickler
-from lakeshore.integrations.pandas import views
+from lakeshore.integrations.pandas import twins, views
 
 
 def _reduce(table: Any, pickler: Pickler) -> Any:
@@ -23,10 +23,10 @@ def _reduce(table: Any, pickler: Pickler) -> Any:
         return table.copy().__reduce_ex__(5)
     if not views.copies_on_write():
         return views.reduce_table(table, pickler)
-    copy = table.copy(deep=False)
+    copy = twins.shallow_copy(table)
     manager = copy._mgr
     manager.blocks = tuple(_copy_of_block(block, pickler) for block in manager.blocks)
-    return copy.__reduce_ex__(5)
+    return twins.reduction_of(copy)
 
 
 def _copy_of_block(block: Any, pickler: Pickler) -> Any:

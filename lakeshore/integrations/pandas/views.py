@@ -24,6 +24,7 @@ from lakeshore.cells.pickling.links import Link, Linking
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, state_of, with_state
+from lakeshore.integrations.pandas import twins
 
 MEMORY: Final = {
     ("pandas.core.arrays._mixins", "NDArrayBackedExtensionArray"): ("_ndarray",),
@@ -56,7 +57,7 @@ def copies_on_write() -> bool:
 
 def reduce_table(table: Any, pickler: Pickler) -> Any:
     """Reduce a table to its own arrays. `NDFrame.copy` is avoided, since it clears the item cache."""
-    reduced = table.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+    reduced = twins.reduction_of(table)
     is_usual = state_of(reduced).get("_mgr") is table._mgr
     if not is_usual:  # a subclass has a pickle of its own
         return reduced

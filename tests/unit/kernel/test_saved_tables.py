@@ -8,6 +8,7 @@ import tracemalloc
 import numpy as np
 import pandas as pd
 import pytest
+from round_trips import same_as_plain
 
 from lakeshore.cells.parcel import unpack
 from lakeshore.cells.pickling.table import Table
@@ -92,6 +93,35 @@ def test_a_table_and_its_views_change_as_if_they_had_not_been_saved(saves, kind)
             values[name].iloc[row] = values[name].iloc[row + 1]
     for name, value in plain.items():
         assert loaded[name].equals(value), name
+
+
+SUBCLASSES = """
+import pandas as pd
+class Bare(pd.DataFrame): pass
+class Column(pd.Series): pass
+class Sales(pd.DataFrame):
+    def __init__(self, rows, *, region):
+        super().__init__(rows)
+        self.region, self._rate = region, 2
+bare, column, sales = Bare({'a': [1, 2]}), Column(['x'], name='c'), Sales({'a': [3]}, region='north')
+column.str, bare['a']
+"""
+LOOK = (
+    "[(type(t).__name__, t.to_dict()) for t in (bare, column, sales)], column.name, sales.region, sales._rate"
+)
+
+
+def test_a_subclass_of_a_table_keeps_its_class_and_its_attributes(saves):
+    names = {"__name__": "__main__"}
+    exec(SUBCLASSES, names)
+    saves.save(tables=[names[name] for name in ("bare", "column", "sales")])
+    with transient_pass():
+        ((_, tables, error),) = unpack(saves.store.read(next(heads(saves.store.folder)))[0], Table({}))
+    assert error is None
+    assert eval(LOOK, dict(zip(("bare", "column", "sales"), tables, strict=True))) == eval(LOOK, names)
+    same_as_plain(
+        SUBCLASSES, "bare.loc[0, 'a'] = 5; sales.region = 'south'; column = Column([sales._rate])", LOOK
+    )
 
 
 VIEWS = (
