@@ -122,10 +122,13 @@ def test_duckdb_keeps_its_data_and_its_set_up(notebook):
         "other.execute('create table t as select 1; from t')",
         "named = duckdb.connect(':memory:named')\nnamed.execute('create table t as select 2')",
         "duckdb.sql(\"attach 'file.duckdb'; use file\")",
+        "from duckdb import create_function\ncreate_function('more', lambda n: n + 1, ['INT'], 'INT');",
     )
     text = recovered(nb)
     for loss in ("`draft`", "`sketch`", "other: it may have rows", ":memory:named", "attached file `file`"):
         assert loss in text
+    assert "`create_function`" in next(line for line in text.splitlines() if "`duckdb.sql`" in line)
+    assert "create_function:" not in text
     tables = "[each.sql('from t').fetchall() for each in (other, named)], duckdb.sql('from trips.stop').shape"
     assert nb.ok(tables) == "([[(1,)], [(2,)]], (5, 1))"
 

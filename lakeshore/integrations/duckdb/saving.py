@@ -4,6 +4,7 @@ from typing import Any
 
 from lakeshore.base.integrations import libraries
 from lakeshore.cells.resume.aspects import Aspect
+from lakeshore.integrations.duckdb.settings import default_connection
 from lakeshore.kernel.saving.features import DEFAULT_DATABASES
 
 
@@ -16,7 +17,7 @@ class DuckDBConnection(Aspect):
         """Return the connection, or None if DuckDB has not been imported."""
         duckdb = libraries.loaded("duckdb")
         # Without a reference, each call returns a new Python object, whose database would be copied again.
-        self._connection = duckdb and duckdb.default_connection()
+        self._connection = duckdb and default_connection(duckdb)
         return self._connection
 
     def restore(self, objects: Any) -> None:
