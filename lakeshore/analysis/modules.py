@@ -36,7 +36,8 @@ MAIN_MODULES: Final = ("__main__", "__mp_main__")
 """The names of the running script or notebook, which mean something else in every other process."""
 PACKAGE_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
 _OURS: Final = __name__.partition(".")[0]
-_STANDARD_OR_OURS: Final = sys.stdlib_module_names | {*sys.builtin_module_names, _OURS}
+# Debian's ``sitecustomize`` links from the standard library to /etc, so its real path looks like a user's.
+_STANDARD_OR_OURS: Final = sys.stdlib_module_names | {*sys.builtin_module_names, "sitecustomize", _OURS}
 _FIXED_PREFIXES: Final = (
     "<frozen ",
     f"{Path(os.__file__).parent}{os.sep}",

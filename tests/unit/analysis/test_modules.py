@@ -57,6 +57,19 @@ def test_the_answers_are_the_same_before_and_after_an_import(write, files, name,
     assert (name in modules.loaded_own_modules(), modules.is_own_source(module)) == (own, own)
 
 
+def test_only_the_users_own_sitecustomize_is_own(write, monkeypatch, tmp_path):
+    link = tmp_path / "stdlib/sitecustomize.py"
+    link.parent.mkdir()
+    link.symlink_to(write("etc/sitecustomize.py", on_path=False))
+    monkeypatch.setattr(modules, "_FIXED_PREFIXES", (f"{link.parent}{os.sep}",))
+    for file, is_own in (link, False), (write("project/sitecustomize.py"), True):
+        module = importlib.util.module_from_spec(
+            importlib.util.spec_from_file_location("sitecustomize", file)
+        )
+        monkeypatch.setitem(sys.modules, "sitecustomize", module)
+        assert modules.is_own(module) == is_own
+
+
 def test_a_module_that_a_package_vendors_is_neither_installed_nor_own(write, monkeypatch):
     monkeypatch.syspath_prepend(write("site-packages/ls_a/vendor/ls_b.py").parent)
     assert modules.find_own("ls_b") is None
