@@ -89,7 +89,7 @@ def may_continue(cell: Cell, death: Death) -> bool:
 
 def account(ledger: CellLedger, death: Death, save: Save | None) -> str:
     """Describe the variables after a recovery, and all that is missing."""
-    orderly = "has started a new process" if death.is_for_other_variables else "had been stopped"
+    orderly = "has switched to other variables" if death.is_for_other_variables else "had been stopped"
     text = f"{death.cause or 'the kernel ' + orderly}. "
     if save is None:
         text += "No variables could be restored."
