@@ -201,12 +201,13 @@ class Ending(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """What the kernel's process should do with a cell."""
+    """What the kernel's process should do with a cell. It `is_last` if only undos are queued behind it."""
 
     number: int
     is_aborted: bool
     resumes: bool
     was_queued: bool = False
+    is_last: bool = False
 
 
 Packet = (

@@ -20,6 +20,7 @@ SOON = "import lakeshore.kernel.saving.cell_session as session\nsession._FIRST_S
 UNSAVED = """
 import os, subprocess
 get_ipython().kernel._saver._budget.allowance = lambda *args, **options: 0
+get_ipython().kernel._saver._budget.may_wait = lambda **options: False
 while not os.path.exists('queued'): pass
 """
 TRAIN = """\

@@ -2,9 +2,12 @@
 
 import random
 import re
+import time
 from pathlib import Path
 
 import pytest
+from kernel_front import GATE, notebooks
+from small_disk import mounted
 from waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -141,6 +144,196 @@ def test_a_training_step_on_a_device_is_undone(nb):
     assert peek(nb, state) == expected
     nb.ok("loss = model(row).sum()", "row += 1")
     assert "Repeat the forward pass" in nb.run(UNDO).text
+
+
+OWNERS = """import asyncio, collections, dataclasses, enum, functools, logging, pathlib, socket, uuid
+import ipywidgets, numpy as np, pandas as pd
+from multiprocessing import shared_memory
+link = socket.socket()
+class Owner:
+    def __init__(self, *parts): self.parts, self.link = parts, [link]
+def closure(items):
+    def add(*_): items.append(link)
+    return add
+def counter(n=0):
+    def count():
+        nonlocal n
+        n += 1
+    return count
+def button(callback):
+    made = ipywidgets.Button()
+    made.on_click(callback)
+@dataclasses.dataclass(frozen=True)
+class Config: rate: float = 0.1
+later = asyncio.get_running_loop().call_later"""
+DETACHING = {
+    "x = np.zeros(2); owner = Owner(x)": "x += 1",
+    "x = [1]; owner = Owner(x)": "x = [2]",
+    "x = {1}; owner = Owner(x)": "del x",
+    "x = [0]; owner = Owner()": "owner.parts = x; x.append(1)",
+    "x = np.zeros(9); owner = Owner(x[2:4].reshape(1, 2))": "x += 1",
+    "x = bytearray(9); owner = memoryview(x)[2:], link": "x[3] = 1",
+    "x = pd.DataFrame({'a': [1.0]}); owner = Owner(x)": "x['b'] = 2",
+    "x = {'deep': [{'log': []}]}; owner = Owner({'a': [x['deep'][0]['log']]})": "x['n'] = 1",
+    "x = [{'n': n} for n in range(9000)]; owner = Owner([*map(list, [()] * 9000), x[8000]])": "x[0]['n'] = 7",
+    "x = []; owner = Owner(closure(x))": "x.append(1)",
+    "x = []; owner = Owner(x.append)": "x.append(1)",
+    "x = []; owner = functools.partial(print, link, x)": "x.append(1)",
+    "x = counter(); owner = Owner(x)": "x()",
+    "class x: log = []\nowner = Owner(x())": "x.log.append(1)",
+    "x = []; button(closure(x))": "x.append(1)",
+    "x = []; owner = later(600, x.append, 1); del owner": "x.append(1)",
+    "x = []; asyncio.create_task(asyncio.sleep(600, x));": "x.append(1)",
+    "owner = shared_memory.SharedMemory(create=True, size=8); owner.unlink()\n"
+    "x = np.ndarray(1, float, owner.buf)": "x += 1",
+}
+HARMLESS = {
+    "x = []; owner = Owner([])": "x.append(1)",
+    "x = []; button(lambda _: x.append(link))": "x.append(1)",
+    "x = []; later(600, lambda: x.append(1));": "x.append(1)",
+    "x = [[]]; kept = x[0]; owner = Owner(kept)": "x.append(1)",
+    "x = pd.DataFrame({'a': [1.0], 'b': 's'}); owner = Owner(x.copy(), x[['a']], x.columns)": "x['c'] = 2",
+    "x = ['a' * 99_999, (1, 2), np, Owner, Config(), uuid.uuid4(), pathlib.Path(), np.dtype(int), pd.NA,\n"
+    "    logging.getLogger('x'), object(), closure, np.mean, np.int8(1)]\nowner = Owner(*x)": "x.append(1)",
+    "@dataclasses.dataclass\nclass x(Owner):\n    def f(self): super().f()\nowner = Owner(x())": "x = 1",
+    "x = enum.Enum('x', 'a b'); owner = Owner(x.a, x)": "x = 1",
+}
+
+
+def test_an_undo_is_refused_only_if_it_would_detach_a_variable_from_an_unsaved_owner(nb):
+    nb.ok(OWNERS)
+    for set_up, mistake in (HARMLESS | DETACHING).items():
+        nb.ok(f"x = owner = None\n{set_up}", mistake)
+        before = peek(nb, "id(globals().get('x'))")
+        seen = nb.run(UNDO)
+        assert seen.status == ("ok" if set_up in HARMLESS else "error"), (set_up, seen.text)
+        if set_up in DETACHING:
+            assert re.search(r"(?s)link between x and (owner|a widget|an asyncio).*--force", seen.text), (
+                set_up
+            )
+            assert peek(nb, "id(globals().get('x'))") == before
+    assert "Lost: the link between x and owner" in nb.run(f"{UNDO} --force").text
+
+
+def test_an_undo_does_not_detach_a_tensor_or_a_global_of_a_module(nb, folder):
+    pytest.importorskip("torch")
+    (folder / "tools.py").write_text("owner = None")
+    nb.ok("import socket, torch, tools\nx = torch.zeros(3)\nowner = x.numpy(), socket.socket()", "x += 1")
+    assert "between x and owner" in refusal(nb, UNDO)
+    nb.ok("x = torch.nn.Linear(1, 1)\nowner = x.weight.data, owner[1]", "x.eval();")
+    assert "between x and owner" in refusal(nb, UNDO)
+    nb.ok("owner = x.weight.clone(), x.weight.dtype, x.weight.device, owner[1]", "x.train();", UNDO)
+    nb.ok("tools.owner = x, owner[-1]", "x.train();")
+    assert "between x and tools.owner" in refusal(nb, UNDO)
+
+
+@pytest.mark.parametrize("start", ["asyncio.create_task(fetch());", "poll()"])
+def test_what_a_task_or_a_timer_has_done_is_undone_and_saved(notebook, folder, start):
+    nb = notebook()
+
+    def finish():
+        nb.wait_until_saved()
+        (folder / "go").touch()
+        wait_until(lambda: not (folder / "go").exists())
+
+    nb.ok(
+        "import asyncio, os\nrows = []\ndef finish():\n    rows.append(1)\n    os.remove('go')\n"
+        "async def fetch():\n    while not os.path.exists('go'): await asyncio.sleep(0.02)\n    finish()\n"
+        "def poll():\n"
+        "    finish() if os.path.exists('go') else asyncio.get_running_loop().call_later(0.02, poll)"
+    )
+    nb.wait_until_saved()
+    nb.ok(start)
+    finish()
+    assert nb.ok(UNDO, "rows") == "[]"
+    nb.wait_until_saved()
+    nb.ok(start)
+    finish()
+    time.sleep(0.2)  # a person has sent the next cell
+    nb.ok("rows.append(2)")
+    assert nb.run(UNDO).error or nb.ok("rows") == "[1]"
+    nb.ok(start)
+    nb.kill()
+    assert "an asyncio t" in nb.run("rows").text
+
+
+GATED = """import os, time
+get_ipython().kernel._saver._budget.allowance = lambda *args, **options: 0
+__import__('lakeshore.kernel.saving.budget').kernel.saving.budget._WAIT_SECONDS = 600
+class Gated:
+    def __reduce__(self):
+        open('saving', 'w').close()
+        while not os.path.exists('open'): time.sleep(0.01)
+        return Gated, ()
+gated, x = Gated(), 1"""
+
+
+def test_requests_wait_for_a_save_until_an_interrupt(notebook, folder):
+    nb = notebook()
+    nb.ok(GATED)
+    wait_until((folder / "saving").exists)
+    cell = nb.send("x = 2")
+    wait_until(lambda: nb.survey().n_cells)
+    nb.manager.interrupt_kernel()
+    assert nb.wait(cell).status != "ok"
+    (folder / "saving").unlink()
+    wait_until((folder / "saving").exists)
+    nb.client.complete("gat")
+    cell = nb.send("x = 3")
+    wait_until(lambda: nb.survey().n_cells)
+    time.sleep(0.5)  # a save that gives way has done so by now
+    (folder / "open").touch()
+    nb.wait(cell)
+    assert nb.ok(UNDO, "x") == "1"
+
+    cells = [nb.send(code) for code in (GATE, "x = 4", "x = 5", "x = 6", UNDO)]
+    wait_until(lambda: nb.survey().n_cells == len(cells))
+    (folder / "go").touch()
+    assert nb.wait(cells[-1]).status == "ok"
+    assert "x = 4" not in nb.run("%lakeshore kernel history").text  # only the last cell has waited
+    assert nb.ok("x") == "5"
+
+
+def test_a_recovery_does_not_advise_repeating_an_undo(nb):
+    process = nb.process()
+    nb.ok("get_ipython().kernel._saver._plan = lambda: None", "x = 3", f"# oops\n{UNDO}")
+    refusal(nb, UNDO)
+    process.kill()
+    wait_until(lambda: not process.is_running())
+    text = refusal(nb, "x")
+    assert "The undo in cell [3] was not saved" in text
+    assert "Run them again" not in text
+    assert "[4]" not in text
+
+
+def test_older_saves_give_way_to_the_users_files_and_a_failed_write_names_the_rest(folder, monkeypatch):
+    with mounted(folder, 150), notebooks(folder, folder / "home") as open_notebook:
+        monkeypatch.setenv("LAKESHORE_HOME", str(folder / "home"))
+        nb = open_notebook()
+        for code in ("import errno, os, numpy as np\nx = np.random.rand(50 << 17)", "x = x * 2"):
+            nb.ok(code)
+            nb.wait_until_saved()
+        nb.ok("np.save('x', x)", "os.remove('x.npy')")
+        for write in (
+            "np.save('y', np.tile(x, 3))",
+            "!head -c 150000000 /dev/zero > y.npy",
+            (
+                "try: open('y.npy', 'wb').write(bytes(150 << 20))\n"
+                "except OSError as error:\n    os.remove('y.npy')\n    raise RuntimeError from error"
+            ),
+        ):
+            assert re.search(r"saves of this kernel take 5\d.*`del`", nb.run(write).text), write
+            assert "saves" not in nb.run("!rm -f y.npy\n1 / 0").text
+        nb.kill()
+        assert nb.ok("len(x) >> 17") == "50"
+
+
+def test_a_full_quota_deletes_the_older_saves_and_another_full_disk_does_not(nb):
+    nb.ok("import errno, os", *["x = os.urandom(2 << 20)"] * 3)
+    assert "saves" not in refusal(nb, "raise OSError(errno.ENOSPC, 'No space left on device', '/dev/full')")
+    nb.ok("%lakeshore kernel restore 2")
+    assert "older saves has freed" in refusal(nb, "raise OSError(errno.EDQUOT, os.strerror(errno.EDQUOT))")
+    assert "are not kept" in refusal(nb, "%lakeshore kernel restore 3")
 
 
 SET_UP = """import random, numpy as np

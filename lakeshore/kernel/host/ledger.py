@@ -10,6 +10,7 @@ from typing import Any, Final, Literal
 from lakeshore.base.text import first_line
 from lakeshore.kernel.host.record_file import RecordFile, read_records
 from lakeshore.kernel.packets import Request
+from lakeshore.kernel.undo.command import command_in
 
 _MOST_FINISHED: Final = 1000
 _MOST_APPENDS: Final = 10_000
@@ -47,6 +48,12 @@ class Cell:
     def is_finished(self) -> bool:
         """Whether the cell has run, with or without an error."""
         return self.state in ("ok", "error")
+
+    @property
+    def is_undo(self) -> bool:
+        """Whether the cell asks for an earlier state of the variables."""
+        command = command_in(self.title)
+        return command is not None and command.is_of_history
 
 
 @dataclass
@@ -118,7 +125,9 @@ class CellLedger:
 
     def add(self, request: Request) -> None:
         """Queue a cell."""
-        title = first_line(request.message.content["code"].strip(), 60)
+        code = request.message.content["code"].strip()
+        command = command_in(code)  # a comment may precede it
+        title = first_line(code if command is None else code[code.rindex("%lakeshore") :], 60)
         cell = self.cells[request.number] = Cell(request.number, title, request)
         self.commit(cell)
 

@@ -57,10 +57,12 @@ def stopped() -> Death:
 
 def unsaved(ledger: CellLedger, save: Save | None) -> list[Cell]:
     """Return the finished cells whose effects a save lacks, wholly or in part."""
-    if save is None:
-        return ledger.finished()
-    first = save.cell + (save.line is None)
-    return [cell for cell in ledger.finished() if cell.number >= first]
+    first = 0 if save is None else save.cell + (save.line is None)
+    return [cell for cell in ledger.finished() if cell.number >= first and not _is_refused_undo(cell)]
+
+
+def _is_refused_undo(cell: Cell) -> bool:
+    return cell.state == "error" and cell.is_undo and "--force" not in cell.title
 
 
 def is_within(save: Save | None, cell: Cell | None) -> bool:
@@ -111,10 +113,16 @@ def account(ledger: CellLedger, death: Death, save: Save | None) -> str:
 
 def unsaved_cells(lost: list[Cell]) -> str:
     """Return a paragraph that lists a result of `unsaved`, unless that is empty."""
-    cells = [f"[{cell.count}] {cell.title}" for cell in lost]
+    cells = [f"[{cell.count}] {cell.title}" for cell in lost if not cell.is_undo]
     if len(cells) > _LISTED:
         cells[_LISTED:] = ["and all later cells"]
-    return _listed("The effects of these cells were not saved. Run them again if you need them", cells)
+    return _listed(
+        "The effects of these cells were not saved. Run them again if you need them", cells
+    ) + "".join(
+        f"\nThe undo in cell [{cell.count}] was not saved. `%lakeshore kernel history` lists the kept states."
+        for cell in lost
+        if cell.is_undo
+    )
 
 
 def refusal(objections: list[str]) -> str:

@@ -187,7 +187,9 @@ class Traffic:
         if time.monotonic() > exchange.accepted_at + _WAITED_SECONDS:
             self._ledger.file.sync()  # after a power failure, it must not pass for a queued cell
         was_queued = exchange.accepted_at < self._ended_at
-        return Plan(cell.number, is_aborted=False, resumes=cell is self.resumed, was_queued=was_queued)
+        is_last = all(each is cell or each.is_undo for each in self._ledger.unfinished())
+        resumes = cell is self.resumed
+        return Plan(cell.number, is_aborted=False, resumes=resumes, was_queued=was_queued, is_last=is_last)
 
     def end(self, number: int, status: str) -> None:
         """Record that a cell has finished. Its reply follows."""

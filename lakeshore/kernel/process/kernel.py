@@ -111,9 +111,7 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             return await super().do_execute(code, *args, **kwargs)
         self._plan = None
         with contextlib.ExitStack() as stack:
-            stack.enter_context(
-                self._saver.cell(plan.number, code, resumes=plan.resumes, was_queued=plan.was_queued)
-            )
+            stack.enter_context(self._saver.cell(plan, code))
             self._has_variables = True
             if self._long_cells is not None:
                 stack.enter_context(self._long_cells.cell())

@@ -11,8 +11,9 @@ A save runs in the kernel's main thread, in short steps. A forked child could no
 `key_files`      Finds the files from which the next process can read those secrets again.
 `features`       Has what integrations add. `leftovers` rebuilds pools that have ended.
 `store`          The files: a `head`, an `index` and `pieces`. `history` chooses those that stay.
+`full_disk`      Gives the user's own files precedence over older saves.
 `process_state`  The environment and the imports. `shell_state` is IPython's own state.
-`background`     The threads and widgets, which no save has. `programs` and `scratch` find the rest.
+`background`     Unsaved threads, timers and widgets. `programs` and `scratch` find the rest.
 `assignments`    The statement that has made each variable, which the note on a lost one quotes.
 `versions`       The packages with which a save was made.
 `pythons`        The Python with which a save was made. No other version may load it.

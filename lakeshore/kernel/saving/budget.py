@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Callable
 from typing import Final
 
 from lakeshore import settings
@@ -17,6 +18,10 @@ _FIRST_SECONDS: Final = 0.1
 _UNNOTICED_SECONDS: Final = 0.02
 _AUTOMATIC_SECONDS: Final = 0.1
 """A cell that follows another one within this time was not sent by a person."""
+_WAIT_SECONDS: Final = 1.0
+"""How long a request waits for a save, without which the next cell could not be undone."""
+_MOST_VAIN_WAITS: Final = 3
+"""After this many saves in a row that were not complete after such a wait, no request waits any more."""
 
 
 def chosen_interval() -> float | None:
@@ -29,6 +34,8 @@ def chosen_interval() -> float | None:
 class Budget:
     """Saves before cells may take `SHARE` of the time of all cells, unless the user has set an interval.
 
+    Apart from that, a person's request waits briefly for a save, and so does the last of the queued cells.
+
     Attributes
     ----------
     expected : float
@@ -40,20 +47,47 @@ class Budget:
         self._credit = 0.0
         self._unsaved = 0.0
         self._ended_at = -math.inf
+        self._has_waited = False  # for the latest save, since the last cell
+        self._n_vain_waits = 0
 
     def note_cell(self, seconds: float) -> None:
         """Count a cell that has just ended."""
         self._credit += SHARE * seconds
         self._unsaved += seconds
         self._ended_at = time.monotonic()
+        self._has_waited = False
 
     def note_save(self, seconds: float, *, is_complete: bool, has_delayed: bool) -> None:
         """Count a save, which may have delayed a cell."""
         self.expected = seconds if is_complete else max(self.expected, 2 * seconds)
         if is_complete:
             self._unsaved = 0.0
-        if has_delayed:
+        self._n_vain_waits = 0 if is_complete else self._n_vain_waits + self._has_waited
+        if has_delayed and not self._has_waited:
             self._credit -= seconds
+
+    def patience(self, is_wanted: Callable[[], bool]) -> Callable[[], bool]:
+        """Return what tells a save that starts now to give way. `is_wanted` tells that a request waits."""
+        due_at = time.monotonic() + self.expected
+        deadline = math.inf
+        self._has_waited = False
+
+        def is_over() -> bool:
+            nonlocal deadline
+            now = time.monotonic()
+            if deadline == math.inf and is_wanted():
+                # The margin is wide, because a save after a small change is much faster than the one before.
+                self._has_waited = self._n_vain_waits < _MOST_VAIN_WAITS and due_at < now + 3 * _WAIT_SECONDS
+                deadline = now + _WAIT_SECONDS * self._has_waited
+            return now >= deadline
+
+        return is_over
+
+    def may_wait(self, *, was_queued: bool, is_last: bool) -> bool:
+        """Return whether a cell that is about to start has the `patience` for a save."""
+        is_from_person = is_last if was_queued else time.monotonic() > self._ended_at + _AUTOMATIC_SECONDS
+        is_promising = self._n_vain_waits < _MOST_VAIN_WAITS and self.expected < 3 * _WAIT_SECONDS
+        return is_from_person and is_promising and not self._has_waited
 
     def allowance(self, every: float | None, *, was_queued: bool, has_loop: bool) -> float:
         """Return the seconds that a save may take now, or 0 if it would probably not finish."""

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import sys
+import time
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -14,11 +16,15 @@ from lakeshore.planes.blobs import free_bytes
 from lakeshore.wire.content import size_of
 
 RECOVERY_SAVES: Final = 2
-"""The newest saves are kept in any case, since one of them may turn out to be damaged."""
+"""The newest saves are kept whatever the budget, since one of them may turn out to be damaged."""
 MOST_STATES: Final = 100
 _SPARE_BYTES: Final = 1 << 30
 _DISK_SHARE: Final = 0.25
 """The part of the free space beyond `_SPARE_BYTES` that a history may take."""
+_HARMLESS_BYTES: Final = 1 << 20
+"""The save before the newest stays even if space is short, as long as it takes no more than this."""
+_CROWDED_SECONDS: Final = 600.0
+"""How long space counts as short after a write has failed. A quota cannot be measured."""
 
 
 class State(NamedTuple):
@@ -44,6 +50,8 @@ class History:
     ----------
     size_bytes : int
         What the last choice takes beyond the saves for a recovery.
+    second_bytes : int
+        What the older of those saves takes beyond the newest.
     needed : Path or None
         The head of a save that is being restored.
     """
@@ -52,6 +60,9 @@ class History:
         self._saves = saves
         self._known: dict[str, State] = {}
         self.size_bytes = 0
+        self.second_bytes = 0
+        self._newest_bytes = 0
+        self._crowded_until = -math.inf
         self.needed: Path | None = None
 
     def states(self) -> list[State]:
@@ -65,9 +76,26 @@ class History:
         self._known = {state.head.index_name: state for state in found.values()}
         return list(found.values())
 
+    def note_failed_write(self) -> None:
+        """Keep no older saves for a while, so that they do not make the next try fail too."""
+        self._crowded_until = time.monotonic() + _CROWDED_SECONDS
+
+    def _free_bytes(self) -> float:
+        return -math.inf if time.monotonic() < self._crowded_until else free_bytes(self._saves)
+
+    def is_short_of_space(self) -> bool:
+        """Return whether writing all variables would nearly fill the disk, even without the history."""
+        return self._free_bytes() + self.size_bytes < _SPARE_BYTES + self._newest_bytes
+
+    def is_in_the_way(self) -> bool:
+        """Return whether the last choice takes more than the disk can spare now."""
+        return self.size_bytes > self.budget() or (
+            self.second_bytes > _HARMLESS_BYTES and self.is_short_of_space()
+        )
+
     def room(self) -> float:
         """Return how many bytes of the disk the history may take now."""
-        return max(0, _DISK_SHARE * (free_bytes(self._saves) + self.size_bytes - _SPARE_BYTES))
+        return max(0, _DISK_SHARE * (self._free_bytes() + self.size_bytes - _SPARE_BYTES))
 
     def budget(self) -> float:
         """Return that `room`, or the user's limit if it is lower."""
@@ -78,6 +106,12 @@ class History:
     def choose(self, budget: float, n_saves: int = RECOVERY_SAVES) -> list[State]:
         """Return the newest saves, and as many of the latest states before them as fit into a budget."""
         states = self.states()
+        self._newest_bytes = sum(state.size_bytes for state in states[:1])
+        self.second_bytes = sum(
+            size_of(name) for each in states[1:n_saves] for name in each.content - states[0].content
+        )
+        if self.second_bytes > _HARMLESS_BYTES and self.is_short_of_space():
+            n_saves, budget, self.second_bytes = 1, 0, 0
         chosen = states[:n_saves] + [state for state in states if state.head.path == self.needed]
         content = {name for state in chosen for name in state.content}
         size_bytes = 0
@@ -94,9 +128,9 @@ class History:
 def forget(saves: Path) -> None:
     """Delete the history in a directory that no process writes to. The saves for a recovery stay."""
     with contextlib.suppress(OSError, Damaged):
-        states = History(saves).states()
-        kept = [*states[:RECOVERY_SAVES], *map(state_of, heads(saves, CHECKPOINT))]
-        for state in states[RECOVERY_SAVES:]:
+        history = History(saves)
+        kept = [*history.choose(-1), *map(state_of, heads(saves, CHECKPOINT))]
+        for state in [each for each in history.states() if each not in kept]:
             state.head.path.unlink()
             for name in state.content.difference(*(each.content for each in kept)):
                 (content_of(saves).path / name).unlink(missing_ok=True)

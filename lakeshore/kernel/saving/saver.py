@@ -30,13 +30,15 @@ from lakeshore.cells.resume.process import trackers
 from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.resume.tracebacks import without_wrappers
 from lakeshore.cells.set_up.recorder import recording
+from lakeshore.kernel.packets import Plan
 from lakeshore.kernel.process.keeper_link import KeeperLink
-from lakeshore.kernel.saving import kept
+from lakeshore.kernel.saving import background, kept
 from lakeshore.kernel.saving.assignments import Assignments
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
 from lakeshore.kernel.saving.budget import Budget, chosen_interval
 from lakeshore.kernel.saving.cell_session import CellRunner, CellSession, Source
 from lakeshore.kernel.saving.features import GRADIENT_MODES
+from lakeshore.kernel.saving.full_disk import FullDisk
 from lakeshore.kernel.saving.head import Head, Save, heads, latest
 from lakeshore.kernel.saving.history import RECOVERY_SAVES
 from lakeshore.kernel.saving.image import Image, check_gpu, facts_of
@@ -60,9 +62,8 @@ _AGAIN_SECONDS: Final = 3.0
 class _Cell:
     """The running cell. It has a `file` once it is parsed, and a `session` if it may be long."""
 
-    number: int
-    resumes: bool
-    was_queued: bool
+    plan: Plan
+    may_wait: bool
     file: str | None = None
     has_begun: bool = False
     session: CellSession | None = None
@@ -78,6 +79,7 @@ class Saver:
         self._image = Image(shell, self._store, keeper.note)
         self._timeline = Timeline(shell, self._image, self._save_present)
         self._budget = Budget()
+        self._full_disk = FullDisk(self._store, keeper.note)
         self._loop = asyncio.get_event_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._context: contextvars.Context | None = None  # NumPy and `decimal` keep their settings there
@@ -85,9 +87,9 @@ class Saver:
         self._number = 0
         self._saved_number = 0
         self._is_changed = False
-        self._has_saved = False
         self._has_failed = False
         self._running: dict[str, str] = {}  # at the last save
+        self._pending: set[float] = set()  # likewise
         self._again_at = -math.inf
         self._watches = contextlib.ExitStack()  # they last as long as the process
         self._watch(shell)
@@ -107,6 +109,7 @@ class Saver:
         shell.kernel.getpass = self._image.secrets.recording(shell.kernel.getpass)
         shell.events.register("pre_execute", self._image.secrets.files.begin_cell)
         shell.events.register("post_execute", self._note_change)  # a widget's message triggers it too
+        shell.events.register("post_run_cell", self._full_disk.after_cell)
 
     def progress(self) -> SavingReport | None:
         """Return what a crash would cost the running cell, or None. Any thread may call this."""
@@ -184,22 +187,24 @@ class Saver:
     # Cells
 
     @contextlib.contextmanager
-    def cell(self, number: int, code: str, *, resumes: bool, was_queued: bool) -> Iterator[None]:
+    def cell(self, plan: Plan, code: str) -> Iterator[None]:
         """Run a cell in the block. If it `resumes`, it loads the newest save in place of `restore`."""
-        cell = self._cell = _Cell(number, resumes, was_queued)
+        may_wait = self._budget.may_wait(was_queued=plan.was_queued, is_last=plan.is_last)
+        cell = self._cell = _Cell(plan, may_wait)
         began = time.monotonic()
+        self._is_changed |= self._pending_work() != self._pending
         was_saved = not self._is_changed
         try:
-            cell.exits.enter_context(self._timeline.cell(number, code))
+            cell.exits.enter_context(self._timeline.cell(plan.number, code))
             yield
         finally:
             with Interrupts(), tolerating("finish the snapshots of a cell"):
-                if resumes and cell.session is None:  # the empty namespace must not replace the save
+                if plan.resumes and cell.session is None:  # the empty namespace must not replace the save
                     self._keeper.leave(cannot_resume="it ended before its snapshot was loaded")
                 if not cell.has_begun:  # it has a syntax error, but an undo must not skip it
                     self._timeline.begin(is_saved=was_saved)
                 self._cell = None
-                self._number = number
+                self._number = plan.number
                 self._is_changed = True
                 self._context = contextvars.copy_context()
                 self._budget.note_cell(time.monotonic() - began)
@@ -235,32 +240,49 @@ class Saver:
             if not cell.has_begun:
                 cell.has_begun = True
                 code = self._image.shell_state.sources[cell.file].text
-                self._begin(cell, Source(cell.number, code, cell.file, tree), interrupts)
+                self._begin(cell, Source(cell.plan.number, code, cell.file, tree), interrupts)
             if cell.session is not None:
                 tree = cell.session.flow.transform(tree)
         return ast.parse("raise KeyboardInterrupt") if interrupts.has_arrived else tree
 
     def _begin(self, cell: _Cell, source: Source, interrupts: Interrupts) -> None:
-        every = chosen_interval()
         kinds = set(map(type, ast.walk(source.tree)))
         has_loop = bool(kinds & {ast.For, ast.While}) or any(map(timed_magic, source.tree.body))
         has_points = has_loop or ast.Call in kinds
-        if self._is_changed and not cell.resumes and (has_points or cell.was_queued or every is not None):
-            seconds = self._budget.allowance(every, was_queued=cell.was_queued, has_loop=has_loop)
-            deadline = time.monotonic() + seconds
-            if seconds:
-                self._save(lambda: interrupts.has_arrived or time.monotonic() > deadline)
-        self._timeline.begin(is_saved=not self._is_changed)
+        is_saved = not self._is_changed
+        if not (is_saved or cell.plan.resumes or self._timeline.is_in_undo):
+            is_saved = self._save_before(cell, interrupts, has_points=has_points, has_loop=has_loop)
+        self._timeline.begin(is_saved=is_saved)
+        self._full_disk.before_cell()
         if has_points:
             session = CellSession(source, self._image, self._keeper)
             is_behind = self._number != self._saved_number
-            cell.exits.enter_context(session.running(resumes=cell.resumes, lacks_earlier_cells=is_behind))
+            cell.exits.enter_context(
+                session.running(resumes=cell.plan.resumes, lacks_earlier_cells=is_behind)
+            )
             cell.session = session
+
+    def _save_before(self, cell: _Cell, interrupts: Interrupts, *, has_points: bool, has_loop: bool) -> bool:
+        """Save the state before a cell if the cell can wait for that, and return whether that has worked."""
+        every = chosen_interval()
+        seconds = 0.0
+        if has_points or cell.plan.was_queued or every is not None:
+            seconds = self._budget.allowance(every, was_queued=cell.plan.was_queued, has_loop=has_loop)
+        deadline = time.monotonic() + seconds
+        is_impatient = self._budget.patience(lambda: True) if cell.may_wait else lambda: True
+        return bool(seconds or cell.may_wait) and self._save(
+            lambda: interrupts.has_arrived or (is_impatient() and time.monotonic() > deadline)
+        )
 
     # Between cells
 
     def _note_change(self) -> None:
         self._is_changed = True
+
+    def _pending_work(self) -> set[float]:
+        """Identify the threads, processes, tasks and timers, which may change variables before they end."""
+        with accesses.unobserved():
+            return {*map(id, self._image.activity.running()), *(each.when() for each in background.timers())}
 
     def after_request(self) -> None:
         """Plan a save. The thread of a subshell may call this too."""
@@ -271,7 +293,7 @@ class Saver:
             self._timer.cancel()
         self._keeper.clear_wanted()
         # A process that has neither restored nor run a cell may be about to resume one.
-        if (self._is_changed or self._running) and self._number:
+        if (self._is_changed or self._running or self._pending) and self._number:
             delay = _IDLE_SECONDS
             if self._has_failed or self._number == self._saved_number:
                 delay = max(delay, self._again_at - time.monotonic())
@@ -282,9 +304,12 @@ class Saver:
             if not self._is_changed:  # a program that has ended is no longer a loss
                 with accesses.unobserved():
                     self._is_changed = self._image.running() != self._running
+                self._is_changed |= self._pending_work() != self._pending
                 self._again_at = time.monotonic() + _AGAIN_SECONDS
             if self._is_changed and not self._keeper.is_wanted():
-                self._save(self._keeper.is_wanted)
+                is_impatient = self._budget.patience(self._keeper.is_wanted)
+                with Interrupts() as interrupts:  # the keeper aborts the cell that is waiting
+                    self._save(lambda: interrupts.has_arrived or is_impatient())
             self._plan()
 
     def save_last(self, gives_way: Callable[[], bool]) -> None:
@@ -296,16 +321,16 @@ class Saver:
         self._plan()
 
     def _save_present(self) -> Head | None:
-        """Return a save that this process has made of its present state, or None if it cannot make one."""
-        if self._is_changed or not self._has_saved:
-            with Interrupts() as interrupts:
-                self._save(lambda: interrupts.has_arrived)
-            if interrupts.has_arrived:
-                raise KeyboardInterrupt
+        """Save the present state, and return None if that fails. Anything may have changed a variable."""
+        with Interrupts() as interrupts:
+            self._save(lambda: interrupts.has_arrived)
+        if interrupts.has_arrived:
+            raise KeyboardInterrupt
         return None if self._has_failed else next(heads(self._store.folder))
 
-    def _save(self, gives_way: Callable[[], bool]) -> None:
+    def _save(self, gives_way: Callable[[], bool]) -> bool:
         began = time.monotonic()
+        self._pending = self._pending_work()
         self._is_changed = self._image.is_changing()
         self._has_failed = False
         save = None
@@ -321,8 +346,8 @@ class Saver:
             self._is_changed = True
         else:
             self._saved_number = save.cell
-            self._has_saved = True
             self._keeper.report_save(save)
+        return save is not None
 
     def _write(self) -> Save:
         image = self._image
@@ -332,7 +357,10 @@ class Saver:
         self._running = {name: why for name, why in packed.losses.others.items() if why == STILL_RUNNING}
         for library in trackers.connected():
             packed.losses.others[f"the connection of {library}"] = "it ends with its process"
+        if background.timers():
+            packed.losses.others[background.TIMER] = "it was still pending"
         index_name = image.put(packed, image.aspects)
+        self._timeline.note_ties(packed)
         save = Save(self._number, None, saved_at, image.missing(packed.losses))
         self._store.commit(save, index_name)
         return save

@@ -38,7 +38,7 @@ _SPARE_BYTES: Final = 16 << 20
 """The space that saves leave for the kernel's records and for the user's own files."""
 _MOST_WAITING: Final = 3
 _POLL_SECONDS: Final = 0.005
-_WATCH_SECONDS: Final = 1.0
+_WATCH_SECONDS: Final = 0.25
 
 
 class Store:
@@ -54,6 +54,7 @@ class Store:
         self._pinned: set[str] = set()  # the content of the save in progress, which no head names yet
         self._pinning = Lock()
         self._has_committed = False
+        self._was_short_of_space = False
         # The names of pieces by `_key_of`: those since the last complete save, and then those of that save.
         self._names: ChainMap[object, str] = ChainMap()
 
@@ -158,10 +159,24 @@ class Store:
     @accesses.unobserved()
     def give_way(self) -> None:
         """Shorten the history if other files have made the disk too small for it."""
-        if self.history.size_bytes > self.history.room():
+        is_short = self.history.is_short_of_space()
+        if self.history.size_bytes > self.history.room() or (is_short and not self._was_short_of_space):
             self._prune_stopped_kernels()
-        if self.history.size_bytes > self.history.budget():
+        self._was_short_of_space = is_short
+        if self.history.is_in_the_way():
             self._thread.submit(self._with_room, self._prune).result()
+
+    def make_way_for_cell(self) -> None:
+        """If space is short, also delete what abandoned saves have written. No save may be in progress."""
+        if (self._uncommitted_bytes or self._waiting) and self.history.is_short_of_space():
+            self._pinned = set()
+            self._thread.submit(self._prune).result()
+        self.give_way()
+
+    def give_up_history(self) -> None:
+        """Delete the older saves, because a write of the user's has failed."""
+        self.history.note_failed_write()
+        self.make_way_for_cell()
 
     def _prune_stopped_kernels(self) -> None:
         for saves in KernelFolder(self.folder.parent).saves_on_machine():

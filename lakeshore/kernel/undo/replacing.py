@@ -27,6 +27,7 @@ from lakeshore.kernel.saving.index import index_of
 from lakeshore.kernel.saving.shell_state import RESULT
 from lakeshore.kernel.saving.unloaded import UNLOADED
 from lakeshore.kernel.undo.difference import Link, Value, changed, values_of, without_unused
+from lakeshore.kernel.undo.ties import Ties
 from lakeshore.metrics.memory import free_memory
 from lakeshore.wire.parcel_records import Kind, Record, label_of, numbers_of
 
@@ -94,6 +95,18 @@ class Replacement:
         size_bytes = sum(value.record.size_bytes for value in self._changed.values())
         if size_bytes > free_memory():
             yield f"possibly the kernel: {size(size_bytes)} do not fit into memory beside the present values"
+
+    def detached(self, now: Ties, earlier_sharers: dict[int, set[str]]) -> Iterator[str]:
+        """Yield the links to unsaved objects that `load` would cut.
+
+        The sharers of the wanted save count too, since a cell may have given a variable another object.
+        """
+        replaced = {*self._changed, *self.removed}
+        for key, names in (*earlier_sharers.items(), *now.sharers.items()):
+            holder = now.holders.get(key)
+            if holder is not None and now.sharers.get(key, set()) <= replaced:
+                for subject in map(subject_of, (names & self._changed.keys()) - {holder}):
+                    yield f"the link between {subject} and {holder}: the latter keeps the old object"
 
     def load(self, *, is_forced: bool) -> dict[str, str]:
         """Replace the values, and return those that have failed to load, with the reasons.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -12,16 +13,17 @@ from typing import Any, Final
 from IPython.core.error import UsageError
 
 from lakeshore import settings
-from lakeshore.base.patching import replaced
+from lakeshore.base.patching import replaced, tolerating
 from lakeshore.base.text import first_line, some
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.kernel.saving.head import Head
-from lakeshore.kernel.saving.history import State
-from lakeshore.kernel.saving.image import GRAPH, Image, check_gpu
+from lakeshore.kernel.saving.history import MOST_STATES, State
+from lakeshore.kernel.saving.image import GRAPH, Image, Packed, check_gpu
 from lakeshore.kernel.saving.index import Damaged, Moment, index_of
 from lakeshore.kernel.saving.pythons import check_python
 from lakeshore.kernel.undo.command import Command, command_in
 from lakeshore.kernel.undo.replacing import Replacement
+from lakeshore.kernel.undo.ties import Ties, ties_in
 from lakeshore.tracking import accesses
 
 _WITHOUT_EFFECT: Final = re.compile(
@@ -31,6 +33,8 @@ _HISTORY: Final = (
     "`%lakeshore kernel history` lists the kept states, and `%lakeshore kernel restore N` loads one."
 )
 _LISTED: Final = 12
+_MOST_HELD: Final = 5000
+"""How many objects of each unsaved value a save examines, unless an undo is waiting for that save."""
 
 
 class Timeline:
@@ -42,6 +46,17 @@ class Timeline:
         self._history = image.store.history
         self._save = save
         self._next: Moment | None = None
+        self.is_in_undo = False  # an undo makes its own save
+        self._ties = Ties({}, {})  # those of the latest save
+        self._sharers: dict[Moment | None, dict[int, set[str]]] = {}  # unsaved objects end with their process
+
+    def note_ties(self, packed: Packed) -> None:
+        """Record what a save of the present state shares with unsaved objects."""
+        is_for_undo = self._history.needed is not None
+        with contextlib.nullcontext() if is_for_undo else tolerating("examine the unsaved objects"):
+            self._ties = ties_in(packed, self._image, math.inf if is_for_undo else _MOST_HELD)
+            latest = self._image.moment, self._ties.sharers
+            self._sharers = dict([*self._sharers.items(), latest][-MOST_STATES:])
 
     @contextlib.contextmanager
     def cell(self, number: int, code: str) -> Iterator[None]:
@@ -55,6 +70,7 @@ class Timeline:
         except ValueError as error:
             self._image.note(f"{error} Until you correct it, only the free disk space limits the history.")
         command = command_in(code)
+        self.is_in_undo = command is not None and command.is_undo
         with contextlib.ExitStack() as stack:
             if command is not None:
                 run_magic = functools.partial(self._run_magic, self._shell.run_line_magic, command, moment)
@@ -114,8 +130,10 @@ class Timeline:
         replacement = Replacement(self._image, self._shell, state.head, present)
         again = "undo" if command.is_undo else f"kernel restore {command.execution_count}"
         advice = f"To go on anyway, run `%lakeshore {again} --force`."
-        losses = [] if command.is_forced else list(dict.fromkeys(replacement.losses()))
+        detached = sorted(set(replacement.detached(self._ties, self._sharers.get(earlier, {}))))
+        losses = [] if command.is_forced else [*dict.fromkeys(replacement.losses()), *detached]
         if losses:
+            advice += " Then create again whatever would keep an old object." * bool(detached)
             raise _refusal(f"this would lose:{_listed(losses)}{advice}")
         if command.is_forced:  # even an interrupted load has then changed the variables
             self._image.moment = moment
@@ -128,6 +146,7 @@ class Timeline:
             self._image.moment = moment._replace(title=earlier.title, before=earlier.before, same_as=same_as)
         sys.stdout.write(f"lakeshore: {opening} variables are as they were after {earlier}.\n")
         sys.stdout.write("".join(f"{line}\n" for line in _report(state, replacement, last)))
+        sys.stdout.write("".join(f"Lost: {each}.\n" for each in detached))
 
 
 def _refusal(reason: str) -> UsageError:

@@ -11,10 +11,11 @@ from lakeshore.errors import DispatchError
 from lakeshore.kernel.moving.endpoint import Endpoint
 from lakeshore.kernel.moving.transfer import Transfer
 from lakeshore.kernel.options import KernelFolder
-from lakeshore.kernel.saving import history
+from lakeshore.kernel.saving import history, kept
 from lakeshore.kernel.saving.head import Save, heads
 from lakeshore.kernel.saving.index import Moment
 from lakeshore.kernel.saving.store import Store
+from lakeshore.shipping.removed import bytes_in
 from lakeshore.wire.parcel_records import Record
 
 PYTHON = sysconfig.get_python_version()
@@ -24,10 +25,13 @@ def store_of(folder):
     return Store(KernelFolder(folder).saves(0))
 
 
+def parcel_of(data):
+    return Parcel([Record("data", [len(data)], [], b"")], [memoryview(data)])
+
+
 def save(store, cell, megabytes=2):
     data = os.urandom(megabytes << 20)
-    parcel = Parcel([Record("data", [len(data)], [], b"")], [memoryview(data)])
-    store.commit(Save(cell, None, 0.0, {}), store.put(parcel, Moment(cell, cell, "", None)))
+    store.commit(Save(cell, None, 0.0, {}), store.put(parcel_of(data), Moment(cell, cell, "", None)))
     return data
 
 
@@ -61,6 +65,28 @@ def test_the_history_gives_way_to_other_files(disk):
     disk.fill(0)
     store.give_way()
     assert cells_in(store) == [4, 3]
+
+
+@pytest.mark.parametrize(("megabytes", "cells"), [(0, [1, 0]), (2, [1, 0]), (40, [1])])
+def test_the_save_before_the_newest_stays_unless_it_may_take_the_room_of_a_write(disk, megabytes, cells):
+    store = store_of(disk.path / "a")
+    for cell in range(2):
+        save(store, cell, megabytes)
+    assert cells_in(store) == cells
+
+
+def test_an_abandoned_save_and_the_older_save_of_a_stopped_kernel_give_way_to_a_cell(disk, monkeypatch):
+    own, stopped = (store_of(disk.path / name) for name in "ab")
+    for cell in range(2):
+        save(stopped, cell, 5)
+    kept.keep(stopped.folder, 1.0)
+    save(own, 0, 30)
+    own.put(parcel_of(os.urandom(30 << 20)))
+    monkeypatch.setattr(history, "_SPARE_BYTES", 100 << 20)
+    own.make_way_for_cell()
+    assert bytes_in(own.folder) >> 20 == 30
+    assert (cells_in(own), cells_in(stopped)) == ([0], [1])
+    assert cells_in(Store(KernelFolder(disk.path / "b").kept(1))) == [1, 0]
 
 
 def transfer(folder, python=PYTHON, show=len):

@@ -3,6 +3,7 @@
 import collections
 import math
 import sqlite3
+import time
 import tracemalloc
 
 import numpy as np
@@ -154,3 +155,30 @@ def test_queued_cells_are_saved_within_their_share():
         n_saves += seconds == 4.0
     assert n_saves >= 10
     assert spent <= 51
+
+
+def test_a_request_waits_once_for_a_save_that_may_finish(monkeypatch):
+    clock = [0.0]
+    monkeypatch.setattr(time, "monotonic", lambda: clock[0])
+    budget = Budget()
+
+    def waited():
+        """Return how long a request waits for a save that does not end."""
+        is_over, began = budget.patience(lambda: True), clock[0]
+        while not is_over():
+            clock[0] += 0.25
+        budget.note_save(clock[0] - began, is_complete=False, has_delayed=False)
+        return clock[0] - began
+
+    assert waited() == 1
+    assert not budget.may_wait(was_queued=False, is_last=True)
+    assert [waited() for _ in range(3)] == [1, 1, 0]
+    budget.note_save(60.0, is_complete=True, has_delayed=False)
+    assert waited() == 0
+    budget.note_save(0.5, is_complete=True, has_delayed=False)
+    budget.note_cell(0.0)
+    assert not budget.may_wait(was_queued=False, is_last=True)  # a program sends each cell at once
+    assert budget.may_wait(was_queued=True, is_last=True)
+    assert not budget.may_wait(was_queued=True, is_last=False)
+    clock[0] += 0.25
+    assert budget.may_wait(was_queued=False, is_last=True)
