@@ -42,6 +42,9 @@ class Tab(Front):
     def sources(self):
         return self.page.evaluate(f"{PANEL}.content.widgets.map(cell => cell.model.sharedModel.source)")
 
+    def is_modified(self):
+        return self.page.evaluate(f"{PANEL}.context.model.dirty")
+
     def edit(self, index, source):
         script = f"([index, source]) => {PANEL}.content.widgets[index].model.sharedModel.setSource(source)"
         self.page.evaluate(script, [index, source])

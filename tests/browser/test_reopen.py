@@ -52,11 +52,12 @@ def jupyter(shared_jupyter):
     shared_jupyter.shut_down_kernels()
 
 
-def at_the_end(tab):
+def at_the_end(tab, *, is_modified=False):
     expect(tab.output(3)).to_contain_text("ZeroDivisionError")
     expect(tab.prompts).to_have_text(["[1]:", "[2]:", "[3]:", "[4]:", "[ ]:"])
     expect(tab.output(1).locator(".widget-label")).to_have_text("3 of 3")
     expect(tab.output(0).locator(".widget-output")).to_have_text("logged 1 logged 2 logged 3")
+    assert tab.is_modified() == is_modified
     return comparable(tab.save())
 
 
@@ -67,7 +68,7 @@ def uninterrupted(shared_jupyter):
     path.with_name("go2").touch()
     tab = shared_jupyter.open(path)
     tab.run_all()
-    return at_the_end(tab)
+    return at_the_end(tab, is_modified=True)
 
 
 def run_all_and_save(jupyter, path):
@@ -117,6 +118,8 @@ def test_a_page_that_returns_after_the_run_does_not_start_the_kernel(jupyter, un
     wait_until(lambda: not jupyter.processes(), timeout=120)
     jupyter.start()
     tab = jupyter.open(path)
+    tab.notification("is newer than the file").get_by_text("Save").click()
+    wait_until(lambda: "ZeroDivisionError" in path.read_text())
     assert at_the_end(tab) == uninterrupted
     expect(tab.output(0).get_by_role("button")).to_be_disabled()
     tab.notification("cell [4] has failed with ZeroDivisionError").get_by_text("Go to the cell").click()
@@ -126,6 +129,7 @@ def test_a_page_that_returns_after_the_run_does_not_start_the_kernel(jupyter, un
     cleared = comparable(tab.save())
     tab.reload()
     expect(tab.output(1).locator(".widget-label")).to_have_text("3 of 3")
+    assert not tab.is_modified()
     assert comparable(tab.save()) == cleared != uninterrupted
     assert len(jupyter.processes()) == 1  # the relay
 
@@ -156,7 +160,7 @@ def answer(tab, prompt, text):
     field.press("Enter")
 
 
-def test_unsaved_cells_and_prompts_return(jupyter):
+def test_unsaved_cells_and_their_prompts_return_on_request(jupyter):
     path = jupyter.write("unsaved", "print('accuracy 0.51')")
     tab = jupyter.open(path)
     tab.run(0)
@@ -176,15 +180,16 @@ def test_unsaved_cells_and_prompts_return(jupyter):
 
     tab.reload()
     expect(tab.item).to_contain_text("waiting for input")
-    expect(tab.notification("the unsaved code of 2 cells was restored")).to_be_visible()
+    tab.notification("unsaved code in 2 cells").get_by_text("Add as new cells").click()
     answer(tab, "Two?", "b")
     tab.save()
     tab.page.evaluate(f"{PANEL}.context.revert()")
     answer(tab, "Three?", "c")
-    expect(tab.prompts).to_have_text(["[2]:", "[4]:"])
-    expect(tab.output(0)).to_have_text("accuracy 0.97")
-    assert tab.sources() == ["print('accuracy 0.97')", asking]
-    printed, result = comparable(tab.save())[1][-1]
+    expect(tab.prompts).to_have_text(["[1]:", "[2]:", "[4]:"])
+    expect(tab.output(0)).to_have_text("accuracy 0.51")
+    expect(tab.output(1)).to_have_text("accuracy 0.97")
+    assert tab.sources() == ["print('accuracy 0.51')", "print('accuracy 0.97')", asking]
+    printed, result = comparable(tab.save())[2][-1]
     assert printed.text == "One? a\nKey? ········\nTwo? b\nThree? c\n"
     assert result.data["text/plain"] == "('a', 7, 'b', 'c')"
 
@@ -192,9 +197,66 @@ def test_unsaved_cells_and_prompts_return(jupyter):
     tab.run(0)
     tab.page.evaluate(f"{PANEL}.context.revert()")
     tab.execute("pass")
-    expect(tab.reload().notification("other output for 1 cell")).to_be_visible()
-    assert tab.sources()[0] == "print('accuracy 0.97')"
+    offer = tab.reload().notification("unsaved code in 1 cell")
+    expect(offer).to_be_visible()
+    tab.run(0)
+    offer.get_by_text("Add as a new cell").click()
+    expect(tab.prompts).to_have_count(4)
+    assert tab.sources()[:2] == ["print('accuracy 0.51')", "print('discarded')"]
     assert not any(b"One? a" in each.read_bytes() for each in jupyter.home.glob("*/kernels/*/journal"))
+
+
+def test_unsaved_code_is_only_offered(jupyter):
+    saved = [
+        "key = 'YOUR KEY'; print('set')",
+        "print('first')\nprint('second')",
+        "print('count')",
+        "print(0.97)",
+    ]
+    path = jupyter.write("offered", *saved)
+    tab = jupyter.open(path)
+    tab.run_all()
+    expect(tab.prompts).to_have_text(["[1]:", "[2]:", "[3]:", "[4]:"])
+    before = comparable(tab.save())
+    tab.edit(0, "key = 'dummy-123'")
+    tab.run(0)
+    tab.edit(0, saved[0])
+    tab.page.evaluate(f"{PANEL}.content.widgets[1].editor.setCursorPosition({{line: 1, column: 0}})")
+    tab.on_cell(1, "notebook:split-cell-at-cursor")
+    tab.run(1)
+    tab.on_cell(3, "notebook:insert-cell-below")
+    tab.edit(4, "print('inserted')")
+    tab.run(4)
+    trial = f"{IMPORTS}print('a trial')\n{gate('go')}print('ended')"
+    tab.edit(5, trial)
+    tab.start(5)
+    expect(tab.output(5)).to_contain_text("a trial")
+
+    second = jupyter.open(path)
+    expect(second.notification("unsaved code in 4 cells")).to_be_visible()
+    assert not second.is_modified()
+    second.page.close()
+    tab.page.evaluate("() => { jupyterapp.commands.execute('application:close') }")
+    tab.page.locator(".jp-Dialog button", has_text="Discard").click()
+    expect(tab.prompts).to_have_count(0)
+
+    offer = tab.reload().notification("unsaved code in")
+    expect(offer).to_be_visible()
+    assert (tab.sources(), tab.is_modified()) == (saved, False)
+    offer.get_by_text("Add as new cells").click()
+    expect(tab.prompts.last).to_have_text("[*]:")
+    assert tab.sources() == [
+        *(saved[0], "key = 'dummy-123'"),
+        *("print('first')", saved[1]),
+        *(saved[2], "print('inserted')"),
+        *(saved[3], trial),
+    ]
+    tab.save()
+    path.with_name("go").touch()
+    expect(tab.reload().prompts.last).to_have_text("[8]:")
+    after = comparable(tab.save())
+    assert [cell for cell in after if cell[0] in saved] == before
+    assert after[-1][-1][0].text == "a trial\nended\n"
 
 
 def test_what_another_program_has_written_stays(jupyter):
@@ -214,8 +276,8 @@ def test_what_another_program_has_written_stays(jupyter):
     nbformat.write(notebook, path)
 
     tab = jupyter.open(path)
-    expect(tab.prompts).to_have_text(["[1]:", "[2]:", "[3]:"])
-    expect(tab.output(2)).to_contain_text("from before the cell was edited")
+    expect(tab.prompts).to_have_text(["[1]:", "[2]:", "[ ]:"])
+    expect(tab.notification("unsaved code in")).to_be_visible()
     expect(tab.output(1)).to_have_text("newer")
     assert tab.sources() == [cell.source for cell in notebook.cells]
     tab.notification("other output for 1 cell").get_by_text("Show the kernel's output").click()

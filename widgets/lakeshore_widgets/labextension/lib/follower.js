@@ -6,6 +6,8 @@
 /** @import { Message, Missed, Run, SavedCell } from "./protocol" */
 /** @import { Relay } from "./relay.js" */
 /** @import { ShownRun } from "./shown.js" */
+import { Insertion } from "./insertion.js";
+import { Looking } from "./looking.js";
 import { Notices } from "./notices.js";
 import { fileTimeOf, LoadedFile, match, sourceOf } from "./placement.js";
 import { runOf } from "./relay.js";
@@ -25,8 +27,8 @@ export class Follower {
   #widgets;
   /** @type {Parameters<Widgets["correct"]>[0]} */
   #widgetStates = {};
-  /** @type {Map<string, Run>} The runs that a notification has named, but that are in no cell. */
-  #unplaced = new Map();
+  /** @type {Map<string, Run>} The runs that a notification has named instead of showing them. */
+  #named = new Map();
   /** @type {Record<string, SavedCell>} */
   #saving = {};
 
@@ -39,6 +41,8 @@ export class Follower {
     this.panel = panel;
     this.file = new LoadedFile(panel);
     this.shown = new Shown(panel.content);
+    this.looking = new Looking(panel);
+    this.insertion = new Insertion(panel.content);
   }
 
   /** @param {Relay} relay */
@@ -52,7 +56,7 @@ export class Follower {
       if (future && !future.isDisposed) this.#noteTraffic(future.msg); // it was sent while the kernel started
     }
     relay.kernel.anyMessage.connect((_, { msg }) => this.#noteTraffic(msg), panel);
-    relay.kernel.iopubMessage.connect((_, message) => shown.note(message), panel);
+    relay.kernel.iopubMessage.connect((_, message) => this.looking.show(() => shown.note(message)), panel);
     relay.kernel.connectionStatusChanged.connect((_, status) => {
       if (status === "connected") this.recall();
       else shown.noteDisconnection();
@@ -65,14 +69,18 @@ export class Follower {
     const { header, metadata, content } = message;
     if (header.msg_type === "input_request" || header.msg_type === "execute_reply")
       this.#removePrompts(runOf(message));
-    const unplaced = this.#unplaced.get(runOf(message));
-    if (unplaced && header.msg_type === "error") {
+    const unplaced = this.#named.get(runOf(message));
+    if (unplaced && header.msg_type === "error" && !this.shown.runs.has(unplaced.id)) {
       const notices = this.#newNotices();
       notices.note({ ...unplaced, error: content.ename }, undefined, "mention");
       notices.show();
     }
-    if (header.msg_type === "execute_request" && metadata.cellId)
-      this.shown.add(header.msg_id, metadata.cellId);
+    if (header.msg_type === "execute_request" && metadata.cellId) {
+      const run = this.shown.add(header.msg_id, metadata.cellId);
+      // Only this page knows the place of a cell that the file may lack.
+      const place = { ...this.shown.describe(run), seq: 0, is_discarded: false };
+      if (!this.file.hasCell(run.cellId)) this.#report({ [run.cellId]: place });
+    }
     if (header.msg_type === "comm_msg" && content.data?.method === "update_states") {
       this.#widgetStates = content.data.states;
       this.#widgets?.correct(this.#widgetStates);
@@ -123,6 +131,7 @@ export class Follower {
   }
 
   #beginSave() {
+    this.looking.hasSaved = true;
     const runs = [...this.shown.runs.values()].filter((run) => run.isFinished || run.isAttached || !run.cell);
     this.#saving = Object.fromEntries(runs.map((run) => [run.cellId, this.shown.describe(run)]));
   }
@@ -132,8 +141,8 @@ export class Follower {
     for (const cell of Object.values(cells)) {
       if (!cell.is_discarded) cell.file_time = fileTimeOf(this.panel);
     }
-    for (const { id, status } of this.#unplaced.values()) {
-      if (status === "open") continue;
+    for (const { id, status } of this.#named.values()) {
+      if (status === "open" || this.shown.runs.has(id)) continue;
       cells[id] = {
         run: id,
         seq: this.shown.seq,
@@ -173,6 +182,7 @@ export class Follower {
   recall(chosen = []) {
     const relay = this.#relay;
     if (!relay?.isConnected) return;
+    if (chosen.length) this.panel.context.model.dirty = true; // the user wants them in the file
     const { runs } = this.shown;
     const complete = [...runs.values()].filter((run) => run.gap === null);
     const gap = Math.max(0, ...[...runs.values()].map((run) => run.gap ?? 0));
@@ -188,7 +198,7 @@ export class Follower {
       } catch (error) {
         notices.noteFault(error);
       }
-      notices.show();
+      notices.show(this.looking.isOnlyLooking);
     });
   }
 
@@ -202,17 +212,36 @@ export class Follower {
     const widgets = new Widgets(relay, missed.messages);
     this.#widgets = widgets;
     widgets.correct(this.#widgetStates);
-    await widgets.open(codeCells(this.panel.content), missed.live_from ?? Infinity);
+    await widgets.open(codeCells(this.panel.content), missed.live_from ?? Infinity, this.looking);
 
-    const replay = new Replay(relay, this.shown);
+    const replay = new Replay(relay, this.shown, this.looking);
     const saved = new Map(missed.saved.map((cell) => [cell.run, cell]));
     const messages = new Map(missed.runs.map((run) => [run.id, /** @type {Message[]} */ ([])]));
     for (const message of widgets.others) messages.get(runOf(message))?.push(message);
-    for (const [run, cell] of match(missed.runs, codeCells(this.panel.content))) {
+    // A run whose code the user has added as a new cell belongs to that cell.
+    const ids = new Set(codeCells(this.panel.content).map((cell) => cell.model.id));
+    const runs = missed.runs.map((run) => {
+      const cell = this.shown.runs.get(run.id)?.cellId ?? saved.get(run.id)?.cell;
+      return { ...run, cell: cell && ids.has(cell) ? cell : run.cell };
+    });
+    for (const [run, cell] of match(runs, codeCells(this.panel.content))) {
+      /** @type {Place} */
       const place = { run, cell, saved: saved.get(run.id), messages: messages.get(run.id) ?? [] };
-      const verdict = cell && chosen.includes(run.id) ? "replay" : this.#judge(place);
-      notices.note(run, cell, verdict);
+      const isChosen = chosen.includes(run.id);
+      if (isChosen && (!cell || sourceOf(cell) !== run.code)) {
+        place.cell = this.insertion.add(run, cell, place.saved?.above);
+        notices.goTo(place.cell.model.id);
+      }
+      const verdict = isChosen ? "replay" : this.#judge(place);
+      notices.note(run, place.cell, verdict);
       await this.#apply(verdict, place, replay);
+    }
+    for (const run of chosen.flatMap((id) => this.#named.get(id) ?? [])) {
+      // If its cell has run again since the offer, only its code is left.
+      const cells = codeCells(this.panel.content);
+      if (cells.some((cell) => sourceOf(cell) === run.code)) continue;
+      const original = cells.find((cell) => cell.model.id === run.cell);
+      notices.goTo(this.insertion.add(run, original, undefined).model.id);
     }
     await replay.play(widgets.others.splice(0));
     await widgets.resumeCapture();
@@ -224,11 +253,11 @@ export class Follower {
    */
   #judge({ run, cell, saved, messages }) {
     const shown = this.shown.runs.get(run.id);
-    if (this.#unplaced.has(run.id)) return "leave";
-    if (!shown) return this.file.judge(run, cell, saved, messages);
+    if (!shown) return this.#named.has(run.id) ? "leave" : this.file.judge(run, cell, saved, messages);
     if (shown.gap === null) return "leave";
     if (shown.isAttached) return "replay";
     if (!cell || cell.outputArea.future) return "leave";
+    if (sourceOf(cell) !== run.code) return "offer";
     return cell.model.executionCount === null ? "replay" : "ask";
   }
 
@@ -238,34 +267,21 @@ export class Follower {
    * @param {Replay} replay
    */
   async #apply(verdict, place, replay) {
-    const { run, saved } = place;
-    if (verdict === "ask" || verdict === "mention") this.#unplaced.set(run.id, run);
-    const cell = verdict === "restore" ? this.#restoreCode(run, place.cell) : place.cell;
+    const { run, cell, saved } = place;
+    if (verdict === "ask" || verdict === "offer" || verdict === "mention") {
+      this.#named.set(run.id, run);
+      this.shown.runs.delete(run.id);
+    }
     if (verdict === "continue" && cell && saved) {
       const shown = this.shown.add(run.id, cell.model.id);
       shown.isFinished = true;
       shown.savedSeq = saved.seq;
       shown.displays = saved.displays;
-    } else if (cell && (verdict === "restore" || verdict === "replay")) {
-      this.#unplaced.delete(run.id);
+    } else if (cell && verdict === "replay") {
       await replay.adopt(run, cell, this.#irreplaceable(place));
       if (sourceOf(cell) !== run.code)
         await replay.warn(run, "this output is from before the cell was edited.");
     }
-  }
-
-  /**
-   * @param {Run} run
-   * @param {CodeCell | undefined} cell
-   */
-  #restoreCode(run, cell) {
-    const notebook = this.panel.content;
-    if (!cell) {
-      notebook.model?.sharedModel.addCell({ cell_type: "code", id: run.cell ?? undefined, source: run.code });
-      return codeCells(notebook).at(-1);
-    }
-    if (sourceOf(cell) !== run.code) cell.model.sharedModel.setSource(run.code);
-    return cell;
   }
 
   /**

@@ -5,7 +5,6 @@
 /** @import { NotebookPanel } from "@jupyterlab/notebook" */
 /** @import { Verdict } from "./placement.js" */
 /** @import { Run } from "./protocol" */
-import { sourceOf } from "./placement.js";
 import { apputils } from "./shared.js";
 
 /** @param {number} count */
@@ -17,17 +16,19 @@ export class Notices {
   #failed;
   /** @type {string[]} */
   #conflicts = [];
-  #nRestored = 0;
+  /** @type {string[]} */
+  #offered = [];
+  #nReplayed = 0;
 
   /**
    * @param {JupyterFrontEnd} app
    * @param {NotebookPanel} panel
-   * @param {(runs: string[]) => void} replace Shows runs in cells that have other output.
+   * @param {(runs: string[]) => void} bringIn Shows runs that the user has chosen.
    */
-  constructor(app, panel, replace) {
+  constructor(app, panel, bringIn) {
     this.app = app;
     this.panel = panel;
-    this.replace = replace;
+    this.bringIn = bringIn;
   }
 
   /**
@@ -38,10 +39,10 @@ export class Notices {
    */
   note(run, cell, verdict) {
     if (verdict === "leave" || verdict === "continue") return;
-    const isShown = verdict === "restore" || verdict === "replay";
-    if (run.error) this.#failed = { run, cellId: isShown ? (cell?.model.id ?? run.cell ?? "") : undefined };
+    if (run.error) this.#failed = { run, cellId: verdict === "replay" ? cell?.model.id : undefined };
     if (verdict === "ask") this.#conflicts.push(run.id);
-    if (verdict === "restore" && (!cell || sourceOf(cell) !== run.code)) this.#nRestored += 1;
+    if (verdict === "offer") this.#offered.push(run.id);
+    if (verdict === "replay") this.#nReplayed += 1;
   }
 
   /** @param {unknown} error */
@@ -50,11 +51,23 @@ export class Notices {
     this.#notify("error", "missed output could not be shown. To see it, run %lakeshore kernel output.");
   }
 
-  show() {
-    if (this.#nRestored)
-      this.#notify("info", `the unsaved code of ${cellsText(this.#nRestored)} was restored.`);
+  /** @param {boolean} isOnlyLooking Whether autosave will leave the file as it is. */
+  show(isOnlyLooking = false) {
+    if (this.#nReplayed && isOnlyLooking) {
+      const action = { label: "Save", callback: () => void this.panel.context.save() };
+      this.#notify("info", `the output of ${cellsText(this.#nReplayed)} is newer than the file.`, action);
+    }
+    if (this.#offered.length) {
+      const label = this.#offered.length === 1 ? "Add as a new cell" : "Add as new cells";
+      const action = { label, callback: () => this.bringIn(this.#offered) };
+      this.#notify(
+        "warning",
+        `the kernel has run unsaved code in ${cellsText(this.#offered.length)}.`,
+        action,
+      );
+    }
     if (this.#conflicts.length) {
-      const action = { label: "Show the kernel's output", callback: () => this.replace(this.#conflicts) };
+      const action = { label: "Show the kernel's output", callback: () => this.bringIn(this.#conflicts) };
       this.#notify(
         "warning",
         `the kernel has other output for ${cellsText(this.#conflicts.length)}.`,
@@ -65,11 +78,11 @@ export class Notices {
     const { run, cellId } = this.#failed;
     const text = `cell [${run.count ?? " "}] has failed with ${run.error?.split(":")[0]}.`;
     if (cellId === undefined) this.#notify("error", `${text} To see it, run %lakeshore kernel output.`);
-    else this.#notify("error", text, { label: "Go to the cell", callback: () => this.#goTo(cellId) });
+    else this.#notify("error", text, { label: "Go to the cell", callback: () => this.goTo(cellId) });
   }
 
   /** @param {string} cellId */
-  #goTo(cellId) {
+  goTo(cellId) {
     if (this.panel.isDisposed) return;
     const notebook = this.panel.content;
     const index = notebook.widgets.findIndex((cell) => cell.model.id === cellId);

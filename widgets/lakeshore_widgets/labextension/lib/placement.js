@@ -6,12 +6,12 @@ import { seqOf } from "./relay.js";
 import { codeCells } from "./shown.js";
 
 /**
- * - "restore": the run is newer than the file, so the cell gets its code and its output, or is added.
- * - "replay": the cell gets only its output.
+ * - "replay": the cell gets the run's output.
  * - "continue": the file has the finished run, so the cell gets only what has followed.
  * - "ask": the cell has other output, which may be newer.
- * - "mention": the notebook has no cell for it.
- * @typedef {"restore" | "replay" | "continue" | "ask" | "mention" | "leave"} Verdict
+ * - "offer": the notebook lacks the run's code, which the user may want as a new cell, or may have discarded.
+ * - "mention": the notebook has no cell for it, and should not get one.
+ * @typedef {"replay" | "continue" | "ask" | "offer" | "mention" | "leave"} Verdict
  */
 
 /** @param {CodeCell} cell */
@@ -22,7 +22,7 @@ export const fileTimeOf = (panel) => Date.parse(panel.context.contentsModel?.las
 
 /** The notebook as the page has loaded it. */
 export class LoadedFile {
-  /** @type {Map<string, {source: string, count: number | null, nOutputs: number}>} */
+  /** @type {Map<string, {count: number | null, nOutputs: number}>} */
   #cells = new Map();
   #time;
 
@@ -31,7 +31,7 @@ export class LoadedFile {
     this.#time = fileTimeOf(panel);
     for (const cell of codeCells(panel.content)) {
       const { id, executionCount, outputs } = cell.model;
-      this.#cells.set(id, { source: sourceOf(cell), count: executionCount, nOutputs: outputs.length });
+      this.#cells.set(id, { count: executionCount, nOutputs: outputs.length });
     }
   }
 
@@ -43,6 +43,11 @@ export class LoadedFile {
     return typeof time === "number" && Math.abs(time - this.#time) < 0.0011;
   }
 
+  /** @param {string | null} id */
+  hasCell(id) {
+    return this.#cells.has(id ?? "");
+  }
+
   /**
    * @param {Run} run
    * @param {CodeCell | undefined} cell
@@ -51,12 +56,11 @@ export class LoadedFile {
    * @returns {Verdict}
    */
   judge(run, cell, saved, messages) {
-    const isNewer = this.hasTime(run.file_time) && !saved?.is_discarded;
     if (!cell) {
       const end = messages.find((message) => message.content.execution_state === "idle");
       if (saved && (saved.is_finished || (end && seqOf(end) <= saved.seq))) return "leave";
-      const isUnsaved = isNewer && run.is_of_notebook && !this.#cells.has(run.cell ?? "");
-      return isUnsaved ? "restore" : "mention";
+      const isUnsaved = run.is_of_notebook && !this.hasCell(run.cell) && !saved?.is_discarded;
+      return isUnsaved && run.status !== "aborted" ? "offer" : "mention";
     }
     const loaded = this.#cells.get(cell.model.id);
     const { executionCount: count, outputs } = cell.model;
@@ -64,8 +68,9 @@ export class LoadedFile {
       !cell.outputArea.future && loaded?.count === count && loaded.nOutputs === outputs.length;
     if (!isAsLoaded) return "leave";
     if (saved?.is_finished) return this.hasTime(saved.file_time) ? "continue" : "leave";
-    if (isNewer) return loaded.source === sourceOf(cell) ? "restore" : "replay";
-    if (this.hasTime(saved?.file_time)) return "replay";
+    if (this.hasTime(saved?.file_time)) return "replay"; // the file has the beginning of this very run
+    if (sourceOf(cell) !== run.code) return run.status === "aborted" ? "leave" : "offer";
+    if (this.hasTime(run.file_time) && !saved?.is_discarded) return "replay";
 
     // Something else has written the file. A cell that was saved before its end has no count.
     if (isPartOf(cell.model, messages)) {

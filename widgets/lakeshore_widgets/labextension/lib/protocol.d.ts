@@ -26,6 +26,10 @@ export interface Run {
 
 export interface SavedCell {
   run: string;
+  /** The cell that shows the run. It is not the run's own cell if the user has added its code as another. */
+  cell?: string;
+  /** The ids of the cells that were above that one when it ran, the nearest first. */
+  above?: string[];
   /** The file has the run's output up to here. */
   seq: number;
   is_finished: boolean;

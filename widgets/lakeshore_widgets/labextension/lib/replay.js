@@ -1,6 +1,7 @@
 // Puts stored output into cells. The page adopts each request under its original id, so JupyterLab's own code
 // shows the stored messages, and all later ones.
 /** @import { CodeCell } from "@jupyterlab/cells" */
+/** @import { Looking } from "./looking.js" */
 /** @import { Message, Run } from "./protocol" */
 /** @import { Relay } from "./relay.js" */
 /** @import { Shown, ShownRun } from "./shown.js" */
@@ -18,10 +19,12 @@ export class Replay {
   /**
    * @param {Relay} relay
    * @param {Shown} shown
+   * @param {Looking} looking
    */
-  constructor(relay, shown) {
+  constructor(relay, shown, looking) {
     this.relay = relay;
     this.shown = shown;
+    this.looking = looking;
   }
 
   /**
@@ -31,8 +34,22 @@ export class Replay {
    * @param {{seq: number, displays: ShownRun["displays"]}} [kept] Its output so far, if that must stay.
    */
   async adopt(run, cell, kept) {
+    const outputs = kept ? cell.model.outputs.toJSON() : [];
+    this.looking.show(() => this.#attach(run, cell, kept));
+    for (const [index, output] of outputs.entries()) {
+      const transient = { display_id: kept?.displays.find((display) => display[1] === index)?.[0] };
+      await this.relay.inject(newMessage(output.output_type, { ...output, transient }, run.id));
+    }
+  }
+
+  /**
+   * Empty a cell, and send the messages of a run to it.
+   * @param {Run} run
+   * @param {CodeCell} cell
+   * @param {{seq: number}} [kept]
+   */
+  #attach(run, cell, kept) {
     const { model, outputArea } = cell;
-    const outputs = kept ? model.outputs.toJSON() : [];
     const isTrusted = model.trusted || !kept;
     outputArea.future?.dispose(); // it may have the same id
     // Clearing even an empty cell makes the browser lay the page out again.
@@ -42,6 +59,9 @@ export class Replay {
     model.trusted = isTrusted;
     const future = this.relay.send({ action: "adopt" }, run.id);
     outputArea.future = future;
+    const { onIOPub, onReply } = future; // the output area has just set them
+    future.onIOPub = (message) => this.looking.show(() => onIOPub(message));
+    future.onReply = (message) => this.looking.show(() => onReply(message));
     const shownRun = this.shown.add(run.id, model.id);
     this.#adopted.set(run.id, { run, after: kept?.seq ?? -Infinity });
     if (run.status === "open") setRunning(cell, true);
@@ -58,12 +78,7 @@ export class Replay {
       present.model.sharedModel.transact(() => (present.model.executionCount = count), false);
       setRunning(present, false);
     };
-    future.done.catch(() => (count = null)).then(finish);
-
-    for (const [index, output] of outputs.entries()) {
-      const transient = { display_id: kept?.displays.find((display) => display[1] === index)?.[0] };
-      await this.relay.inject(newMessage(output.output_type, { ...output, transient }, run.id));
-    }
+    future.done.catch(() => (count = null)).then(() => this.looking.show(finish));
   }
 
   /**

@@ -5,6 +5,7 @@
 import { runOf, seqOf } from "./relay.js";
 
 export const OUTPUT_TYPES = ["stream", "display_data", "execute_result", "error"];
+const MOST_ABOVE = 10;
 
 /** @param {Notebook} notebook */
 export function codeCells(notebook) {
@@ -32,6 +33,9 @@ export class ShownRun {
     this.notebook = notebook;
     this.id = id;
     this.cellId = cellId;
+    const ids = notebook.widgets.map((cell) => cell.model.id);
+    const index = ids.indexOf(cellId);
+    this.above = index < 0 ? undefined : ids.slice(0, index).reverse().slice(0, MOST_ABOVE);
   }
 
   /** Its cell, unless that is deleted. Moving a cell replaces its widget. */
@@ -130,6 +134,8 @@ export class Shown {
   describe(run) {
     return {
       run: run.id,
+      cell: run.cellId,
+      above: run.above,
       seq: run.gap ?? this.seq,
       is_finished: run.isFinished && run.gap === null,
       is_discarded: !run.isAttached,

@@ -1,6 +1,7 @@
 // Rebuilds ipywidgets from stored messages. Their own manager asks the kernel, which may be busy or stopped.
 // https://github.com/jupyter-widgets/ipywidgets/blob/main/packages/schema/messages.md
 /** @import { CodeCell } from "@jupyterlab/cells" */
+/** @import { Looking } from "./looking.js" */
 /** @import { Message } from "./protocol" */
 /** @import { Relay } from "./relay.js" */
 import { newMessage, runOf, seqOf } from "./relay.js";
@@ -117,8 +118,9 @@ export class Widgets {
    * Open the widgets that are alive or displayed, unless the page has them.
    * @param {CodeCell[]} cells
    * @param {number} liveFrom
+   * @param {Looking} looking
    */
-  async open(cells, liveFrom) {
+  async open(cells, liveFrom, looking) {
     const { kernel } = this.relay;
     const saved = cells.flatMap(viewsIn);
     const stored = this.others.map((message) => message.content.data?.[VIEW]?.model_id);
@@ -133,7 +135,7 @@ export class Widgets {
 
     const opened = new Set(missing.map(([id]) => id));
     for (const { cell, index, id } of cells.filter((each) => !each.isDisposed).flatMap(viewsIn)) {
-      if (opened.has(id)) drawAgain(cell, index);
+      if (opened.has(id)) looking.show(() => drawAgain(cell, index));
     }
   }
 
