@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ast
 import contextlib
+import functools
 import importlib
 import inspect
 import linecache
@@ -19,11 +20,14 @@ from collections.abc import Awaitable, Callable, Mapping
 from types import CodeType, FunctionType
 from typing import Any
 
-from lakeshore.analysis.bytecode import is_function
+from lakeshore.analysis.bytecode import globals_read, is_function
 from lakeshore.cells.last_value import as_result
+from lakeshore.notebook import unstarted
 
 RESULT = "__lakeshore_result__"
 """The variable for the cell's last value, or in a generator the parameter that receives `settle`."""
+WATCH = "__lakeshore_watch__"
+"""The function that gets, and returns, each value that the cell seems never to run."""
 _PROCESS_TOKEN = os.urandom(8)
 """Tells this process from one with the same pid elsewhere. A laptop's host name may change."""
 
@@ -50,6 +54,7 @@ def make_function(
         "    def function():\n"
         "        if __cell__ is None:\n"
         "            pass\n"
+        f"        globals()[{WATCH!r}] = lambda value: value\n"  # for a worker of an earlier release
         "        return __start__(__cell__, globals())\n"
         "    return function\n"
     )
@@ -106,18 +111,25 @@ def start(cell: tuple[bytes, str, str], namespace: dict[str, Any]) -> Any:
     lines = [f"{line}\n" for line in source.split("\n")]  # `splitlines` would also split at form feeds
     linecache.cache[filename] = (len(source), None, lines, filename)
     code = marshal.loads(blob)  # noqa: S302 - part of a pickle that the worker has already accepted
+    watched: list[Any] = []
+    namespace[WATCH] = functools.partial(unstarted.watch, watched)
+
+    def finish(value: Any) -> Any:
+        unstarted.check(watched, value, namespace, globals_read(code))
+        return settle(value)
+
     if is_function(code):  # the cell yields
-        return FunctionType(code, namespace, "<module>")(settle)
+        return FunctionType(code, namespace, "<module>")(finish)
     namespace.pop(RESULT, None)
     coroutine = eval(code, namespace)  # noqa: S307 - as above
     if coroutine is not None:
-        return _finish(coroutine, namespace)
-    return settle(namespace.pop(RESULT, None))
+        return _await(coroutine, namespace, finish)
+    return finish(namespace.pop(RESULT, None))
 
 
-async def _finish(coroutine: Awaitable[None], namespace: dict[str, Any]) -> Any:
+async def _await(coroutine: Awaitable[None], namespace: dict[str, Any], finish: Callable[[Any], Any]) -> Any:
     await coroutine
-    return settle(namespace.pop(RESULT, None))
+    return finish(namespace.pop(RESULT, None))
 
 
 def settle(value: Any) -> Any:

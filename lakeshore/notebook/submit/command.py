@@ -23,6 +23,7 @@ from typing import Any
 from IPython.core.error import UsageError
 
 from lakeshore import settings, wire
+from lakeshore.analysis.scopes import as_module
 from lakeshore.base import hooks
 from lakeshore.base.text import age, size, timestamp
 from lakeshore.cells.pickling.picklers import call_digest
@@ -139,7 +140,8 @@ def submit(
         shape, calls = _make_calls(shell, plan, options, code, flags, states)
         more_hints = [seeds.hint(shell, seeding, states, body)]
         if plan.code is None:
-            more_hints.append(hints.changed_copies(code.tree, shell.user_ns))
+            submitted = as_module(*code.tree.body[: len(plan.local.body) + 1])
+            more_hints.append(hints.changed_copies(submitted, shell.user_ns))
         plan = replace(plan, hints=(*plan.hints, *filter(None, more_hints)))
         _record_origin(shell, calls, number, text)
         if host_of(plane).placement() is not None:
@@ -148,6 +150,18 @@ def submit(
             for call in calls:
                 call.cfg["files"] = shipment
         _submit_calls(shell, plan, shape, calls, options, plane)
+    if plan.after and not options.dry_run and options.cron is None:  # those options assign no id
+        _run_rest(shell, plan, flags, shows_value=not body.rstrip().endswith(";"))
+
+
+def _run_rest(shell: Any, plan: planner.Plan, flags: int, *, shows_value: bool) -> None:
+    """Run the statements after the submitted call, like the end of a cell without the magic."""
+    __tracebackhide__ = True
+    allowed = flags | ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
+    statements = shell.transform_ast(as_module(*plan.after)).body
+    shown = [statements.pop()] if shows_value and isinstance(statements[-1], ast.Expr) else []
+    for tree, mode in ((as_module(*statements), "exec"), (ast.Interactive(shown), "single")):
+        _run_locally(compile(tree, plan.filename, mode, allowed, dont_inherit=True), shell.user_ns)
 
 
 def submit_notebook(

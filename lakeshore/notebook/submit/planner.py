@@ -1,7 +1,7 @@
 """Decide what `%%lakeshore submit` submits: the calls in the last statement, a function, or the whole cell.
 
-`plan` decides based on the last statement. It runs no user code, except to import a function that this
-statement calls.
+`plan` decides based on the last statement, unless an earlier call returns a generator that nothing runs.
+It runs no user code, except to import a function that the cell calls.
 """
 
 from __future__ import annotations
@@ -16,28 +16,42 @@ import importlib
 import importlib.util
 import re
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, TypeGuard
 
 from IPython.core.error import UsageError
 
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.bytecode import globals_assigned
+from lakeshore.analysis.cell_names import magic_of
 from lakeshore.analysis.dynamic import may_use_undefined_names
 from lakeshore.analysis.imports import modules_named_by
 from lakeshore.analysis.known_syntax import is_all_known
 from lakeshore.analysis.modules import find_own, is_installed, names_installed_module
 from lakeshore.analysis.name_flow import free_names, required_names
-from lakeshore.analysis.scopes import DEFINITIONS, FUNCTIONS, has_star_import, loads, name_of_alias, yields
-from lakeshore.analysis.syntax import last_name
+from lakeshore.analysis.parsing import parse_cell
+from lakeshore.analysis.scopes import (
+    DEFINITIONS,
+    FUNCTIONS,
+    as_module,
+    bindings,
+    has_star_import,
+    loads,
+    name_of_alias,
+    own_nodes,
+    yields,
+)
+from lakeshore.analysis.syntax import called_name, last_name, statements_in
 from lakeshore.base.text import nearest, one_line, plural
-from lakeshore.notebook.submit.hints import assigned_names, may_change
+from lakeshore.functions.source import kind_of
+from lakeshore.notebook.submit.hints import assigned_names, local_work, may_change
+from lakeshore.notebook.submit.idle_calls import IdleCalls
 from lakeshore.notebook.submit.result_calls import with_results
 from lakeshore.notebook.submit.source import Source
-from lakeshore.notebook.submit.whole_compiler import compile_module
+from lakeshore.notebook.submit.whole_compiler import compile_module, with_watched
 
 Shape = Literal["call", "def", "cell", "ipython"]
 COLLECT = "__lakeshore_call__"
@@ -69,6 +83,8 @@ class Plan:
     calls : ast.Expression or None
         For shape "call": a function that calls its argument with ``(callee, *args, **kwargs)`` once for each
         job, and returns the results in the same structure (list, tuple or dict) as in the source.
+    after : tuple of ast.stmt
+        For shape "call": the statements that run in the notebook once the job is submitted.
     targets : tuple of str
         For shape "call": the variables that receive the job id, or the structure of ids.
     fn : str or None
@@ -91,6 +107,7 @@ class Plan:
     filename: str
     local: ast.Module
     calls: ast.Expression | None = None
+    after: tuple[ast.stmt, ...] = ()
     targets: tuple[str, ...] = ()
     fn: str | None = None
     code: CodeType | None = None
@@ -127,14 +144,19 @@ def plan(
         Compiler flags of the active `__future__` features.
     """
     planner = _Planner(source, namespace, number, name, flags)
+    planner.refuse_discarded(fn)
     if fn is not None:
         return planner.as_def(fn)
-    if whole or source.indivisible:
-        return planner.as_cell()
-    calls = planner.as_calls()
+    calls = None if whole or source.indivisible else planner.as_calls()
+    # The calls of a last statement that is submitted are jobs.
+    submitted = set(ast.walk(source.tree.body[-1])) if calls else set()
+    idle = [call for call in planner.idle if call not in submitted and planner.is_lazy(call)]
+    if idle:
+        return planner.as_earlier_call(idle, may_split=not whole and not yields(source.tree))
     if calls is not None:
         return calls
-    if isinstance(source.tree.body[-1], FUNCTIONS) and all(map(_is_definition, source.tree.body)):
+    is_def = isinstance(source.tree.body[-1], FUNCTIONS) and all(map(_is_definition, source.tree.body))
+    if is_def and not (whole or source.indivisible):
         return planner.as_def(planner.uncalled_function())
     return planner.as_cell()
 
@@ -159,6 +181,16 @@ class _Planner:
         self.body = self.source.tree.body
         self.callees = _Callees(self.source.bound, self.namespace)
         self.defs = {stmt.name: stmt for stmt in self.body if isinstance(stmt, FUNCTIONS)}
+        self.idle = list(IdleCalls(self.source.tree, self.namespace, self.is_users).find())
+
+    def is_users(self, func: ast.expr) -> bool:
+        callee = _Callees(self.source.bound, self.namespace, only=last_name(func)).of(func)
+        return callee is not None and callee.is_users
+
+    def is_lazy(self, call: ast.Call, shadowed: frozenset[str] = frozenset()) -> bool:
+        """Return whether a call certainly returns a generator or a coroutine of the user's."""
+        callee = _Callees(self.source.bound, self.namespace, only=called_name(call)).of(call.func, shadowed)
+        return callee is not None and callee.is_lazy and callee.is_users
 
     def make(self, shape: Shape, name: str, label: str, local: ast.Module, **fields: Any) -> Plan:
         name = self.name or name
@@ -205,6 +237,38 @@ class _Planner:
         )
         self.source.check_used([call.node for call in calls])
         return plan
+
+    def as_earlier_call(self, idle: list[ast.Call], *, may_split: bool) -> Plan:
+        """Plan the only one of the `idle` calls as the job, with the statements after it in the notebook."""
+        values = [getattr(stmt, "value", None) for stmt in self.body]
+        if not may_split or len(idle) > 1 or idle[0] not in values:
+            raise _never_runs(idle[0])
+        end = values.index(idle[0]) + 1
+        plan = self.with_body(self.body[:end]).as_calls()
+        later = (node for value in values[end:] if value is not None for node, _ in _elements(value))
+        has_other_job = any(isinstance(node, ast.Call) and self.is_users(node.func) for node in later)
+        unrelated = [stmt for stmt in self.body[end:] if plan and loads(stmt).isdisjoint(plan.targets)]
+        if plan is None or has_other_job or local_work(unrelated, plan.label):
+            raise _never_runs(idle[0])
+        return replace(plan, after=tuple(self.body[end:]))
+
+    def with_body(self, body: list[ast.stmt]) -> _Planner:
+        tree = as_module(*body)
+        return replace(self, source=replace(self.source, tree=tree, bound=bindings(tree)))
+
+    def refuse_discarded(self, fn: str | None) -> None:
+        """Reject a generator that is discarded by a function which the cell uses or submits."""
+        used = {fn, getattr(self.body[-1], "name", None), *loads(self.source.tree)}
+        for function in (self.defs[name] for name in self.defs if name in used):
+            parameters = (node.arg for node in ast.walk(function.args) if isinstance(node, ast.arg))
+            own = frozenset({*parameters, *bindings(function)} - {function.name})
+            for node in own_nodes(function):
+                if (
+                    isinstance(node, ast.Expr)
+                    and isinstance(node.value, ast.Call)
+                    and self.is_lazy(node.value, own)
+                ):
+                    raise _never_runs(node.value)
 
     def refuse_nested(self, call: ast.Call, outer: _Callee, shadowed: frozenset[str]) -> None:
         for inner in _calls_below([*call.args, *call.keywords]):
@@ -258,13 +322,18 @@ class _Planner:
         plan = self.make("cell", f"cell-{self.number}", label, ast.Module([], []))
         assigned = assigned_names(self.source.bound)
         if self.source.uses_ipython and not yields(self.source.tree) and "result_of(" not in self.source.text:
+            # This engine does not run the last value, so nothing is last.
+            body = [inner for stmt in self.body for inner in _untimed(stmt)]
+            untimed = self.with_body([*body, ast.Pass(lineno=0, col_offset=0)])
+            if call := next(filter(untimed.is_lazy, untimed.idle), None):
+                raise _never_runs(call)
             return replace(plan, shape="ipython", assigned=assigned)
         self.source.check_portable(self.body, own=self.source.bound)
         sent, results, unresolved = with_results(self.source, self.namespace)
         free = free_names(sent.tree, flags=self.flags)
         own = [name for name in free if name in self.namespace and not _is_exit(self.namespace[name])]
         captures = {name: free[name] for name in (*own, *results) if name in free}
-        code = compile_module(sent.tree, plan.filename, flags=self.flags)
+        code = compile_module(with_watched(sent.tree, self.idle), plan.filename, flags=self.flags)
         return replace(
             plan,
             code=code,
@@ -332,6 +401,23 @@ class _Planner:
                 f"the whole cell is submitted because of line {other.lineno}, but the cell never calls "
                 f"{last.name}. Call {last.name} on the last line, or add --fn {last.name}"
             )
+
+
+def _never_runs(call: ast.Call) -> UsageError:
+    name = ast.unparse(call.func)
+    return UsageError(
+        f"line {call.lineno}: {name}(...) would not run, because it returns a generator or a coroutine that "
+        f"the cell never iterates over or awaits. To submit the call, end the cell with `job = {name}(...)`, "
+        f"or with `jobs = [{name}(...) for ...]` for several calls, without --cell or %%time. To run the "
+        f"call within a job, write `for _ in {name}(...): pass`, or await it"
+    )
+
+
+def _untimed(stmt: ast.stmt) -> list[ast.stmt]:
+    """Return the statements that ``%time`` or ``%%time`` runs, or else the statement itself."""
+    magic = magic_of(stmt.value) if isinstance(stmt, ast.Expr) and isinstance(stmt.value, ast.Call) else None
+    tree = parse_cell(magic.python_texts()[0]) if magic and magic.name == "time" else None
+    return ast.increment_lineno(tree, stmt.lineno - 1).body if tree and tree.body else [stmt]
 
 
 def _import_hints(nodes: Iterable[ast.stmt]) -> Iterable[str]:
@@ -411,9 +497,13 @@ def _is_exit(value: object) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class _Callee:
-    """A called function as written in the cell, and its module (None if the cell defines the function)."""
+    """A called function as written in the cell, and its module (None if the cell defines the function).
+
+    If it `is_lazy`, a call only creates a generator or a coroutine.
+    """
 
     text: str
+    is_lazy: bool
     module: str | None = None
 
     @property
@@ -422,7 +512,7 @@ class _Callee:
         return not names_installed_module(self.module)
 
 
-def is_function(value: object) -> bool:
+def is_function(value: object) -> TypeGuard[Callable[..., Any]]:
     """Return whether `value` is a Python function or udf, possibly wrapped in `partial` or a cache."""
     if isinstance(value, functools.partial):
         return is_function(value.func)
@@ -431,15 +521,23 @@ def is_function(value: object) -> bool:
     return isinstance(value, type(functools.cache(abs))) and isinstance(value.__wrapped__, FunctionType)
 
 
+def _defines_lazy(node: ast.AST) -> bool:
+    """Return whether a definition yields or is async. An unknown decorator may run the generator."""
+    decorators = {last_name(each) or called_name(each) for each in getattr(node, "decorator_list", ())}
+    return decorators <= _WRAPPERS and (isinstance(node, ast.AsyncFunctionDef) or yields(node))
+
+
+@dataclass(frozen=True, slots=True)
 class _Callees:
     """Finds the functions that a cell calls and that can be submitted as jobs.
 
-    No code is run, except to import a function that the cell itself imports.
+    No code is run, except to import a function that the cell itself imports. A call that may stay within a
+    job must not cause that. With `only`, a module is imported if it defines a lazy function of that name.
     """
 
-    def __init__(self, bound: Mapping[str, list[ast.AST]], namespace: Mapping[str, Any]) -> None:
-        self._bound = bound
-        self._namespace = namespace
+    _bound: Mapping[str, list[ast.AST]]
+    _namespace: Mapping[str, Any]
+    only: str | None = None
 
     def of(self, func: ast.expr, shadowed: frozenset[str] = frozenset()) -> _Callee | None:
         """Return the function that ``func(...)`` calls if it can be submitted, otherwise None.
@@ -454,7 +552,7 @@ class _Callees:
                 value = getattr(module, attr, None)
                 # `plt.show()` is one step of a job, but `train.run()` from the user's module is the job.
                 if module is not None and is_function(value) and not is_installed(module):
-                    return _Callee(ast.unparse(func))
+                    return _Callee(ast.unparse(func), kind_of(value) != "sync")
         return None
 
     def is_udf(self, name: str) -> bool:
@@ -468,7 +566,8 @@ class _Callees:
     def _variable(self, name: str, *, imports_any: bool = False) -> object:
         """Return a variable of the notebook, and resolve it if it is a lazy import of the user's module."""
         value: Any = self._namespace.get(name)
-        if lazy_imports.is_lazy(value) and (imports_any or find_own(lazy_imports.read(value).top)):
+        is_lazy = self.only is None and lazy_imports.is_lazy(value)
+        if is_lazy and (imports_any or find_own(lazy_imports.read(value).top)):
             with contextlib.suppress(Exception):  # the job reports the error
                 return value.resolve()
         return value
@@ -479,17 +578,17 @@ class _Callees:
             value = self._variable(name, imports_any=True)
             if not is_function(value):
                 return None
-            return _Callee(name, getattr(value, "__module__", None))
+            return _Callee(name, kind_of(value) != "sync", getattr(value, "__module__", None))
         if all(isinstance(node, (*FUNCTIONS, ast.Lambda)) for node in nodes):
-            return _Callee(name)
+            return _Callee(name, all(map(_defines_lazy, nodes)))
         match nodes:
             case [ast.ImportFrom(module=str(home), level=0) as node]:
                 original = next(a.name for a in node.names if name_of_alias(a) == name)
-                module = _import(home)
-                if module is not None and not hasattr(module, original):
+                module = _import(home, self.only)
+                if module is not None and self.only is None and not hasattr(module, original):
                     _refuse_unknown(node, home, original, module)
                 if is_function(getattr(module, original, None)):
-                    return _Callee(name, home)
+                    return _Callee(name, kind_of(getattr(module, original)) != "sync", home)
             case [ast.Name(id=other)] if other != name:  # `fast = train`
                 return self._renamed(name, other)
             case [ast.Call(func=wrapper, args=[ast.Name(id=other), *_])] if other != name:
@@ -504,7 +603,7 @@ class _Callees:
         callee = self._named(other)
         if callee is None:
             return None
-        return _Callee(name, callee.module)
+        return replace(callee, text=name)
 
     def _module(self, node: ast.expr, shadowed: frozenset[str]) -> ModuleType | None:
         value: object = None
@@ -515,7 +614,7 @@ class _Callees:
                         value = self._variable(name)
                     case [ast.Import(names=names)]:
                         alias = next(a for a in names if name_of_alias(a) == name)
-                        module = _import(alias.name)
+                        module = _import(alias.name, self.only)
                         # `import a.b as c` binds the submodule, but `import a.b` binds the package.
                         value = module if alias.asname else sys.modules.get(name)
             case ast.Attribute(value=base, attr=attr):
@@ -543,7 +642,12 @@ def _is_udf(value: object) -> bool:
     return home is not None and isinstance(value, home.UDF)
 
 
-def _import(name: str) -> ModuleType | None:
+def _import(name: str, only: str | None) -> ModuleType | None:
+    if only is not None:
+        file = getattr(find_own(name), "file", None)
+        functions = (node for node in statements_in(file or "") if isinstance(node, FUNCTIONS))
+        if not any(node.name == only and _defines_lazy(node) for node in functions):
+            return sys.modules.get(name)
     try:
         return importlib.import_module(name)
     except Exception:  # noqa: BLE001 - an import runs arbitrary code, and may still succeed on the worker

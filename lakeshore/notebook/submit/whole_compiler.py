@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import ast
+import copy
+import operator
 import sys
+from collections.abc import Iterable
 from types import CodeType
 from typing import Any
 
@@ -11,7 +14,7 @@ from lakeshore.analysis.bytecode import inner_codes
 from lakeshore.analysis.known_syntax import is_known
 from lakeshore.analysis.parsing import compile_tree, future_flags, is_future_import
 from lakeshore.analysis.scopes import SCOPES, as_module, awaits, bindings, has_star_import, yields
-from lakeshore.notebook.whole import RESULT
+from lakeshore.notebook.whole import RESULT, WATCH
 
 _ASSIGNED = "__lakeshore_assigned__"
 """Temporary variable for the value that a cell's last statement assigns to an attribute or item."""
@@ -30,6 +33,17 @@ def compile_module(tree: ast.Module, filename: str, *, flags: int = 0) -> CodeTy
     if isinstance(last, ast.Expr):
         last = ast.copy_location(ast.Assign([ast.Name(RESULT, ast.Store())], last.value), last)
     return compile_tree(ast.fix_missing_locations(as_module(*body, last)), flags, filename)
+
+
+def with_watched(tree: ast.Module, calls: Iterable[ast.Call]) -> ast.Module:
+    """Return a copy of a cell that passes the values of the calls at these positions to `whole.WATCH`."""
+    position = operator.attrgetter("lineno", "col_offset", "end_lineno", "end_col_offset")
+    positions = set(map(position, calls))
+    tree = copy.deepcopy(tree)
+    for node in list(ast.walk(tree)):
+        if isinstance(node, ast.Call) and position(node) in positions:
+            node.func, node.args, node.keywords = ast.Name(WATCH, ast.Load()), [copy.copy(node)], []
+    return tree
 
 
 def _compile_generator(tree: ast.Module, filename: str, flags: int) -> CodeType:
