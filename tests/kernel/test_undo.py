@@ -147,7 +147,7 @@ def test_a_training_step_on_a_device_is_undone(nb):
 
 
 OWNERS = """import asyncio, collections, dataclasses, enum, functools, logging, pathlib, socket, uuid
-import ipywidgets, numpy as np, pandas as pd
+import ipywidgets, multiprocessing, numpy as np, pandas as pd
 from multiprocessing import shared_memory
 link = socket.socket()
 class Owner:
@@ -184,6 +184,7 @@ DETACHING = {
     "x = []; button(closure(x))": "x.append(1)",
     "x = []; owner = later(600, x.append, 1); del owner": "x.append(1)",
     "x = []; asyncio.create_task(asyncio.sleep(600, x));": "x.append(1)",
+    "owner = multiprocessing.Array('d', 2); x = np.frombuffer(owner.get_obj())": "x += 1",
     "owner = shared_memory.SharedMemory(create=True, size=8); owner.unlink()\n"
     "x = np.ndarray(1, float, owner.buf)": "x += 1",
 }
@@ -255,6 +256,20 @@ def test_what_a_task_or_a_timer_has_done_is_undone_and_saved(notebook, folder, s
     nb.ok(start)
     nb.kill()
     assert "an asyncio t" in nb.run("rows").text
+
+
+def test_an_undo_keeps_what_a_task_has_done_before_the_cell(notebook, folder):
+    nb = notebook()
+    nb.ok(
+        "import asyncio, os\nrows = []\nasync def fetch():\n    while True:\n"
+        "        if os.path.exists('go'): rows.append(1); os.remove('go')\n"
+        "        await asyncio.sleep(0.02)\nasyncio.create_task(fetch());"
+    )
+    nb.wait_until_saved()
+    (folder / "go").touch()
+    wait_until(lambda: not (folder / "go").exists())
+    nb.ok("rows.append(2)")
+    assert nb.run(UNDO).error or nb.ok("rows") == "[1]"
 
 
 GATED = """import os, time

@@ -21,7 +21,7 @@ MOST_STATES: Final = 100
 _SPARE_BYTES: Final = 1 << 30
 _DISK_SHARE: Final = 0.25
 """The part of the free space beyond `_SPARE_BYTES` that a history may take."""
-_HARMLESS_BYTES: Final = 1 << 20
+HARMLESS_BYTES: Final = 1 << 20
 """The save before the newest stays even if space is short, as long as it takes no more than this."""
 _CROWDED_SECONDS: Final = 600.0
 """How long space counts as short after a write has failed. A quota cannot be measured."""
@@ -90,7 +90,7 @@ class History:
     def is_in_the_way(self) -> bool:
         """Return whether the last choice takes more than the disk can spare now."""
         return self.size_bytes > self.budget() or (
-            self.second_bytes > _HARMLESS_BYTES and self.is_short_of_space()
+            self.second_bytes > HARMLESS_BYTES and self.is_short_of_space()
         )
 
     def room(self) -> float:
@@ -110,7 +110,7 @@ class History:
         self.second_bytes = sum(
             size_of(name) for each in states[1:n_saves] for name in each.content - states[0].content
         )
-        if self.second_bytes > _HARMLESS_BYTES and self.is_short_of_space():
+        if self.second_bytes > HARMLESS_BYTES and self.is_short_of_space():
             n_saves, budget, self.second_bytes = 1, 0, 0
         chosen = states[:n_saves] + [state for state in states if state.head.path == self.needed]
         content = {name for state in chosen for name in state.content}

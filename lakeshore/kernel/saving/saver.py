@@ -89,7 +89,7 @@ class Saver:
         self._is_changed = False
         self._has_failed = False
         self._running: dict[str, str] = {}  # at the last save
-        self._pending: set[float] = set()  # likewise
+        self._pending: set[object] = set()  # likewise
         self._again_at = -math.inf
         self._watches = contextlib.ExitStack()  # they last as long as the process
         self._watch(shell)
@@ -279,10 +279,14 @@ class Saver:
     def _note_change(self) -> None:
         self._is_changed = True
 
-    def _pending_work(self) -> set[float]:
-        """Identify the threads, processes, tasks and timers, which may change variables before they end."""
+    def _pending_work(self) -> set[object]:
+        """Identify the threads, processes, tasks and timers, which may change variables before they end.
+
+        A task that has run in the meantime waits for another future.
+        """
         with accesses.unobserved():
-            return {*map(id, self._image.activity.running()), *(each.when() for each in background.timers())}
+            work = {(id(each), getattr(each, "_fut_waiter", None)) for each in self._image.activity.running()}
+            return {*work, *(timer.when() for timer in background.timers())}
 
     def after_request(self) -> None:
         """Plan a save. The thread of a subshell may call this too."""

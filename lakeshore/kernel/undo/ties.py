@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import builtins
+import ctypes
 import sys
 from collections.abc import Iterator, Mapping
 from itertools import filterfalse
@@ -112,7 +113,10 @@ def _changeable(kind: Any, objects: list[Any], table: Table) -> list[Any]:
     ):
         return []
     # https://docs.python.org/3/reference/datamodel.html#object.__hash__ reserves this for immutable values.
-    has_hash = kind.__hash__ not in (None, object.__hash__) and not CONTENTS.for_class(kind)
+    # The method of `ctypes` only raises an error.
+    has_hash = kind.__hash__ not in (None, object.__hash__, ctypes.Array.__hash__) and not CONTENTS.for_class(
+        kind
+    )
     if is_users(kind):
         return [] if has_hash and kind.__setattr__ is not object.__setattr__ else objects
     if has_hash or hasattr(kind, "__get__"):
