@@ -9,7 +9,7 @@ from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType
 from typing import Any
 
 from lakeshore.analysis.modules import names_installed_module
-from lakeshore.errors import DispatchError
+from lakeshore.worker.outcome import Declined
 
 
 def watch(watched: list[Any], value: Any) -> Any:
@@ -34,10 +34,12 @@ def check(watched: list[Any], result: Any, namespace: dict[str, Any], reads: Con
         elif _is_unstarted(value) and value not in idle:
             sys.stderr.write(f"lakeshore: {value.__name__}(...) did not run, because nothing ran `{name}`.\n")
     if idle:
-        raise DispatchError(
+        raise Declined(  # a retry would only repeat the rest of the cell
+            "RuntimeError",
             f"{idle[0].__qualname__}(...) did not run, because it returned a generator or a coroutine that "
             "the cell never iterated over or awaited. Make the call the last line of the cell, or run it "
-            "with a `for` loop or `await`"
+            "with a `for` loop or `await`",
+            retry_after=None,
         )
 
 

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from lakeshore import SyncQueue
+from lakeshore.errors import InvocationFailed
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 
@@ -136,8 +137,9 @@ def test_a_whole_cell_is_not_split(nb: Any, start: str) -> None:
     ],
 )
 def test_the_job_fails_if_only_running_it_can_tell(nb: Any, header: str, cell: str) -> None:
-    nb(header + cell)
-    with pytest.raises(Exception, match="did not run"):
+    nb(header.replace("-q", "-q --retries 2", 1) + cell)
+    assert nb.drain() == 1
+    with pytest.raises(InvocationFailed, match="did not run"):
         nb.result(nb.names["_lakeshore"])
 
 
