@@ -112,7 +112,7 @@ def pack_outcome(table: Table, before: Mapping[str, Any], outcome: Outcome) -> t
     """Return the summary and the parcel of an outcome."""
     now = variables_in(table.namespace)
     changes = outcome.changes
-    packer = Packer(table, hasher=NoHash)
+    packer = Packer(table, hasher=NoHash, is_result=True)
     for name, probe in outcome.probes.items():
         packer.add_probed(name, probe)
     lost = changes.lost + _add_updates(packer, changes.updates, table)

@@ -26,14 +26,17 @@ from blake3 import blake3
 from lakeshore import wire
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.search import DEFINITIONS
+from lakeshore.base.file_version import Versions
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.base.text import first_line, size
-from lakeshore.cells import arrays
+from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.bulks.reading import Bulk, Slice
 from lakeshore.cells.bulks.transfer import Loaded
 from lakeshore.cells.clients import credentials, kinds, search
+from lakeshore.cells.opened import writers, written
+from lakeshore.cells.opened.finalizers import disarm
 from lakeshore.cells.pickling import passes, set_order
 from lakeshore.cells.pickling.deferred import size_of_part
 from lakeshore.cells.pickling.hashers import NoHash, PartsProbe
@@ -42,6 +45,7 @@ from lakeshore.cells.pickling.links import CURRENT_LINKS, LINKING, CurrentLinks,
 from lakeshore.cells.pickling.picklers import Hasher, Probe, TooLarge, VariablePickler
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, MISSING, Table
+from lakeshore.cells.resume import live
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.errors import DispatchError
 from lakeshore.functions import capture, columns
@@ -165,13 +169,25 @@ class _PartsPickler(VariablePickler):
     ----------
     linkable : dict
         The objects that it has written and that can have links, by `id`.
+    closable : list
+        Those that may be writers.
     """
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self.linkable: dict[int, Any] = {}
+        self.closable: list[Any] = []
 
     def reducer_override(self, obj: Any) -> Any:
+        reduced = self._reduce_part(obj)
+        if self.table.may_write(type(obj)):
+            # What is looked up or opened anew has no old state, apart from the offset of a file.
+            is_anew = type(reduced) is tuple and reduced[0] in (live.rebuild, rebuild.module_global)
+            if not is_anew or type(obj) is io.FileIO:
+                self.closable.append(obj)
+        return reduced
+
+    def _reduce_part(self, obj: Any) -> Any:
         if LINKING.for_class(type(obj)) is not None:
             self.linkable[id(obj)] = obj
         if not columns.has_objects(obj) or self.table.is_for_old_kernel or self.table.is_for_save:
@@ -215,6 +231,8 @@ class Packer:
     ----------
     hasher : callable, optional
         Makes the hasher of each probe. By default, the digests are those of `input_digest`.
+    is_result : bool
+        Whether a job packs the values for its notebook, whose copies then complete the files of writers.
 
     Attributes
     ----------
@@ -224,11 +242,16 @@ class Packer:
         For each rejected value, the reason.
     references : dict
         For each packed value, the numbers of the objects of earlier values that it refers to, in order.
+    written : dict
+        For each packed value of a save or a result that has writers, the versions of their files.
     hidden : Hidden or None
         After `pack`, the credentials of the clients, if there are any.
     """
 
-    def __init__(self, table: Table, hasher: Callable[[], Hasher] | None = None) -> None:
+    def __init__(
+        self, table: Table, hasher: Callable[[], Hasher] | None = None, *, is_result: bool = False
+    ) -> None:
+        self._is_result = is_result
         self._table = table
         self._hasher = hasher
         self._anchors = table.anchors()
@@ -236,6 +259,7 @@ class Packer:
         self.probes: dict[str, Probe] = {}
         self.refused: dict[str, str] = {}
         self.references: dict[str, list[int]] = {}
+        self.written: dict[str, Versions] = {}
         self.hidden: credentials.Hidden | None = None
         self._links: NewLinks  # during `pack`
 
@@ -408,6 +432,7 @@ class Packer:
                 self._links.append(pickler, pickler.linkable)
             if self._table.refine is not None:
                 _append_set_orders(pickler, value if name == UPDATED_SETS else ())
+            self._record_writers(name, pickler.closable, file)
             parts = [memoryview(file), *map(pickler.columns.view_of, buffers)]
         except Exception as error:  # noqa: BLE001 - a user's object may raise anything
             self.refused[name] = _reason(name, value, pickler.last, error)
@@ -437,6 +462,17 @@ class Packer:
         parcel.records.append(Record(name, list(map(size_of_part, parts)), slots, shape))
         parcel.parts += parts
         self.references[name] = pickler.references
+
+    def _record_writers(self, name: str, objects: list[Any], file: Segmented) -> None:
+        """Put the versions of files before a pickle. Pickling has flushed them."""
+        is_save = self._table.refine is not None
+        if self._is_result and not is_save:
+            disarm(obj for obj, _ in writers.among(objects))
+        is_checked = is_save or (self._is_result and self._table.shares_files)
+        if is_checked and objects and (versions := written.versions_of(objects)):
+            self.written[name] = versions
+            file[:0] = record = written.Written(versions, is_save).encoded()
+            file.cuts = [cut + len(record) for cut in file.cuts]
 
     def _is_whole(self, bulk: Bulk) -> bool:
         """Return whether a bulk is as it was read, and nothing pickled with or before it has its parts."""
@@ -554,13 +590,20 @@ def unpack(parcel: Parcel, table: Table) -> Iterator[Unpacked]:
         value = None
         failure = None
         try:
+            files = written.written_in(data)
+            written.check(files.versions)
             with warnings.catch_warnings(action="ignore"):
                 value = loader.load()
             set_order.restore(loader, loader.file)
-            if record.slots:
+            if record.slots or files.versions:
                 memo = loader.memo.copy()
+            written.adopt(memo.values(), files)
         except Exception as error:  # noqa: BLE001 - loading runs the user's code, which may raise anything
             failure = error
+            disarm(loader.memo.copy().values())  # they are about to be dropped, and may be incomplete
+        # In its cycle, the loader would keep all objects until a collection, which may close a file before
+        # its writer has completed it, or finalize a writer long after the user has replaced it.
+        vars(loader).clear()
         for slot in record.slots:  # also after a failure, so that later objects keep their numbers
             obj = memo.get(slot, MISSING)
             if type(obj) is Loaded:

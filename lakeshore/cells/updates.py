@@ -15,6 +15,8 @@ from typing import Any, Final
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.cells import arrays, rebuild
+from lakeshore.cells.opened import writers
+from lakeshore.cells.opened.finalizers import disarm
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.reducers import MODELS
 from lakeshore.cells.pickling.reductions import Call
@@ -181,6 +183,7 @@ def take_over(target: Any, new: Any) -> dict[str, Any]:
         set_vars(target, vars(new))
         if hasattr(type(new), "__del__"):  # it then releases what the old attributes hold
             set_vars(new, before)
+            disarm(obj for obj, _ in writers.among([new]))
         else:  # its parts may hold its bound methods, which must see the same state
             object.__setattr__(new, "__dict__", vars(target))
     for slot in slots_of(type(new)):

@@ -32,6 +32,10 @@ class Pass:
         The loaded sets that could not get their order back, since their items have new hashes.
     unarranged : list
         Those that could not, since the saving or the loading process may not use CPython's memory.
+    accepted : dict
+        Versions of files that the loaded writers fit, although they differ from the recorded ones.
+    revived : list
+        The loaded writers whose finalizers are still to run.
     at_end : ExitStack
         What to do when the pass ends.
     on_step : callable or None
@@ -46,6 +50,8 @@ class Pass:
     loaded: dict[object, Any] = field(default_factory=dict)
     reordered: list[Any] = field(default_factory=list)
     unarranged: list[Any] = field(default_factory=list)
+    accepted: dict[str, str | None] = field(default_factory=dict)
+    revived: list[Any] = field(default_factory=list)
     at_end: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
     on_step: Callable[[int], None] | None = None
     is_transient: bool = False

@@ -401,7 +401,7 @@ class VariablePickler(Pickler):
         reduced = super().reducer_override(obj)
         if reduced is not NotImplemented or reduce or is_of_package or kind in self.dispatch_table:
             return reduced
-        if self.table.refine is not None and runs_code_on_loading(kind):
+        if self.table.refine is not None and (runs_code_on_loading(kind) or self.table.may_write(kind)):
             return reduced
         if _has_plain_state(kind):
             self.table.ordinary.add(kind)

@@ -8,6 +8,7 @@ import datetime
 import decimal
 import enum
 import fractions
+import functools
 import gc
 import pathlib
 import pickle
@@ -20,6 +21,7 @@ from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells import arrays
+from lakeshore.cells.opened import writers
 from lakeshore.cells.pickling import passes
 
 LONG_TEXT: Final = 64 * 1024
@@ -84,6 +86,8 @@ class Table:
         If the table serves only one pass, the objects that are known to need no reducer of ours, by `id`.
     unshared : dict
         The arrays that get their own memory when they are loaded, although they share it here, by `id`.
+    may_write : callable
+        Returns whether the instances of a class may be `writers`.
     reduce_live : callable or None
         For a snapshot, returns the reduction of an object that only a resuming job can rebuild, or None.
     refine : callable or None
@@ -107,6 +111,7 @@ class Table:
         self.sliced: dict[int, Any] | None = None
         self.self_pickled: dict[int, object] | None = None
         self.unshared: dict[int, object] = {}
+        self.may_write: Callable[[Any], bool] = functools.cache(writers.may_write)
         self._constant: dict[type, bool] = {}
         self._dicts: dict[type, dict[int, str]] = {}
         self._globals: dict[str, dict[int, str]] = {}

@@ -73,7 +73,7 @@ def pack_group(
 ) -> Packed:
     """Pickle the stored variables and the updates of a group."""
     table = table_of(base, like).for_one_pass(sliced)
-    packer = Packer(table, hasher=NoHash)
+    packer = Packer(table, hasher=NoHash, is_result=True)
     if updates:
         packer.add(UPDATES, updates)
     for name, value in values.items():

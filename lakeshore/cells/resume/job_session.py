@@ -144,10 +144,10 @@ class JobSession(Session):
         saved = [aspect for aspect in self._aspects if variables.name_of(aspect) in state["facts"]]
         for name in state["facts"].keys() - map(variables.name_of, saved):
             raise CannotResume(f"this worker lacks the integration that has saved `{label_of(name)}`")
-        for aspect in saved:
-            aspect.prepare(state["facts"][variables.name_of(aspect)])
-        parcel = read_parcel(state["index"], self.sink.content.open)
         with without_collections():
+            for aspect in saved:
+                aspect.prepare(state["facts"][variables.name_of(aspect)])
+            parcel = read_parcel(state["index"], self.sink.content.open)
             values = variables.restore(self._job_variables, state["ending"], parcel, self.note)
         self.flow.resume(position.activations(state["frames"], values, self.namespace))
         for aspect in reversed(saved):

@@ -11,9 +11,8 @@ from contextvars import ContextVar
 from typing import Any
 
 from lakeshore.base.patching import Assigned
-from lakeshore.cells.resume.aspects import Rebuild
 
-_is_resuming: ContextVar[bool] = ContextVar("lakeshore_resuming", default=False)
+is_resuming: ContextVar[bool] = ContextVar("lakeshore_resuming", default=False)
 is_trial: ContextVar[bool] = ContextVar("lakeshore_trial", default=False)
 """Whether the objects are only loaded as a test, while the process that has saved them is still running."""
 
@@ -30,20 +29,19 @@ class LeftInJob:
 
 def resuming() -> contextlib.AbstractContextManager[None]:
     """Rebuild the objects that are loaded in the block."""
-    return Assigned(_is_resuming, True)
+    return Assigned(is_resuming, True)
 
 
-def reduction(obj: object, how: Rebuild) -> tuple[Any, ...]:
-    """Return what an object is pickled as, in the form of ``__reduce__``."""
-    arguments = (type(obj).__name__, how.function, how.arguments)
-    if how.set_state is None:
-        return rebuild, arguments
-    return rebuild, arguments, (how.set_state, how.state), None, None, complete
+def reduction(obj: object, how: tuple[Callable[..., Any], tuple[Any, ...], Any, Any]) -> tuple[Any, ...]:
+    """Return what an object with this `aspects.Rebuild` is pickled as, in the form of ``__reduce__``."""
+    function, arguments, state, set_state = how
+    reduced = rebuild, (type(obj).__name__, function, arguments)
+    return reduced if set_state is None else (*reduced, (set_state, state), None, None, complete)
 
 
 def rebuild(type_name: str, function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
     """Return the object, or a placeholder if the snapshot is only inspected."""
-    if _is_resuming.get():
+    if is_resuming.get():
         return function(*arguments)
     return LeftInJob(type_name)
 
@@ -51,5 +49,5 @@ def rebuild(type_name: str, function: Callable[..., Any], arguments: tuple[Any, 
 def complete(obj: object, saved: tuple[Callable[[Any, Any], object], Any]) -> None:
     """Give the result of `rebuild` its state, unless it is a placeholder."""
     set_state, state = saved
-    if _is_resuming.get():
+    if is_resuming.get():
         set_state(obj, state)

@@ -8,12 +8,13 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.file_version import Versions
 from lakeshore.base.text import size
 from lakeshore.kernel.files.channel import serve
 from lakeshore.kernel.host import saves_link
 from lakeshore.kernel.host.ledger import CellLedger
 from lakeshore.kernel.options import ORIGIN, KernelFolder, origin_of
-from lakeshore.kernel.saving import kept
+from lakeshore.kernel.saving import completed, kept
 from lakeshore.kernel.saving.head import Save, heads, write_head
 from lakeshore.kernel.saving.index import Damaged, content_of, index_of, read_piece, write_piece
 from lakeshore.kernel.saving.pythons import python_of
@@ -31,6 +32,7 @@ class Offer(NamedTuple):
     content: list[str]
     python: str
     origin: str
+    completed: Versions | None = None
 
 
 class Endpoint:
@@ -52,7 +54,8 @@ class Endpoint:
             head = next(heads(self._saves))
             index = index_of(head)
             content = list(dict.fromkeys([head.index_name, *index.pieces]))
-            return Offer(head.save, content, python_of(head, index), origin_of(self._saves))
+            files = completed.read(self._saves)
+            return Offer(head.save, content, python_of(head, index), origin_of(self._saves), files)
         return None
 
     def read(self, names: list[str]) -> list[bytes] | None:
@@ -93,13 +96,14 @@ class Endpoint:
         if self._writing is not None:
             self._writing.result()
 
-    def finish(self, save: list[Any], index_name: str, origin: str) -> None:
+    def finish(self, save: list[Any], index_name: str, origin: str, files: Versions | None = None) -> None:
         """Make the pieces a save, which the keeper can then be told to use."""
         self._wait()
         for head in heads(self._folder.incoming):
             head.path.unlink()
         (self._folder.incoming / ORIGIN).write_text(origin)
         write_head(self._folder.incoming, Save(*save), index_name)
+        completed.write(self._folder.incoming, files or {})
 
 
 def main(folder: str, directory: str) -> None:

@@ -103,7 +103,9 @@ class Transfer:
             self.show(f"copying the variables, {size(self.sent_bytes)} of {size(needed)}")
             self.target("write", names, pieces)
             self.sent_bytes += sum(map(len, pieces))
-        self.target("finish", Save(*offer.save)._replace(cell=self.number), offer.content[0], offer.origin)
+        save = Save(*offer.save)._replace(cell=self.number)
+        files = [offer.completed] if offer.completed else []  # an earlier release has no such parameter
+        self.target("finish", save, offer.content[0], offer.origin, *files)
         return True
 
     def _read_ahead(self, batches: list[list[str]]) -> Iterator[tuple[list[str], list[bytes] | None]]:

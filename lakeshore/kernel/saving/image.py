@@ -10,12 +10,15 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Any, Final, NamedTuple, cast
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
+from lakeshore.base.file_version import Versions
 from lakeshore.cells import arrays, module_state
 from lakeshore.cells.clients import kinds
+from lakeshore.cells.opened.finalizers import disarm
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling import passes, set_order
@@ -39,7 +42,7 @@ from lakeshore.cells.settings import early_settings
 from lakeshore.cells.shell import apply_settings, read_settings
 from lakeshore.kernel.moving.arrival import with_own_paths
 from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_workers
-from lakeshore.kernel.saving import background, kept, programs, scratch, unloaded, versions
+from lakeshore.kernel.saving import background, completed, kept, programs, scratch, unloaded, versions
 from lakeshore.kernel.saving.assignments import Assignments
 from lakeshore.kernel.saving.features import DEFAULT_DATABASES
 from lakeshore.kernel.saving.head import latest
@@ -58,6 +61,8 @@ FACTS: Final = Kind.CELL.name_for("facts")
 PART: Final = "a part of "
 GRAPH: Final = "the autograd graph of "
 """With the names of variables, these are keys of `Save.missing`."""
+WRITTEN: Final = "written"
+"""The key of `Packer.written` in `Facts.aspects`, where earlier releases ignore it."""
 _FORMAT: Final = 1
 _SET_UP_AGAIN: Final = "it is in the library's own state, so run its statement again if you need it"
 
@@ -168,6 +173,7 @@ class Image:
         self._shell = shell
         self._refusal: str | None = None
         self._unloaded: list[Unloaded] = []
+        self._written: dict[str, Versions] = {}
         self._crashes = Crashes(store.folder / "crashes")
 
     def is_changing(self) -> bool:
@@ -262,7 +268,12 @@ class Image:
         process = self.process.read()
         packages = versions.read(process["modules"])
         sentences = {name: self.secrets.redacted(each) for name, each in self.assignments.sentences.items()}
-        facts = Facts(_FORMAT, sys.version_info[:2], process, {}, position, packages, sentences)
+        self._written = {
+            name: each for name, each in packed.packer.written.items() if name in packed.packer.probes
+        }
+        facts = Facts(
+            _FORMAT, sys.version_info[:2], process, {WRITTEN: self._written}, position, packages, sentences
+        )
         for aspect in aspects:
             with packed.losses.noting(name_of(aspect)):
                 facts.aspects[name_of(aspect)] = aspect.facts()
@@ -305,6 +316,7 @@ class Image:
                 with losses.noting(name_of(aspect)):
                     aspect.prepare(facts.aspects[name_of(aspect)])
         early_settings.apply(parcel)
+        (passes.current() or passes.Pass()).accepted |= completed.read(self.store.folder)
         values = {}
         with live.resuming():
             for name, value, error in defining(unpack(parcel, Table(self.namespace)), self.namespace):
@@ -313,6 +325,9 @@ class Image:
                     values[name] = value
                 elif not name.startswith(RESULT):
                     losses.values[name] = _reason(error)
+        self._written = {
+            name: each for name, each in facts.aspects.get(WRITTEN, {}).items() if name in values
+        }
         self.assignments.restore(facts.assignments, facts.assignments)
         self.shell_state.restore_results(values)
         apply_settings(self._shell, values)  # the workers of a data loader inherit them
@@ -336,6 +351,11 @@ class Image:
         if any(library.lacks_devices() for library in gpu_use.GPU_LIBRARIES.active()):
             losses.others["the devices of some tensors"] = "this machine lacks them"
         return values, losses
+
+    def expect_exit(self) -> None:
+        """Announce that the writers of the newest save are about to complete their files."""
+        if self._written:
+            completed.record_at_exit(self.store.folder, chain.from_iterable(self._written.values()))
 
     def note_reordered(self, name: str, value: object) -> None:
         """Name a loaded value whose sets lack their order. That is no loss for which an idle kernel stays."""
@@ -377,9 +397,16 @@ class Image:
         return self._unloaded
 
     def _retry_unloaded(self, losses: Losses) -> None:
+        this_pass = passes.current() or passes.Pass()
+        this_pass.accepted.clear()  # those versions do not belong to older saves
         for names, parcel in self._unloaded:
+            loaded = []
             with live.resuming():
-                loaded = list(unpack(parcel, Table(self.namespace)))
+                this_pass.revived.clear()
+                for each in unpack(parcel, Table(self.namespace)):
+                    loaded.append(each)
+                    disarm(() if each.name in names else this_pass.revived)
+                    this_pass.revived.clear()
             temporary.disown()  # the copies of other variables are about to be dropped
             for name, _, error in defining((each for each in loaded if each.name in names), self.namespace):
                 if error is None:

@@ -36,7 +36,7 @@ class Rollback:
         self._remains = remains
         self.exposed: set[str] = set()  # what a program or a database has changed
         self._changed: set[str] = set()
-        self._shared: set[str] = set()
+        self.shared: set[str] = set()
         self._is_incomplete = False
 
     def undo(self, changes: Iterable[Change]) -> None:
@@ -80,7 +80,7 @@ class Rollback:
                 if has_backup and is_only_ours:
                     put_back(change, self._aside)
                 elif has_backup and not is_unchanged:
-                    self._shared.add(path)
+                    self.shared.add(path)
                     return
                 elif not is_unchanged:
                     self._remains.spoiled.add(path)
@@ -96,7 +96,7 @@ class Rollback:
         if now.size_bytes == change.size_bytes:
             return
         if not is_only_ours:
-            self._shared.add(path)
+            self.shared.add(path)
             return
         if is_new and change.size_bytes == 0:
             with Path(path).open("rb") as file:
@@ -118,7 +118,7 @@ class Rollback:
         lost = []
         for path, output in outputs.items():
             now = version_of(path)
-            is_explained = path in remains.spoiled or path in self.exposed or path in self._shared
+            is_explained = path in remains.spoiled or path in self.exposed or path in self.shared
             if is_explained or now == Version(output.size_bytes, output.modified_ns):
                 continue
             if now is None and _is_scratch(path):
@@ -128,16 +128,16 @@ class Rollback:
             elif not output.is_appended:
                 remains.spoiled.add(path)
             elif now.size_bytes > output.size_bytes and path not in self._changed:
-                self._shared.add(path)
+                self.shared.add(path)
         if lost:
             raise CannotResume(f"it had written {shown(lost)}, which is now missing or incomplete")
 
     def notes(self) -> list[str]:
         """Return the warnings about the changes that were not undone."""
         notes = []
-        if self._shared:
+        if self.shared:
             notes.append(
-                f"another process may have written to {shown(self._shared)}, so what the cell wrote there "
+                f"another process may have written to {shown(self.shared)}, so what the cell wrote there "
                 "after its snapshot was kept, and may appear twice"
             )
         if self._is_incomplete:

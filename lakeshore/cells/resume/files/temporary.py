@@ -11,6 +11,7 @@ import weakref
 from pathlib import Path
 from typing import Any
 
+from lakeshore.cells.opened.finalizers import disarm
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.obstacles import CannotResume
 
@@ -30,11 +31,7 @@ def reduce(obj: Any) -> Rebuild | None:
 
 def disown() -> None:
     """Keep the objects that were saved or loaded from deleting their data, which a copy still needs."""
-    for obj in _saved:
-        if type(obj) is tempfile.TemporaryDirectory:
-            obj._finalizer.detach()  # type: ignore[attr-defined]
-        else:
-            obj._closer.delete = False
+    disarm(_saved)
 
 
 def _reduce_folder(folder: Any) -> Rebuild | None:

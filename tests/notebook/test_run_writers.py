@@ -1,0 +1,51 @@
+"""Of the copies that a job makes of a writer, only the notebook's completes the file."""
+
+import dbm.dumb
+import json
+
+import pytest
+from resuming import ALWAYS, CRASH, RETRIED, n_crashes
+from running import RUN, project
+from writer_kinds import IMPORTS
+
+pytestmark = pytest.mark.slow
+OPEN = "shelf = shelve.Shelf(dbm.dumb.open('shelf'))\ncache = Cache('cache.json')\n"
+ADD = "shelf[{0}] = cache.data[{0}] = 1\n"
+
+
+def stored(folder):
+    with dbm.dumb.open(str(folder / "shelf"), "r") as shelf:
+        return sorted(key.decode() for key in shelf), sorted(json.loads((folder / "cache.json").read_text()))
+
+
+@pytest.mark.parametrize("opened_in", ["", RUN], ids=["kernel", "job"])
+def test_the_copies_in_a_worker_leave_the_files_alone(tmp_path, opened_in):
+    with project(tmp_path) as start:
+        k = start()
+        k.ok(IMPORTS, opened_in + OPEN + ADD.format("'a'"), RUN + ADD.format("'b'"))
+        k.ok(ADD.format("'c'"), "del shelf, cache\nimport gc\ngc.collect()", RUN + "gc.collect()")
+        k.ok(RUN + "n = 1")
+    assert stored(k.folder) == (["a", "b", "c"],) * 2
+
+
+def test_an_earlier_result_does_not_replace_a_newer_file(tmp_path):
+    with project(tmp_path) as start:
+        k = start()
+        k.ok(IMPORTS, RUN + OPEN + ADD.format("'a'"), ADD.format("'b'"))
+        k.close()
+        k = start()
+        k.ok(IMPORTS)
+        seen = k.run(RUN + OPEN + ADD.format("'a'"))
+        print(seen.text)
+        assert k.ok("sorted(shelf), cache.data") == "(['a', 'b'], {'a': 1})", seen.text
+
+
+def test_a_resumed_job_goes_on_with_its_writers(tmp_path):
+    with project(tmp_path) as start:
+        k = start(**ALWAYS)
+        loop = f"for word in 'abc':\n    {ADD.format('word')}    shelf.sync()\n    reached(word, 'b')\n"
+        seen = k.run(IMPORTS + CRASH) and k.run(RETRIED + OPEN + loop)
+        assert "resumed at line" in seen.text
+        assert n_crashes(k) == 1
+        k.ok("del shelf, cache\nimport gc\ngc.collect()")
+    assert stored(k.folder) == (["a", "b", "c"],) * 2
