@@ -1,4 +1,4 @@
-"""Random cells write files and rows among kills, restarts and idle stops.
+"""Random cells write files and rows among kills, restarts, idle stops and undos. Some writers stay open.
 
 Each write has its own word. Whatever a plain kernel would have kept must be in place, or be set aside and
 named. A word may only appear twice if the cell's output names its file.
@@ -9,17 +9,19 @@ import gzip
 import os
 import random
 import sqlite3
+import zipfile
 from collections import Counter
 
 import pytest
 from kernel_front import SECONDS
 from waiting import wait_until
+from writer_kinds import UNSAVABLE
 
 from lakeshore.kernel.client.specs import Spec
 
 SEEDS = range(20 if os.environ.get("LONG_TESTS") else 2)
 SET_UP = """
-import gzip, os, socket, sqlite3, pyarrow as pa
+import dbm.dumb, gzip, os, shelve, socket, sqlite3, zipfile, pyarrow as pa
 from pathlib import Path
 log = open('held.txt', 'a')
 db = sqlite3.connect('rows.db')
@@ -32,7 +34,10 @@ def crash_once(word):
 """
 STAY = "import socket\nunsaved = socket.socket()"
 """It keeps the kernel from an idle stop until the test wants one."""
+REOPEN = "if 'shelf' not in dir(): shelf = shelve.Shelf(dbm.dumb.open('shelf'))"
+"""What a user runs who has been told that the shelf is lost."""
 WRITES = {
+    "shelf.dir": "shelf[word] = 1",
     "appended.txt": "with open('appended.txt', 'a') as file: print(word, file=file)",
     "held.txt": "print(word, file=log, flush=True)",
     "whole.txt": "Path('whole.txt').write_text(Path('whole.txt').read_text() + f'{word} ')",
@@ -45,6 +50,11 @@ WRITES = {
 def words_in(path):
     if not path.exists():
         return []
+    if path.suffix == ".zip":
+        with zipfile.ZipFile(path) as archive:
+            return archive.namelist()
+    if path.suffix == ".dir":  # the index of a shelf, whose lines start with the keys
+        return list({line.split("'")[1] for line in path.read_text().splitlines()})
     if path.suffix == ".db":
         with contextlib.closing(sqlite3.connect(path)) as db:
             return [word for (word,) in db.execute("select word from t")]
@@ -55,11 +65,12 @@ class Session:
     def __init__(self, nb, folder, home, rng):
         self.nb, self.folder, self.home, self.rng = nb, folder, home, rng
         self.written = {}  # for each file and word, the output of its cell
-        nb.ok(STAY, SET_UP)
+        nb.ok(STAY, SET_UP, REOPEN)
 
     def write(self, step, *, is_killed=False):
         """Run a loop that writes to some files."""
-        files = self.rng.sample(sorted(WRITES), self.rng.randint(1, 4))
+        files = self.rng.sample([*sorted(WRITES), "shelf.dir"], self.rng.randint(1, 4))
+        files = list(dict.fromkeys(files))
         words = [f"w{step}-{n}" for n in range(4)]
         lines = [WRITES[file] for file in files]
         writes = [(file, word) for word in words for file in files]
@@ -80,6 +91,29 @@ class Session:
 
     def kill(self, step):
         self.nb.kill()
+
+    def undo(self, step):
+        """Undo a cell that has written files, and perhaps reverse that. The files stay as they are."""
+        self.write(step)
+        seen = self.nb.run("%lakeshore undo")
+        if seen.status == "ok" and self.rng.random() < 0.5:
+            self.nb.run(seen.text.split("`")[-2])
+
+    def complete(self, step):
+        """Complete the writers of an earlier cell, and then lose that cell."""
+        name = f"{step}.zip"
+        self.nb.ok(f"archive = zipfile.ZipFile('{name}', 'w')\narchive.writestr('first', '')")
+        process = self.nb.process()
+        self.nb.wait_until_saved()
+        code = f"archive.writestr('w{step}', '')\narchive.close()\nshelf['w{step}'] = 1\n"
+        if self.rng.random() < 0.5:
+            self.nb.ok(code, "%lakeshore undo")
+        else:
+            self.nb.ok(code + UNSAVABLE)
+            wait_until(lambda: not process.is_running(), SECONDS)
+            self.nb.run("pass")
+        self.nb.ok("archive = None")
+        self.written |= dict.fromkeys([(name, "first"), (name, f"w{step}"), ("shelf.dir", f"w{step}")], "")
 
     def restart(self, step):
         self.nb.ok(f"packed = gzip.open('packed.gz', 'at')\nfor f in (packed, log): f.write('w{step} ')")
@@ -109,8 +143,11 @@ def test_nothing_is_lost_or_silently_doubled(notebook, folder, home, seed):
     rng = random.Random(seed)
     Spec("lakeshore-brief", idle=2).install()
     session = Session(notebook(kernel="lakeshore-brief"), folder, home, rng)
-    steps = [session.write, session.kill, session.restart, session.idle_stop, *[session.kill_in_cell] * 4]
+    steps = [session.write, session.kill, session.restart, session.idle_stop, session.undo, session.complete]
+    steps += [session.kill_in_cell] * 4
     for number, step in enumerate(rng.sample(steps, len(steps))):
         step(number)
-        session.nb.ok(STAY)
+        session.nb.ok(f"{STAY}\n{REOPEN}")
         session.check()
+    session.nb.ok("shelf.close()")
+    session.check()

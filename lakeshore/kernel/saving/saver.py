@@ -321,6 +321,8 @@ class Saver:
         if self._number and (self._is_changed or self._context is not None):
             context = contextvars.copy_context() if self._context is None else self._context.copy()
             context.run(self._save, gives_way)
+        if self._saved_number == self._number:
+            self._image.expect_exit()
         self._number = 0  # no save may follow, since the shutdown ends the kernel's programs
         self._plan()
 

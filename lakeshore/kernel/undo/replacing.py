@@ -6,10 +6,15 @@ import contextlib
 import functools
 import gc
 from collections.abc import Iterator
+from types import FunctionType
 from typing import Any
 
+from lakeshore.analysis.parts import held_by, is_of_the_process
+from lakeshore.analysis.search import Search
 from lakeshore.base.text import size
 from lakeshore.cells import arrays, module_state, rebuild
+from lakeshore.cells.opened import writers, written
+from lakeshore.cells.opened.finalizers import disarm
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling.table import MISSING, Table
@@ -22,7 +27,17 @@ from lakeshore.cells.shell import apply_settings
 from lakeshore.kernel.saving.attempt import Interrupts, keeping_random_states, silenced, transient_pass
 from lakeshore.kernel.saving.features import default_databases
 from lakeshore.kernel.saving.head import Head
-from lakeshore.kernel.saving.image import FACTS, GRAPH, PART, Facts, Image, Losses, facts_of, subject_of
+from lakeshore.kernel.saving.image import (
+    FACTS,
+    GRAPH,
+    PART,
+    WRITTEN,
+    Facts,
+    Image,
+    Losses,
+    facts_of,
+    subject_of,
+)
 from lakeshore.kernel.saving.index import index_of
 from lakeshore.kernel.saving.shell_state import RESULT
 from lakeshore.kernel.saving.unloaded import UNLOADED
@@ -40,6 +55,8 @@ class Replacement:
     restored, removed : list of str
         The variables that get their earlier values, and those that did not exist then. After `load`,
         the former include the default databases of libraries.
+    outdated : list of str
+        The values that stay as they are, since they have a writer whose file has changed.
     """
 
     def __init__(self, image: Image, shell: Any, wanted: Head, present: Head | None) -> None:
@@ -49,13 +66,20 @@ class Replacement:
         self._present = present
         values = without_unused(values_of(index_of(wanted)), (RESULT, UNLOADED, FACTS))
         known = {} if present is None else values_of(index_of(present))
+        variables = image.shell_state.variables().keys()
+        self.removed = sorted(variables - values.keys() - wanted.save.missing.keys())
+        self._written = self._facts.aspects.get(WRITTEN, {})
+        fitting = {
+            name: each for name, each in values.items() if not written.changed(self._written.get(name, {}))
+        }
+        self.outdated = list(changed(values, fitting))
+        self._live = {name: known[name] for name in self.outdated if name in known}
+        values = {name: each for name, each in values.items() if name not in self.outdated}
         self._changed = changed(values, known)
         self._shared: dict[Link, Any] = {}
         if self._links_to_live_objects():
             self._find_shared(values, known)
         self.restored = sorted(filter(Kind.VARIABLE.includes, self._changed))
-        variables = image.shell_state.variables().keys()
-        self.removed = sorted(variables - values.keys() - wanted.save.missing.keys())
 
     def _links_to_live_objects(self) -> set[Link]:
         links = {link for value in self._changed.values() for link in value.links}
@@ -90,6 +114,9 @@ class Replacement:
         else:
             yield from _gaps_in(self._present, [*subjects, *self.removed])
         yield from _gaps_in(self._wanted, subjects)
+        for name, value in self._live.items():
+            for owner in sorted({link.owner for link in value.links}.intersection(self.restored)):
+                yield f"the link between {owner} and {subject_of(name)}: the latter's file has changed"
         if (self.restored or self.removed) and self._image.is_changing():
             yield "the work of a running thread or task: it would go on with the present objects"
         size_bytes = sum(value.record.size_bytes for value in self._changed.values())
@@ -115,12 +142,16 @@ class Replacement:
         first, so that a GPU need not hold both.
         """
         temporary.disown()  # an object that is replaced must not delete its files
-        with transient_pass(), silenced(), contextlib.ExitStack() as on_failure:
+        with transient_pass() as this_pass, silenced(), contextlib.ExitStack() as on_failure:
+            replaced = self._replaced_writers()
             if is_forced:
+                disarm(replaced)
+                replaced.clear()
                 self._delete([*self.restored, *self.removed])
                 gc.collect()
             else:
                 self._prepare_rollback(on_failure)
+                on_failure.callback(disarm, this_pass.revived)
             # This comes first, since ``lazy from`` takes the member at once if its module is loaded.
             self._image.process.undo_lazy_imports(self._facts.process, on_failure)
             values, losses = self._unpack()
@@ -128,6 +159,7 @@ class Replacement:
                 return self._image.missing(losses)
             with Interrupts():
                 on_failure.pop_all()
+                disarm(replaced)
                 self._delete(self.removed)
                 self._apply(values, losses)
         for subject, why in self._image.missing(losses).items():
@@ -140,6 +172,21 @@ class Replacement:
     @functools.cached_property
     def _facts(self) -> Facts:
         return facts_of(self._image.store.read(self._wanted, {FACTS})[0])
+
+    def _replaced_writers(self) -> list[Any]:
+        """Return the live writers whose files the loaded ones take over."""
+        records = [self._written[name].keys() for name in self._changed if name in self._written]
+        values = map(self._image.namespace.get, [*self.restored, *self.removed] if records else ())
+        search = Search(
+            code=lambda each: held_by(each) if type(each) is FunctionType else [],
+            skips=is_of_the_process,
+            without=[self._image.namespace, *self._shared.values()],
+        )
+        return [
+            obj
+            for obj, paths in writers.among(search.through(values))
+            if any(paths <= each for each in records)
+        ]
 
     def _delete(self, names: list[str]) -> None:
         for name in names:
