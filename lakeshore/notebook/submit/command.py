@@ -35,6 +35,7 @@ from lakeshore.functions.thunk import Thunk, thunk
 from lakeshore.notebook import detached_workers, job_refs, whole
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.submit import hints, planner, result_calls, seeds, source
+from lakeshore.notebook.submit.callees import is_function
 from lakeshore.notebook.submit.duplicates import duplicate_note
 from lakeshore.notebook.submit.following import existing_key_note, follow, variables_hint
 from lakeshore.notebook.tables import Table, say
@@ -308,7 +309,7 @@ def _make_calls(
     calls: list[Call] = []
 
     def collect(fn: Any, /, *args: Any, **kwargs: Any) -> Call:
-        if not planner.is_function(fn):
+        if not is_function(fn):
             raise UsageError(
                 f"cannot submit {getattr(fn, '__name__', type(fn).__name__)}: expected a function, got "
                 f"{type(fn).__name__}. Check what the cell assigns to this name"

@@ -7,7 +7,7 @@ counts as running the value, so a cell that consumes its generator is never affe
 from __future__ import annotations
 
 import ast
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from types import FunctionType
 from typing import Any, Final, Literal
 
@@ -16,8 +16,10 @@ from lakeshore.analysis.cell_names import magic_of
 from lakeshore.analysis.dynamic import REACHES_NAMES
 from lakeshore.analysis.name_flow import free_names
 from lakeshore.analysis.parsing import WORD
-from lakeshore.analysis.scopes import DEFINITIONS, as_module, bindings, loads
+from lakeshore.analysis.scopes import DEFINITIONS, as_module, bindings, loads, own_nodes
 from lakeshore.analysis.syntax import called_name
+from lakeshore.notebook.submit.callees import Callees
+from lakeshore.notebook.submit.hints import local_work
 
 Use = Literal["shown", "result", "run"]
 """The cell shows or discards a value, ends with it so that the worker runs it, or may run it itself."""
@@ -37,13 +39,11 @@ def _nodes(node: ast.AST) -> Iterator[tuple[ast.AST, ast.AST]]:
 
 
 class IdleCalls:
-    """Follows the value of each call through a cell. `is_users` recognizes the user's functions."""
+    """Follows the value of each call through a cell."""
 
-    def __init__(
-        self, tree: ast.Module, namespace: Mapping[str, Any], is_users: Callable[[ast.expr], bool]
-    ) -> None:
+    def __init__(self, tree: ast.Module, namespace: Mapping[str, Any], callees: Callees) -> None:
         self._namespace = namespace
-        self._is_users = is_users
+        self._callees = callees
         self._bound = bindings(tree)
         self._parents = dict(_nodes(tree))
         self._last = tree.body[-1]
@@ -63,19 +63,19 @@ class IdleCalls:
                 yield call
 
     def _has_work_after(self, call: ast.Call, repeats: set[ast.Call]) -> bool:
-        """Return whether the cell goes on to do more than print, store the value, and make the `repeats`.
+        """Return whether the cell goes on to a loop, a training, a function of the user's, or a result.
 
-        A value that is never read is then a spare.
+        A generator that is never read is then a spare, and not the purpose of the cell.
         """
-        computed = self._bound.keys() - loads(call)
-        targets = bindings(self._parents[call]).keys()
-        for node in self._parents:
-            if isinstance(node, ast.stmt) and (node.lineno, node.col_offset) > (call.lineno, call.col_offset):
-                made = [each for each in ast.walk(node) if isinstance(each, ast.Call)]
-                is_message = len(made) == 1 and called_name(made[0]) in _PRINTS and not loads(node) & computed
-                if not is_message and repeats.isdisjoint(made) and targets.isdisjoint(loads(node)):
-                    return True
-        return False
+        position = call.lineno, call.col_offset
+        statements = (node for node in self._parents if isinstance(node, ast.stmt))
+        later = [each for each in statements if (each.lineno, each.col_offset) > position]
+        made = {node for node in own_nodes(as_module(*later)) if isinstance(node, ast.Call)} - repeats
+        calls_user = any(
+            self._callees.is_users(each.func) and not self._callees.is_lazy(each) for each in made
+        )
+        has_result = isinstance(self._last, ast.Expr) and not isinstance(self._last.value, ast.Call)
+        return calls_user or has_result or (not repeats and local_work(later, "") is not None)
 
     def _uses(self, node: ast.AST, depth: int, followed: tuple[str, ...]) -> set[Use]:
         """Return the uses of a value that is `depth` containers deep in `node`."""
@@ -147,7 +147,7 @@ class IdleCalls:
                 return self._is_a(owner, "SyncQueue") or self._is_a(owner, "Queue")
             case ast.Attribute(value=owner) if not isinstance(owner, ast.Constant):
                 return called_name(call) in _PRINTS - {"display", "print"}  # other methods may be the user's
-        return called_name(call) in _SHOWS and not self._is_users(call.func)
+        return called_name(call) in _SHOWS and not self._callees.is_users(call.func)
 
     def _is_a(self, node: ast.expr, kind: str) -> bool:
         """Return whether an expression is a literal, a call or a variable of the class with this name."""

@@ -9,28 +9,23 @@ import __future__
 
 import ast
 import builtins
-import contextlib
 import copy
-import functools
-import importlib
-import importlib.util
 import re
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from types import CodeType, FunctionType, ModuleType
-from typing import Any, Literal, NamedTuple, TypeGuard
+from types import CodeType, FunctionType
+from typing import Any, Literal, NamedTuple
 
 from IPython.core.error import UsageError
 
-from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.bytecode import globals_assigned
 from lakeshore.analysis.cell_names import magic_of
 from lakeshore.analysis.dynamic import may_use_undefined_names
 from lakeshore.analysis.imports import modules_named_by
 from lakeshore.analysis.known_syntax import is_all_known
-from lakeshore.analysis.modules import find_own, is_installed, names_installed_module
+from lakeshore.analysis.modules import find_own
 from lakeshore.analysis.name_flow import free_names, required_names
 from lakeshore.analysis.parsing import parse_cell
 from lakeshore.analysis.scopes import (
@@ -40,13 +35,12 @@ from lakeshore.analysis.scopes import (
     bindings,
     has_star_import,
     loads,
-    name_of_alias,
     own_nodes,
     yields,
 )
-from lakeshore.analysis.syntax import called_name, last_name, statements_in
+from lakeshore.analysis.syntax import last_name
 from lakeshore.base.text import nearest, one_line, plural
-from lakeshore.functions.source import kind_of
+from lakeshore.notebook.submit.callees import Callee, Callees, is_function
 from lakeshore.notebook.submit.hints import assigned_names, local_work, may_change
 from lakeshore.notebook.submit.idle_calls import IdleCalls
 from lakeshore.notebook.submit.result_calls import with_results
@@ -57,8 +51,6 @@ Shape = Literal["call", "def", "cell", "ipython"]
 COLLECT = "__lakeshore_call__"
 _IPYTHON = frozenset({"display", "exit", "quit"})
 """Builtins that an IPython kernel adds."""
-_WRAPPERS = frozenset({"partial", "lru_cache", "cache", "udf"})
-"""Wrappers whose result can be submitted like the function that they wrap."""
 _IN_TURN = frozenset({"epoch", "step"})
 """Loop variables which suggest that each iteration depends on the previous one, unlike in a sweep."""
 _NOT_IN_NAMES = re.compile(r"[^\w.-]+")
@@ -150,7 +142,7 @@ def plan(
     calls = None if whole or source.indivisible else planner.as_calls()
     # The calls of a last statement that is submitted are jobs.
     submitted = set(ast.walk(source.tree.body[-1])) if calls else set()
-    idle = [call for call in planner.idle if call not in submitted and planner.is_lazy(call)]
+    idle = [call for call in planner.idle if call not in submitted and planner.callees.is_lazy(call)]
     if idle:
         return planner.as_earlier_call(idle, may_split=not whole and not yields(source.tree))
     if calls is not None:
@@ -165,7 +157,7 @@ class _JobCall(NamedTuple):
     """A call that becomes a job. `shadowed` contains the variables of the enclosing comprehensions."""
 
     node: ast.Call
-    callee: _Callee
+    callee: Callee
     shadowed: frozenset[str]
 
 
@@ -179,18 +171,9 @@ class _Planner:
 
     def __post_init__(self) -> None:
         self.body = self.source.tree.body
-        self.callees = _Callees(self.source.bound, self.namespace)
+        self.callees = Callees(self.source.bound, self.namespace)
         self.defs = {stmt.name: stmt for stmt in self.body if isinstance(stmt, FUNCTIONS)}
-        self.idle = list(IdleCalls(self.source.tree, self.namespace, self.is_users).find())
-
-    def is_users(self, func: ast.expr) -> bool:
-        callee = _Callees(self.source.bound, self.namespace, only=last_name(func)).of(func)
-        return callee is not None and callee.is_users
-
-    def is_lazy(self, call: ast.Call, shadowed: frozenset[str] = frozenset()) -> bool:
-        """Return whether a call certainly returns a generator or a coroutine of the user's."""
-        callee = _Callees(self.source.bound, self.namespace, only=called_name(call)).of(call.func, shadowed)
-        return callee is not None and callee.is_lazy and callee.is_users
+        self.idle = list(IdleCalls(self.source.tree, self.namespace, self.callees).find())
 
     def make(self, shape: Shape, name: str, label: str, local: ast.Module, **fields: Any) -> Plan:
         name = self.name or name
@@ -246,9 +229,11 @@ class _Planner:
         end = values.index(idle[0]) + 1
         plan = self.with_body(self.body[:end]).as_calls()
         later = (node for value in values[end:] if value is not None for node, _ in _elements(value))
-        has_other_job = any(isinstance(node, ast.Call) and self.is_users(node.func) for node in later)
+        has_other_job = any(isinstance(node, ast.Call) and self.callees.is_users(node.func) for node in later)
         unrelated = [stmt for stmt in self.body[end:] if plan and loads(stmt).isdisjoint(plan.targets)]
-        if plan is None or has_other_job or local_work(unrelated, plan.label):
+        # If no later line uses the id, a line that computes something may be the purpose of the cell.
+        is_unclear = unrelated == self.body[end:] and bindings(as_module(*unrelated))
+        if plan is None or has_other_job or is_unclear or local_work(unrelated, plan.label):
             raise _never_runs(idle[0])
         return replace(plan, after=tuple(self.body[end:]))
 
@@ -266,11 +251,11 @@ class _Planner:
                 if (
                     isinstance(node, ast.Expr)
                     and isinstance(node.value, ast.Call)
-                    and self.is_lazy(node.value, own)
+                    and self.callees.is_lazy(node.value, own)
                 ):
                     raise _never_runs(node.value)
 
-    def refuse_nested(self, call: ast.Call, outer: _Callee, shadowed: frozenset[str]) -> None:
+    def refuse_nested(self, call: ast.Call, outer: Callee, shadowed: frozenset[str]) -> None:
         for inner in _calls_below([*call.args, *call.keywords]):
             callee = self.callees.of(inner.func, shadowed)
             if callee is not None and callee.is_users:
@@ -325,7 +310,7 @@ class _Planner:
             # This engine does not run the last value, so nothing is last.
             body = [inner for stmt in self.body for inner in _untimed(stmt)]
             untimed = self.with_body([*body, ast.Pass(lineno=0, col_offset=0)])
-            if call := next(filter(untimed.is_lazy, untimed.idle), None):
+            if call := next(filter(untimed.callees.is_lazy, untimed.idle), None):
                 raise _never_runs(call)
             return replace(plan, shape="ipython", assigned=assigned)
         self.source.check_portable(self.body, own=self.source.bound)
@@ -493,162 +478,3 @@ def _calls_below(nodes: Iterable[ast.AST]) -> Iterable[ast.Call]:
 def _is_exit(value: object) -> bool:
     """Return whether this is IPython's `exit` or `quit`, which holds the shell. A worker uses Python's."""
     return type(value).__module__ == "IPython.core.autocall"
-
-
-@dataclass(frozen=True, slots=True)
-class _Callee:
-    """A called function as written in the cell, and its module (None if the cell defines the function).
-
-    If it `is_lazy`, a call only creates a generator or a coroutine.
-    """
-
-    text: str
-    is_lazy: bool
-    module: str | None = None
-
-    @property
-    def is_users(self) -> bool:
-        """Whether the function is the user's own code rather than part of an installed library."""
-        return not names_installed_module(self.module)
-
-
-def is_function(value: object) -> TypeGuard[Callable[..., Any]]:
-    """Return whether `value` is a Python function or udf, possibly wrapped in `partial` or a cache."""
-    if isinstance(value, functools.partial):
-        return is_function(value.func)
-    if isinstance(value, FunctionType) or _is_udf(value):
-        return True
-    return isinstance(value, type(functools.cache(abs))) and isinstance(value.__wrapped__, FunctionType)
-
-
-def _defines_lazy(node: ast.AST) -> bool:
-    """Return whether a definition yields or is async. An unknown decorator may run the generator."""
-    decorators = {last_name(each) or called_name(each) for each in getattr(node, "decorator_list", ())}
-    return decorators <= _WRAPPERS and (isinstance(node, ast.AsyncFunctionDef) or yields(node))
-
-
-@dataclass(frozen=True, slots=True)
-class _Callees:
-    """Finds the functions that a cell calls and that can be submitted as jobs.
-
-    No code is run, except to import a function that the cell itself imports. A call that may stay within a
-    job must not cause that. With `only`, a module is imported if it defines a lazy function of that name.
-    """
-
-    _bound: Mapping[str, list[ast.AST]]
-    _namespace: Mapping[str, Any]
-    only: str | None = None
-
-    def of(self, func: ast.expr, shadowed: frozenset[str] = frozenset()) -> _Callee | None:
-        """Return the function that ``func(...)`` calls if it can be submitted, otherwise None.
-
-        `shadowed` contains the variables of the enclosing comprehensions.
-        """
-        match func:
-            case ast.Name(id=name) if name not in shadowed:
-                return self._named(name)
-            case ast.Attribute(value=base, attr=attr):
-                module = self._module(base, shadowed)
-                value = getattr(module, attr, None)
-                # `plt.show()` is one step of a job, but `train.run()` from the user's module is the job.
-                if module is not None and is_function(value) and not is_installed(module):
-                    return _Callee(ast.unparse(func), kind_of(value) != "sync")
-        return None
-
-    def is_udf(self, name: str) -> bool:
-        """Return whether a name in the cell or the notebook refers to a udf."""
-        nodes = self._bound.get(name)
-        if nodes is None:
-            return _is_udf(self._variable(name))
-        decorators = [decorator for node in nodes for decorator in getattr(node, "decorator_list", ())]
-        return any(last_name(node) == "udf" for decorator in decorators for node in ast.walk(decorator))
-
-    def _variable(self, name: str, *, imports_any: bool = False) -> object:
-        """Return a variable of the notebook, and resolve it if it is a lazy import of the user's module."""
-        value: Any = self._namespace.get(name)
-        is_lazy = self.only is None and lazy_imports.is_lazy(value)
-        if is_lazy and (imports_any or find_own(lazy_imports.read(value).top)):
-            with contextlib.suppress(Exception):  # the job reports the error
-                return value.resolve()
-        return value
-
-    def _named(self, name: str) -> _Callee | None:
-        nodes = self._bound.get(name)
-        if nodes is None:
-            value = self._variable(name, imports_any=True)
-            if not is_function(value):
-                return None
-            return _Callee(name, kind_of(value) != "sync", getattr(value, "__module__", None))
-        if all(isinstance(node, (*FUNCTIONS, ast.Lambda)) for node in nodes):
-            return _Callee(name, all(map(_defines_lazy, nodes)))
-        match nodes:
-            case [ast.ImportFrom(module=str(home), level=0) as node]:
-                original = next(a.name for a in node.names if name_of_alias(a) == name)
-                module = _import(home, self.only)
-                if module is not None and self.only is None and not hasattr(module, original):
-                    _refuse_unknown(node, home, original, module)
-                if is_function(getattr(module, original, None)):
-                    return _Callee(name, kind_of(getattr(module, original)) != "sync", home)
-            case [ast.Name(id=other)] if other != name:  # `fast = train`
-                return self._renamed(name, other)
-            case [ast.Call(func=wrapper, args=[ast.Name(id=other), *_])] if other != name:
-                if last_name(wrapper) in _WRAPPERS:  # `fast = partial(train, lr=0.1)`
-                    return self._renamed(name, other)
-        return None
-
-    def _renamed(self, name: str, other: str) -> _Callee | None:
-        nodes = self._bound.get(other, [])
-        if not all(isinstance(node, (*FUNCTIONS, ast.Lambda, ast.ImportFrom)) for node in nodes):
-            return None  # a chain of assignments is not followed
-        callee = self._named(other)
-        if callee is None:
-            return None
-        return replace(callee, text=name)
-
-    def _module(self, node: ast.expr, shadowed: frozenset[str]) -> ModuleType | None:
-        value: object = None
-        match node:
-            case ast.Name(id=name) if name not in shadowed:
-                match self._bound.get(name):
-                    case None:
-                        value = self._variable(name)
-                    case [ast.Import(names=names)]:
-                        alias = next(a for a in names if name_of_alias(a) == name)
-                        module = _import(alias.name, self.only)
-                        # `import a.b as c` binds the submodule, but `import a.b` binds the package.
-                        value = module if alias.asname else sys.modules.get(name)
-            case ast.Attribute(value=base, attr=attr):
-                value = getattr(self._module(base, shadowed), attr, None)
-        return value if isinstance(value, ModuleType) else None
-
-
-def _refuse_unknown(node: ast.ImportFrom, home: str, name: str, module: ModuleType) -> None:
-    """Reject the import of a name that the module does not have in this kernel, unless it is a submodule."""
-    try:
-        if importlib.util.find_spec(f"{home}.{name}") is not None:
-            return
-    except ImportError:  # the module is not a package
-        pass
-    file = getattr(module, "__file__", None) or "built in"
-    raise UsageError(
-        f"line {node.lineno}: cannot import name {name!r} from {home!r} ({file}) in this kernel. If the "
-        f"file has changed, run importlib.reload({home}). If the name exists only on the worker, use "
-        "%%lakeshore submit --cell to run the whole cell on the worker"
-    )
-
-
-def _is_udf(value: object) -> bool:
-    home = sys.modules.get("lakeshore.functions.udf")
-    return home is not None and isinstance(value, home.UDF)
-
-
-def _import(name: str, only: str | None) -> ModuleType | None:
-    if only is not None:
-        file = getattr(find_own(name), "file", None)
-        functions = (node for node in statements_in(file or "") if isinstance(node, FUNCTIONS))
-        if not any(node.name == only and _defines_lazy(node) for node in functions):
-            return sys.modules.get(name)
-    try:
-        return importlib.import_module(name)
-    except Exception:  # noqa: BLE001 - an import runs arbitrary code, and may still succeed on the worker
-        return None

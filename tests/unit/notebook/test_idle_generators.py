@@ -72,6 +72,7 @@ def header(nb: Any, request: pytest.FixtureRequest) -> Any:
         "first = next(train(1))\ninv = train(3)\nprint(inv)",
         "fast = functools.partial(train, lr=1)\ninv = fast(3)\nprint(inv)",
         "train(3)\nprint('done')",
+        "inv = train(3)\ntime.sleep(0)",
         "inv = fetch(3)\nprint(inv)",
     ],
 )
@@ -99,6 +100,8 @@ def test_later_lines_run_in_the_kernel_with_the_id(nb: Any, header: str) -> None
         "for lr in (1, 2):\n    train(5, lr)",
         "a = train(1)\nb = train(2)",
         "a, b = train(1), train(2)",
+        "a = train(1)\nb = rows(2)",
+        "inv = train(1)\nstarted = time.time()",
         "for lr in (1, 2):\n    inv = train(5, lr)\n    earlier.append(inv)",
         "a = train(1)\nb = rows(2)\nprint(a, b)",
         "inv = train(1)\nprint(inv)\ncount([])",
@@ -166,9 +169,10 @@ def test_the_job_fails_if_only_running_it_can_tell(nb: Any, header: str, cell: s
         "c = fetch(3)\nprint(c)\nawait c",
         "len([row async for row in rows(3)])",
         "print(train(1))\nlen(list(train(3)))",
-        "spare = train(1)\ntotal = 1 + 2",
+        "spare = train(1)\ntotal = 0\nfor n in (1, 2):\n    total += n\nint(total)",
+        "spare = train(1)\nint(count('abc'))",
         "total = 1 + 2\nspare = train(1)\nprint(total)\ntotal",
-        "spares = [train(1)]\ntotal = 1 + 2",
+        "spares = [train(1)]\n1 + 2",
         "g = train(1)\nif False:\n    list(g)\n3",
         "@eager\ndef whole(n):\n    yield n\nwhole(3)\n3",
         "kept = {}\nkept.setdefault('a', trainer.fit(3))\nlen(list(kept['a']))",
@@ -185,7 +189,7 @@ def test_other_cells_run_as_a_whole(nb: Any, header: str, cell: str) -> None:
 
 
 def test_a_spare_generator_is_named_in_the_log(nb: Any, header: str) -> None:
-    nb(f"{header}spare = train(1)\ntotal = 1 + 2")
+    nb(f"{header}spare = train(1)\n1 + 2")
     nb.drain()
     log = SyncQueue("gpu", dispatch=nb.plane).logs(nb.names["_lakeshore"])
     assert "`spare`" in "".join(each.get("text", "") for each in log)
