@@ -16,7 +16,7 @@ from lakeshore.analysis.cell_names import magic_of
 from lakeshore.analysis.dynamic import REACHES_NAMES
 from lakeshore.analysis.name_flow import free_names
 from lakeshore.analysis.parsing import WORD
-from lakeshore.analysis.scopes import DEFINITIONS, as_module, bindings, loads, own_nodes
+from lakeshore.analysis.scopes import DEFINITIONS, as_module, bindings, loads
 from lakeshore.analysis.syntax import called_name
 from lakeshore.notebook.submit.callees import Callees
 from lakeshore.notebook.submit.hints import local_work
@@ -70,10 +70,9 @@ class IdleCalls:
         position = call.lineno, call.col_offset
         statements = (node for node in self._parents if isinstance(node, ast.stmt))
         later = [each for each in statements if (each.lineno, each.col_offset) > position]
-        made = {node for node in own_nodes(as_module(*later)) if isinstance(node, ast.Call)} - repeats
-        calls_user = any(
-            self._callees.is_users(each.func) and not self._callees.is_lazy(each) for each in made
-        )
+        made = {node for node, _ in _nodes(as_module(*later)) if isinstance(node, ast.Call)}
+        own = (each for each in made - repeats if self._callees.is_users(each.func))
+        calls_user = not all(map(self._callees.is_lazy, own))
         has_result = isinstance(self._last, ast.Expr) and not isinstance(self._last.value, ast.Call)
         return calls_user or has_result or (not repeats and local_work(later, "") is not None)
 
