@@ -46,9 +46,11 @@ class CancelScope:
     ----------
     reason : str or None
         Why the function was stopped, or None if it was not.
+    unblock : callable
+        Called when a stop is repeated. No exception reaches a thread while it waits for a program.
     """
 
-    __slots__ = ("_draining", "_lock", "_open", "_shielded", "_thread", "reason")
+    __slots__ = ("_draining", "_lock", "_open", "_shielded", "_thread", "reason", "unblock")
 
     in_thread = True
 
@@ -59,6 +61,7 @@ class CancelScope:
         self._shielded = True  # until `run`
         self.reason: Reason | None = None
         self._draining = False
+        self.unblock: Callable[[], object] = bool
 
     def drain(self) -> None:
         """Notify the function that the worker is shutting down."""
@@ -86,10 +89,13 @@ class CancelScope:
         with self._lock:
             if not self._open:
                 return
-            if self.reason in (None, "saved"):
+            is_repeated = self.reason not in (None, "saved")
+            if not is_repeated:
                 self.reason = reason
             if not self._shielded:
                 _set_async_exc(self._thread, JobCancelled)
+        if is_repeated or at_once:
+            self.unblock()
 
     def close(self) -> None:
         """Disable cancellation because the function has finished, and clear any pending exception."""

@@ -42,6 +42,7 @@ from lakeshore.worker.execute import perform
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState
 from lakeshore.worker.outcome import Done, Failed
+from lakeshore.worker.programs.attempt import export_marks
 from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:
@@ -287,14 +288,14 @@ class Reports:
         self._ask("start_over")
 
     def leave(self) -> NoReturn:
-        """Report that the job has stopped after saving its state, and kill this process group."""
+        """Report that the job has stopped after saving its state, and kill this process."""
         self._cancel.close()
         try:
             _flush_streams()
             self.close()
             self.end("leaving")
         finally:
-            os.killpg(0, signal.SIGKILL)
+            os.kill(os.getpid(), signal.SIGKILL)
             os._exit(1)
 
     def remember(self, value: Any) -> None:
@@ -616,16 +617,10 @@ def _flush_streams() -> None:
             continue
 
 
-def _die_with_parent(parent: int) -> int:
-    """Make this process exit when the parent dies.
+def _die_with_parent(parent: int, hang_up: int | None) -> None:
+    """Make this process exit when the parent dies, which closes the pipe `hang_up`.
 
-    On Linux the kernel enforces this. In addition, a thread watches stdin, which is a pipe from the parent.
-
-    Returns
-    -------
-    int
-        A file descriptor for that pipe. Before the parent sends SIGTERM, it writes the number of the job to
-        stop into the pipe.
+    On Linux the kernel also enforces this, even if a job holds the GIL.
     """
     if sys.platform == "linux":
         import ctypes
@@ -633,26 +628,29 @@ def _die_with_parent(parent: int) -> int:
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
         os._exit(1)
+    if hang_up is not None:
+        os_process.kill_on_hang_up(hang_up, os.getpid())
+
+
+def _take_stdin() -> int:
+    """Return a descriptor for stdin, to which the parent writes the number of the job that it stops."""
     life = os.dup(0)
     os.set_blocking(life, False)
     with Path(os.devnull).open("rb") as nothing:
         os.dup2(nothing.fileno(), 0)
-    hang_up = select.poll()
-    hang_up.register(life, 0)  # only watch for the hang-up, because the signal handler reads the bytes
-
-    def watch() -> None:
-        hang_up.poll()
-        os.killpg(0, signal.SIGKILL)
-
-    threading.Thread(target=watch, name="lakeshore-life", daemon=True).start()
     return life
 
 
-def main(descriptor: int, grants: int, parent: int) -> None:
-    """Run jobs from the socket `descriptor` until the parent closes it."""
+def main(descriptor: int, grants: int, parent: int, hang_up: int | None = None) -> None:
+    """Run jobs from the socket `descriptor` until the parent closes it.
+
+    A worker that was started before an upgrade may pass no `hang_up`.
+    """
     os.set_inheritable(descriptor, False)
     os.set_inheritable(grants, False)
-    life = _die_with_parent(parent)
+    _die_with_parent(parent, hang_up)
+    life = _take_stdin()
+    export_marks()
     os_process.end_by_default()
     os_process.reuse_memory()
     os_process.print_stack_on_crash()

@@ -5,6 +5,7 @@ Errors are returned as outcomes. Only a lost claim is raised.
 
 from __future__ import annotations
 
+import os
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -58,6 +59,7 @@ from lakeshore.worker.full_disk import NoSpace
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import Document, Done, Failed, Outcome, Stopped, failed, user_traceback
 from lakeshore.worker.output import COMMIT_BYTES, Sink
+from lakeshore.worker.programs.attempt import Attempt
 from lakeshore.worker.reporting import checkpoints
 from lakeshore.worker.reporting.written_keys import record_keys
 from lakeshore.worker.sigterm_effects import watch
@@ -89,6 +91,8 @@ def perform(
 ) -> Outcome:
     """Run one job function in this thread, in a copy of the thread's context variables.
 
+    The programs that it starts are ended unless it succeeds. See `lakeshore.worker.programs`.
+
     Parameters
     ----------
     cancel : CancelScope
@@ -100,8 +104,22 @@ def perform(
         If a frame was rejected because another worker has the job.
     """
     run = _Run(envelope, claimed, rules, sink, cancel)
+    attempt = Attempt.of(rules.store, claimed, os.getpid())
+    cancel.unblock = attempt.unblock
+    context = copy_context()
+    context.run(attempt.begin)
     watch.begin_job()
-    value, exc = cancel.run(copy_context().run, run.steps)
+    outcome = None
+    try:
+        outcome = _outcome_of(run, cancel, *cancel.run(context.run, run.steps))
+        return outcome
+    finally:
+        # As in a kernel, the next cell may use the programs of one that has failed. A retry ends them first.
+        if not isinstance(outcome, Failed) or (attempt.has_programs and "process" not in envelope.cfg):
+            attempt.close(keeps_programs=isinstance(outcome, Done))
+
+
+def _outcome_of(run: _Run, cancel: CancelScope, value: object, exc: BaseException | None) -> Outcome:
     if isinstance(exc, ClaimLost) and run.claim.loss is exc:
         raise exc
     if isinstance(value, Failed):

@@ -28,6 +28,7 @@ from lakeshore.worker import os_process
 from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.heartbeat import Heartbeat, RunningJob
 from lakeshore.worker.options import Event, Rules, WorkerOptions
+from lakeshore.worker.programs.attempt import store_of
 from lakeshore.worker.reporting.journals import Flusher
 from lakeshore.worker.slot import CLAIM_WAIT, Runner, Shared, Slot
 
@@ -224,6 +225,7 @@ class Worker:
             job_folders=options.job_folders,
             is_automatic=share is not None and share.environment is not None,
             remote=files,
+            store=store_of(self.plane),
         )
         self.flusher = Flusher()
         quick = self.plane if remote is None else remote.with_timeout(max(2.0, options.lease / 3))

@@ -48,6 +48,8 @@ class Rules:
         The cache of by-reference functions that `execute._resolved` uses.
     remote : RemoteFiles or None
         Transfers the code and files of jobs. It is None unless the plane is a control plane.
+    store : str
+        The name of the store in the marks of programs. See `lakeshore.worker.programs`.
     """
 
     root: Path
@@ -61,6 +63,7 @@ class Rules:
     job_folders: bool = True
     known: dict[tuple[str, str, str], tuple[ModuleType, Callable[..., Any]]] = field(default_factory=dict)
     remote: RemoteFiles | None = None
+    store: str = ""
 
 
 class Event(NamedTuple):

@@ -107,6 +107,21 @@ def end_by_default() -> None:
     os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=_reset)
 
 
+def kill_on_hang_up(pipe: int, target: int) -> None:
+    """Send SIGKILL to `target`, as `os.kill` does, once the other end of a pipe without data is closed.
+
+    Polling a pipe that has other uses fails on macOS, which watches nothing for an empty mask, and stops
+    watching for POLLHUP after the first byte (``poll_nocancel`` in XNU's bsd/kern/sys_generic.c).
+    """
+    os.set_inheritable(pipe, False)
+
+    def watch() -> None:
+        os.read(pipe, 1)
+        os.kill(target, signal.SIGKILL)
+
+    threading.Thread(target=watch, name="lakeshore-life", daemon=True).start()
+
+
 def _count() -> None:
     global _forks
     _forks += 1

@@ -6,6 +6,7 @@ That process must have no threads, so it never uses the libraries that it has im
 import contextlib
 import gc
 import importlib
+import itertools
 import os
 import pickle
 import pkgutil
@@ -110,13 +111,13 @@ def _fork_child(command, *, pass_fds, **options):
     parent = os.getpid()
 
     def serve():
-        first, second = sorted(pass_fds)
+        kept = [2, *sorted(pass_fds), 1024]
         # This also closes the pipe on which `Popen` waits for the `exec` that never comes.
-        os.closerange(3, first)
-        os.closerange(first + 1, second)
-        os.closerange(second + 1, 1024)
+        for low, high in itertools.pairwise(kept):
+            os.closerange(low + 1, high)
         gc.enable()
-        child.main(*pass_fds, parent)
+        descriptor, grants, hang_up = pass_fds
+        child.main(descriptor, grants, parent, hang_up)
 
     return subprocess.Popen(command, pass_fds=pass_fds, preexec_fn=lambda: _run_and_exit(serve), **options)
 

@@ -68,7 +68,8 @@ class KernelProcess:
 
         wakeup, self._wakeup = self._pipe()
         stop, self._stop = self._pipe()
-        arguments = [str(each) for each in (connection_file, calls, wakeup, stop)]
+        hang_up, _ = self._pipe()  # it carries no data
+        arguments = [str(each) for each in (connection_file, calls, wakeup, stop, hang_up)]
         python = activate(options, variables)
         self.last_output = LastOutput(variables) if is_watched else None
         output = None if self.last_output is None else self.last_output.descriptor
@@ -77,7 +78,7 @@ class KernelProcess:
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
-            pass_fds=(wakeup, stop),
+            pass_fds=(wakeup, stop, hang_up),
             env=variables,
             start_new_session=True,
         )

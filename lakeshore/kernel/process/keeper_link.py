@@ -7,7 +7,6 @@ import os
 import select
 import signal
 import sys
-import threading
 from socket import AF_UNIX, socket  # a cell may replace `socket.socket`, as for a proxy
 from typing import Any, NoReturn
 
@@ -92,17 +91,6 @@ class KeeperLink:
                 self.call("leaving", cannot_resume)
             os.killpg(0, signal.SIGKILL)
             os._exit(1)
-
-    def end_with_keeper(self) -> None:
-        """Kill this process and its children as soon as the keeper has died."""
-        hang_up = select.poll()
-        hang_up.register(self.stop_descriptor, select.POLLHUP)
-
-        def watch() -> None:
-            hang_up.poll()
-            os.killpg(0, signal.SIGKILL)
-
-        threading.Thread(target=watch, name="lakeshore-life", daemon=True).start()
 
 
 def _is_readable(descriptor: int) -> bool:

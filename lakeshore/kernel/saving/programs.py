@@ -48,7 +48,7 @@ def without_newest(missing: dict[str, str]) -> dict[str, str]:
 
 
 def _is_of_kernel(pid: int) -> bool:
-    with contextlib.suppress(OSError, psutil.Error):
+    with contextlib.suppress(OSError, SystemError, psutil.Error):  # psutil may raise any of them on macOS
         session = os.getsid(pid)  # the many threads of the operating system have none
         if pid and session:
             return session == os.getpid() or psutil.Process(pid).environ().get(_MARK) == str(os.getppid())

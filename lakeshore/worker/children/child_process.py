@@ -55,6 +55,8 @@ class ChildProcess:
         The number of jobs that it has finished.
     is_usable : bool
         Whether it may run any more code, which it may not after its GPU has failed or its job was abandoned.
+    ends_for_stop : bool
+        Whether it must end because a job was stopped, which is no reason to end the programs of other jobs.
     hash_seed : str
         The PYTHONHASHSEED with which it was started.
     """
@@ -64,6 +66,7 @@ class ChildProcess:
         self.pid, self.memory_kills = spawned.process.pid, MemoryKills()
         self.n_jobs = 0
         self.is_usable = True
+        self.ends_for_stop = False
         self.hash_seed = spawned.hash_seed
         self._line = self._socket.fileno()
         self._inbox = pipe.Inbox(self._socket)
@@ -288,11 +291,8 @@ class ChildProcess:
             self._process.send_signal(signal.SIGTERM)
 
     def kill(self) -> None:
-        """Kill the child and the processes that it started."""
-        if self.alive():
-            self._process.kill()  # it may have left its process group
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(self._process.pid, signal.SIGKILL)
+        """Kill the child."""
+        self._process.kill()
 
     def drop_objects(self) -> bool:
         """Make the idle child drop a notebook's objects. Return whether it did so within `DROP_WAIT`."""
@@ -307,11 +307,16 @@ class ChildProcess:
         return False
 
     def end(self) -> None:
-        """Let the child exit as in `close`, and then kill the processes that it started."""
+        """Let the child exit as in `close`, and hang up on what its jobs have left in its process group.
+
+        As with a terminal that is closed, this ends pools and helpers, but no program under ``nohup``.
+        """
         if not self.n_jobs or not self.is_usable:
             self.kill()
         self.close()
-        self.kill()
+        if not self.ends_for_stop:
+            with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS refuses to signal a zombie
+                os.killpg(self.pid, signal.SIGHUP)
 
     def close(self) -> int:
         """Stop the child, killing it after `CLOSE_WAIT`. Return its exit code (negative for a signal)."""

@@ -6,6 +6,7 @@ This module has few imports, so that a worker can start its first child while it
 from __future__ import annotations
 
 import contextlib
+import io
 import json
 import os
 import re
@@ -142,8 +143,8 @@ class Inbox:
 
 _SOCKET_BYTES: Final = 4 * 1024 * 1024
 _START: Final = (
-    "import sys, json; sys.path[:] = json.loads(sys.argv[3]); "
-    "from lakeshore.worker.child import main; main(*map(int, sys.argv[1].split()), int(sys.argv[2]))"
+    "import sys, json; sys.path[:] = json.loads(sys.argv[2]); "
+    "from lakeshore.worker.child import main; main(*map(int, sys.argv[1].split()))"
 )
 
 
@@ -180,26 +181,28 @@ class Spawned:
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKET_BYTES)
         self.grants: tuple[int, ...] = os.pipe()
         os.set_blocking(self.grants[0], False)  # for both processes
-        with theirs:
+        hang_up, alive = os.pipe()  # it carries no data, and the child exits when it is closed
+        self._alive = io.FileIO(alive, "w")
+        with theirs, io.FileIO(hang_up):
             try:
                 self.process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
                     [
                         sys.executable,
                         "-c",
                         _START,
-                        f"{theirs.fileno()} {self.grants[0]}",
-                        str(os.getpid()),
+                        f"{theirs.fileno()} {self.grants[0]} {os.getpid()} {hang_up}",
                         json.dumps(sys.path),
                     ],
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
                     stderr=subprocess.PIPE,
-                    pass_fds=(theirs.fileno(), self.grants[0]),
+                    pass_fds=(theirs.fileno(), self.grants[0], hang_up),
                     process_group=0,
                     env=environment,
                 )
             except BaseException:
                 self.close_lines()
+                self._alive.close()
                 raise
 
     def close_lines(self) -> None:
@@ -212,6 +215,6 @@ class Spawned:
     def close(self) -> None:
         """Kill the child unless it has exited, and close everything that connects to it."""
         self.close_lines()
-        with self.process:  # which closes its three streams
+        with contextlib.closing(self._alive), self.process:  # which closes its three streams
             self.process.kill()
             self.process.wait()

@@ -27,8 +27,8 @@
     |   jobs through their       |                      |   raises JobCancelled      |
     |   ChildCancelHandle        | - - - - - - - - - - >+----------------------------+
     +----------------------------+   SIGTERM, SIGKILL   | life thread                |
-                  |                                     |   kills the process group  |
-                  v  (all three threads)                |   when stdin closes        |
+                  |                                     |   kills this process when  |
+                  v  (all three threads)                |   the worker's pipe closes |
                 plane                                   +----------------------------+
 
 Each slot has its own thread and its own child, which leads a process group and is reused for later jobs. All
@@ -45,7 +45,8 @@ pipe, and both processes can read that pipe. Whichever reads the byte first deci
 is taken back.
 
 To stop a job, the worker writes the job's number to the life line and sends SIGTERM. If the job does not
-stop, the worker kills the process group. For any other SIGTERM, see `lakeshore.worker.sigterm_effects`.
+stop, the worker kills the child. `lakeshore.worker.programs` ends the programs that the job has started. For
+any other SIGTERM, see `lakeshore.worker.sigterm_effects`.
 """
 
 from __future__ import annotations
@@ -85,6 +86,8 @@ from lakeshore.worker.outcome import (
     failed,
     how_ended,
 )
+from lakeshore.worker.programs import ending
+from lakeshore.worker.programs.attempt import Attempt, store_of
 from lakeshore.worker.reporting.journals import Flusher, Journals
 from lakeshore.worker.sigterm_effects import DRAIN_WAIT, wait_for
 from lakeshore.worker.time_limit import Saves
@@ -166,6 +169,7 @@ class ChildRunner:
         posix.require("running a job in its own process")
         self._plane, self._rules, self._flusher, self._tee = plane, rules, flusher, tee
         self._keeper = keeper
+        self._store = store_of(plane)
         self._once, self._most_jobs, self._concurrency = once, most_jobs, concurrency
         self._ended_at = 0.0  # when the child's last job finished
         self._child: ChildProcess | None = None  # for jobs other than cells, whose child the keeper has
@@ -278,8 +282,18 @@ class ChildRunner:
         journals = Journals(self._plane, job, self._flusher, tee=self._tee, exact=is_cell)
         journals.measured = child.pid, not child.n_jobs
         job.saves = Saves(self._plane, job.claimed) if settings.allocation() else None
-        conversation = _Conversation(child, cancel, journals, job.claimed, job.saves)
-        outcome = conversation.follow()
+        conversation = _Conversation(
+            child,
+            cancel,
+            journals,
+            job.claimed,
+            job.saves,
+            lambda: ending.end(Attempt.of(self._store, job.claimed, child.pid).mark),
+        )
+        try:
+            outcome = conversation.follow()
+        finally:
+            child.ends_for_stop = cancel.reason is not None and conversation.holdings() is None
         cancel.close()
         child.n_jobs += 1
         journals.close(has_result=isinstance(outcome, Done))
@@ -325,6 +339,7 @@ class ChildRunner:
             "allow_modules": list(rules.allow_modules),
             "job_folders": rules.job_folders,
             "is_automatic": rules.is_automatic,
+            "store": self._store,
             "max_payload": rules.max_payload,
             "remote": None if rules.remote is None else rules.remote.to_child(),
         }
@@ -350,7 +365,9 @@ class _Conversation:
         journals: Journals,
         claimed: Claimed,
         saves: Saves | None = None,
+        end_programs: Callable[[], object] = bool,
     ) -> None:
+        self._end_programs = end_programs
         self._saves = saves
         self._child, self._cancel, self._journals = child, cancel, journals
         self._name = [claimed.id, claimed.fence]
@@ -587,6 +604,7 @@ class _Conversation:
         reason = self._cancel.reason
         if reason is None or (isinstance(outcome, Failed) and outcome.refused):
             return outcome
+        self._end_programs()  # the function may have hidden the stop with its own signal handler
         return Stopped(reason, outcome.traceback if isinstance(outcome, Failed) else None, outcome.frames)
 
     def _print(self, name: str, text: str) -> None:
@@ -602,6 +620,7 @@ class _Conversation:
         lived = self._cancel.reason is None and child.lives_on()
         child.kill()
         code = child.close()
+        self._end_programs()
         if self._cancel.reason is not None:
             return Stopped(self._cancel.reason, None, self._frames)
         if self._is_leaving:

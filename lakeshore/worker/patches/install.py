@@ -11,7 +11,16 @@ from lakeshore.base.integrations.imports import Patch, Source, Watch
 from lakeshore.base.locks import RLock
 from lakeshore.base.patching import Patches, tolerating
 from lakeshore.worker import display, os_process
-from lakeshore.worker.patches import gpus, ipython, ipywidgets, multiprocessing, processes, prompts, streams
+from lakeshore.worker.patches import (
+    gpus,
+    ipython,
+    ipywidgets,
+    multiprocessing,
+    processes,
+    programs,
+    prompts,
+    streams,
+)
 from lakeshore.worker.sigterm_effects import watch
 
 IN_FUNCTIONS: Final = Feature[Patch]("patches")
@@ -30,12 +39,15 @@ _FOR_ALL_JOBS: Final[Mapping[str, Patch]] = {
     **_FOR_GPUS,
     ipython.OUTPUT_WIDGET_MODULE: ipywidgets.patch,
     "multiprocessing.reduction": multiprocessing.patch,
+    programs.FORKSERVER_MODULE: programs.patch_forkserver,
     "joblib.pool": multiprocessing.patch_joblib,
 }
 """The patches that all jobs need, including cells, by the name of the module to patch."""
 
 _patches = Patches()
 _process_patches = Patches()
+_program_patches = Patches()
+_is_kernel = False  # whether `install_for_kernel` was called
 _lock = RLock()
 _users: list[Installed] = []
 _imports: Watch | None = None
@@ -80,13 +92,17 @@ def install_for_cells() -> None:
     prompts.patch(_patches, None)
     gpus.patch(_patches)
     processes.patch(_process_patches)
+    programs.patch(_program_patches)
     _patch_on_import(_FOR_ALL_JOBS, IN_CELLS)
 
 
 def install_for_kernel() -> None:
     """Report metrics from a kernel that runs as a job, and keep it on its GPUs. Leave the rest to it."""
+    global _is_kernel
+    _is_kernel = True
     patches = Patches()  # never restored, since the kernel ends with the job
     gpus.patch(patches)
+    programs.patch(Patches())
     Watch(patches, _FOR_GPUS, IN_KERNELS).start()
 
 
@@ -96,6 +112,8 @@ def _install(*, shared: bool) -> None:
     gpus.patch(_patches)
     if not shared or watch.handler is not None:  # a worker within another program does not handle SIGTERM
         processes.patch(_process_patches)
+    if not _is_kernel:  # a kernel keeps its own after a worker has stopped
+        programs.patch(_program_patches)
     by_module = dict(_FOR_ALL_JOBS)
     if shell is not None:
         ipython.patch_shell(_patches, shell)
@@ -113,6 +131,7 @@ def _uninstall() -> None:
         _imports.stop()
     _patches.restore()
     _process_patches.restore()
+    _program_patches.restore()
 
 
 def _patch_on_import(*sources: Source) -> None:

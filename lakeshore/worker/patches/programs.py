@@ -1,0 +1,119 @@
+"""Give the mark of the current attempt to each program that it starts. See `lakeshore.worker.programs`."""
+
+from __future__ import annotations
+
+import ctypes
+import importlib
+import itertools
+import os
+import re
+import subprocess
+from collections.abc import Callable
+from types import ModuleType
+from typing import Any, Final
+
+from lakeshore.base.patching import Patches
+from lakeshore.tracking.accesses import texts_of
+from lakeshore.worker.patches.wrappers import Function, around
+from lakeshore.worker.programs.attempt import Attempt, current
+from lakeshore.worker.programs.ending import SERVICES, VARIABLE
+
+FORKSERVER_MODULE: Final = "multiprocessing.popen_forkserver"
+_NAME: Final = VARIABLE.encode()
+_UNMARKED: Final = rf"{SERVICES}|\blakeshore\.worker\b|\.(forkserver|resource_tracker) import main"
+"""The command lines of the services, and of the helpers that last as long as this process."""
+_ENVIRONMENT: Final = 5
+"""The position of the environment among the arguments of ``fork_exec``, in Modules/_posixsubprocess.c."""
+
+
+def patch(patches: Patches) -> None:
+    """Patch the standard library. No other patch of `os.system` may be in the same set."""
+    if not hasattr(os, "fork"):
+        return
+    patches.add(lambda: subprocess, "_fork_exec", _in_attempts(_fork_exec))
+    patches.add(lambda: importlib.import_module("_posixsubprocess"), "fork_exec", _in_attempts(_fork_exec))
+    patches.add(lambda: os, "system", _in_attempts(_system, "os"), on_top=True)
+    for name in ("posix_spawn", "posix_spawnp", "execve", "fork", "forkpty"):
+        patches.add(lambda: os, name, _in_attempts(_fork if "fork" in name else _spawn, "os"))
+
+
+def patch_forkserver(patches: Patches, module: ModuleType) -> None:
+    """Patch the start of a process by the fork server, whose own environment has no mark."""
+    patches.add(lambda: module.Popen, "_launch", _in_attempts(_launch))
+
+
+def _in_attempts(hook: Function, module: str | None = None) -> Callable[[Function], Function]:
+    """Like `around`, but pass the attempt first. Calls from outside an attempt reach the original."""
+
+    def call(original: Function, *args: Any, **kwargs: Any) -> Any:
+        attempt = current.get()
+        if attempt is None:
+            return original(*args, **kwargs)
+        attempt.prepare()
+        return hook(attempt, original, *args, **kwargs)
+
+    return around(call, module)
+
+
+def _inherited() -> list[bytes]:
+    """Return the environment of the process. Unlike `os.environ`, it includes what `os.putenv` has set."""
+    entries: Any = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.pythonapi, "environ")
+    return list(itertools.takewhile(bool, entries or ()))
+
+
+def _parsed(entries: list[bytes]) -> dict[bytes, bytes]:
+    return dict(entry.partition(b"=")[::2] for entry in entries)
+
+
+def _spawn(attempt: Attempt, original: Function, path: Any, argv: Any, env: Any, **options: Any) -> Any:
+    """Start a program with the mark, and record it."""
+    given = _parsed(_inherited()) if env is None else env
+    variables = {name: value for name, value in given.items() if os.fsencode(name) != _NAME}
+    if re.search(_UNMARKED, " ".join(texts_of(argv))):
+        return original(path, argv, variables, **options)
+    pid = original(path, argv, variables | {_NAME: attempt.mark.encode()}, **options)
+    attempt.note(pid)
+    return pid
+
+
+def _fork_exec(attempt: Attempt, original: Function, *args: Any) -> Any:
+    """Start a program for `subprocess`, asyncio, multiprocessing or loky."""
+
+    def start(path: None, argv: Any, variables: dict[bytes, bytes]) -> Any:
+        entries = [b"=".join(item) for item in variables.items()]
+        return original(*args[:_ENVIRONMENT], entries, *args[_ENVIRONMENT + 1 :])
+
+    given = args[_ENVIRONMENT]
+    return _spawn(attempt, start, None, args[0], None if given is None else _parsed(given))
+
+
+def _system(attempt: Attempt, original: Function, command: Any) -> Any:
+    if f"{VARIABLE}={attempt.mark}".encode() in _inherited():
+        return original(command)
+    # Other threads share the environment that the original passes on. With `cwd`, this uses `fork_exec`.
+    code = subprocess.call(  # noqa: S602 - the job's own command
+        os.fsdecode(command), shell=True, cwd=".", close_fds=False, restore_signals=False
+    )
+    return code << 8 if code >= 0 else -code
+
+
+def _fork(attempt: Attempt, original: Function) -> Any:
+    result = original()
+    pid = result if isinstance(result, int) else result[0]
+    attempt.note(pid or os.getpid())  # both processes do so, since either may be killed or be late
+    if pid == 0:
+        os.putenv(_NAME, attempt.mark)
+    return result
+
+
+class _Exported(str):
+    """A mark that enters the environment of the process that unpickles it, which may lack lakeshore."""
+
+    def __reduce__(self) -> Any:
+        return exec, (f"import os; os.environ[{VARIABLE!r}] = {self!r}", {})
+
+
+def _launch(attempt: Attempt, original: Function, self: Any, process: Any) -> None:
+    vars(process)["_lakeshore_mark"] = _Exported(attempt.mark)
+    original(self, process)
+    attempt.note(self.pid)

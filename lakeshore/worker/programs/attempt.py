@@ -1,0 +1,160 @@
+"""`Attempt`: the mark and the record of the programs that one attempt starts."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import functools
+import os
+import subprocess
+import sys
+import threading
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Final
+
+from lakeshore import settings
+from lakeshore.base import posix
+from lakeshore.base.locks import RLock
+from lakeshore.base.patching import tolerating
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.planes.place import short_id
+from lakeshore.planes.workers import pid_namespace
+from lakeshore.tracking.accesses import unobserved
+from lakeshore.worker.programs import ending
+from lakeshore.worker.programs.ending import VARIABLE, identity, records
+
+_GUARD: Final = f"""\
+exec 3<&0
+{{ read _ <&3; set -- *."$1"; [ -e "$1" ] && exec "$0" -P -m {ending.__name__} "$@"; }} &
+"""
+"""A script that waits in the background until its input is closed, and then ends what has a record."""
+_IMPORT_PATH: Final = os.pathsep.join(filter(os.path.isabs, sys.path))
+
+current: Final[ContextVar[Attempt | None]] = ContextVar("attempt", default=None)
+_exported: Final = ctypes.create_string_buffer(f"{VARIABLE}=".encode(), 128)
+_lock: Final = RLock()
+
+
+@dataclass(slots=True)
+class Attempt:
+    """One attempt at a job, or at a cell of a durable kernel.
+
+    Attributes
+    ----------
+    job : str
+        A hash that identifies the job on this machine.
+    fence : int
+        It is higher for each later attempt.
+    pid : int
+        The process that runs the attempt.
+    is_guarded : bool
+        Whether the programs end as soon as that process dies, rather than before the next attempt.
+    """
+
+    job: str
+    fence: int
+    pid: int
+    is_guarded: bool = True
+    has_programs: bool = False
+    is_over: bool = False
+
+    @classmethod
+    def of(cls, store: str, claimed: Claimed, pid: int) -> Attempt:
+        """Return the attempt of a claim, given the result of `store_of`."""
+        return cls(short_id(store, claimed.id), claimed.fence, pid)
+
+    @property
+    def mark(self) -> str:
+        """The value of the variable, and the name of the record."""
+        return f"{self.job}.{self.fence}.{pid_namespace()}-{self.pid}"
+
+    def begin(self) -> None:
+        """End the programs of earlier attempts, and mark those that are started in the current context."""
+        if self.fence > 1:
+            with unobserved(), tolerating("end the programs of an earlier attempt"):
+                for record in records().glob(f"{self.job}.*"):
+                    if int(record.name.split(".")[1]) < self.fence:
+                        ending.end(record.name)
+        _exported.value = f"{VARIABLE}={self.mark}".encode()
+        current.set(self)
+
+    def prepare(self) -> None:
+        """Create the record, because a program is about to start."""
+        if os.getpid() != self.pid:  # a fork cannot know whether the attempt is over
+            return
+        with _lock, unobserved(), tolerating("record the programs of a job"):
+            if not (self.is_over or self.has_programs):
+                self.has_programs = True
+                (records() / self.mark).touch()
+                if self.is_guarded:
+                    _start_guard(self.mark.rpartition(".")[2])
+
+    def note(self, pid: int) -> None:
+        """Add a process to the record, unless that has been deleted."""
+        with (
+            unobserved(),
+            contextlib.suppress(Exception),  # the program is already running, so the job must get its id
+            posix.opened(records() / self.mark, os.O_WRONLY | os.O_APPEND) as record,
+        ):
+            os.write(record, f"{identity(pid)}\n".encode())
+
+    def close(self, *, keeps_programs: bool) -> None:
+        """Let the programs outlive the attempt, or else end them and wait until they have exited."""
+        with _lock:
+            self.is_over = True
+        if not keeps_programs:
+            ending.end(self.mark)
+        elif self.has_programs:
+            with unobserved(), tolerating("delete the record of a job's programs"):
+                (records() / self.mark).unlink(missing_ok=True)
+
+    def unblock(self) -> None:
+        """End the present programs in the background, because the job may be waiting for one of them."""
+        if self.has_programs:
+            end = functools.partial(ending.end, self.mark, is_final=False)
+            threading.Thread(target=end, name="lakeshore-programs", daemon=True).start()
+
+
+def keep_present_programs() -> None:
+    """Let the programs that have been started so far outlive the current attempt, which gets a new mark."""
+    if (attempt := current.get()) is not None:
+        attempt.close(keeps_programs=True)
+        attempt.fence += 1
+        attempt.has_programs = attempt.is_over = False
+
+
+def store_of(plane: Plane) -> str:
+    """Return a name of the plane's store. The copy of a store has the same job ids, but another name."""
+    own = capabilities(plane)
+    variables = own.variables()
+    place = own.path or settings.without_password(variables.get("LAKESHORE_URL", ""))
+    return short_id(str(place or (os.getpid(), id(plane))), variables.get("LAKESHORE_NAMESPACE", ""))
+
+
+def export_marks() -> None:
+    """Mark the programs that C code starts too. This is only right in a process that runs one job at a time.
+
+    The environment refers to the buffer itself (putenv(3)), whereas `os.putenv` would leak a copy per job.
+    """
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(_exported))  # C code may read it after Python has finished
+    ctypes.CDLL(None).putenv(_exported)
+
+
+@functools.cache
+def _start_guard(owner: str) -> None:
+    """Start a shell that ends the programs of unfinished attempts once this process has ended."""
+    reading, writing = os.pipe()
+    posix.after_fork(functools.cache(lambda: os.close(writing)))  # only once, if a fork forks again
+    with os.fdopen(reading, "rb") as pipe:
+        subprocess.run(  # noqa: S603 - a fixed script
+            ["/bin/sh", "-c", _GUARD, sys.executable, owner],
+            stdin=pipe,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            cwd=records(),
+            env=settings.without_token() | {"PYTHONPATH": _IMPORT_PATH},
+            start_new_session=True,
+            check=True,
+        )
