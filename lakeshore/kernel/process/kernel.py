@@ -7,6 +7,7 @@ import contextlib
 import os
 import signal
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -21,7 +22,9 @@ from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.process.long_cells import LongCells
 from lakeshore.kernel.process.termination import leave_if_affected, outlast_termination
 from lakeshore.kernel.saving.saver import Saver
+from lakeshore.planes.place import short_id
 from lakeshore.worker.patches import install_for_kernel
+from lakeshore.worker.programs.attempt import Attempt
 
 
 class DurableKernel(IPythonKernel):  # type: ignore[misc]
@@ -96,6 +99,9 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             return
         if not (self._has_variables or plan.resumes):  # the cell that was to load them has been aborted
             self._keeper.leave()
+        # The keeper sends the same request if the cell starts again, which must not run its programs twice.
+        attempt = Attempt(short_id(parent["header"]["msg_id"]), time.time_ns(), self._pid, is_guarded=False)
+        attempt.begin()
         try:
             self._plan = plan
             self._is_in_cell = True
@@ -103,6 +109,7 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         finally:
             self._is_in_cell = False
             self._plan = None
+            attempt.close(keeps_programs=True)
 
     async def do_execute(self, code: str, *args: Any, **kwargs: Any) -> Any:
         """Run the code of a request. Its reply is sent when this returns."""

@@ -47,6 +47,7 @@ from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
 from lakeshore.wire.parcel_records import Kind, label_of
 from lakeshore.worker.os_process import process_token
+from lakeshore.worker.programs.attempt import keep_present_programs
 from lakeshore.worker.sigterm_effects import watch
 
 _FIRST_SECONDS: Final = 20.0
@@ -288,6 +289,8 @@ class CellSession(Session):
         save, index_name = written
         self._store.commit(save, index_name, suffix)
         self._report.saved_at = save.saved_at
+        if not self.is_in_wait:  # a cell that resumes here will not start them again
+            keep_present_programs()
         return save
 
     def save_at(self, point: Point, depth: int, *, is_in_call: bool) -> bool:
