@@ -5,6 +5,7 @@ import re
 import time
 from pathlib import Path
 
+import ipykernel
 import pytest
 from kernel_front import GATE, notebooks
 from small_disk import mounted
@@ -307,6 +308,20 @@ def test_requests_wait_for_a_save_until_an_interrupt(notebook, folder):
     assert nb.wait(cells[-1]).status == "ok"
     assert "x = 4" not in nb.run("%lakeshore kernel history").text  # only the last cell has waited
     assert nb.ok("x") == "5"
+
+
+@pytest.mark.skipif(ipykernel.version_info < (7,), reason="subshells need ipykernel 7")
+def test_a_save_starts_again_if_a_subshell_runs_code(notebook, folder):
+    nb = notebook()
+    nb.ok(GATED)
+    wait_until((folder / "saving").exists)
+    (folder / "saving").unlink()
+    nb.client.control_channel.send(nb.client.session.msg("create_subshell_request"))
+    request = nb.client.session.msg("execute_request", {"code": "x = 2", "silent": True})
+    request["header"]["subshell_id"] = nb.client.get_control_msg(timeout=60)["content"]["subshell_id"]
+    nb.client.shell_channel.send(request)
+    wait_until((folder / "saving").exists)
+    (folder / "open").touch()
 
 
 def test_a_recovery_does_not_advise_repeating_an_undo(nb):

@@ -88,6 +88,7 @@ class Saver:
         self._saved_number = 0
         self._is_changed = False
         self._has_failed = False
+        self._has_begun_code = threading.Event()  # a subshell runs a widget's callback without waiting
         self._running: dict[str, str] = {}  # at the last save
         self._pending: set[object] = set()  # likewise
         self._again_at = -math.inf
@@ -109,6 +110,7 @@ class Saver:
         shell.kernel.getpass = self._image.secrets.recording(shell.kernel.getpass)
         shell.events.register("pre_execute", self._image.secrets.files.begin_cell)
         shell.events.register("post_execute", self._note_change)  # a widget's message triggers it too
+        shell.events.register("pre_execute", self._has_begun_code.set)
         shell.events.register("post_run_cell", self._full_disk.after_cell)
 
     def progress(self) -> SavingReport | None:
@@ -312,8 +314,11 @@ class Saver:
                 self._again_at = time.monotonic() + _AGAIN_SECONDS
             if self._is_changed and not self._keeper.is_wanted():
                 is_impatient = self._budget.patience(self._keeper.is_wanted)
+                self._has_begun_code.clear()
                 with Interrupts() as interrupts:  # the keeper aborts the cell that is waiting
-                    self._save(lambda: interrupts.has_arrived or is_impatient())
+                    self._save(
+                        lambda: interrupts.has_arrived or self._has_begun_code.is_set() or is_impatient()
+                    )
             self._plan()
 
     def save_last(self, gives_way: Callable[[], bool]) -> None:
