@@ -143,8 +143,24 @@ def test_a_training_step_on_a_device_is_undone(nb):
     expected = peek(nb, state)
     nb.ok(UNDO, "del row", UNDO, "del optimizer", UNDO, "del model, optimizer", UNDO, step)
     assert peek(nb, state) == expected
-    nb.ok("loss = model(row).sum()", "row += 1")
-    assert "Repeat the forward pass" in nb.run(UNDO).text
+
+
+def test_an_autograd_graph_matters_to_an_undo_only_once_it_is_used(nb):
+    pytest.importorskip("torch")
+    forward = "y = model(torch.ones(3))"
+    nb.ok("import torch\nmodel = torch.nn.Linear(3, 1)\nparts = [model, 1, torch.nn.LazyLinear(1)]", forward)
+    for cell in ("n = 1", "parts[1] = 2", "del parts", "z = model(torch.zeros(3))"):
+        nb.ok(cell)
+        seen = nb.run(UNDO)
+        assert seen.error is None, seen.text
+        assert not re.search("graph|forward|Not undone", seen.text)
+    assert nb.ok("y.backward()", "model.bias.grad.item()") == "1.0"
+
+    nb.ok(forward, "y = 2 * model(torch.zeros(3))", UNDO)
+    assert "lacks its autograd graph" in nb.run("y.backward()").text
+    nb.ok(forward, "model.zero_grad()", UNDO)
+    assert "Repeat the forward pass" in nb.run("y.backward()").text
+    assert nb.ok(forward, "y.backward()", "model.bias.grad.item()") == "2.0"
 
 
 OWNERS = """import asyncio, collections, dataclasses, enum, functools, logging, pathlib, socket, uuid

@@ -60,7 +60,7 @@ def _backward(node: Any, *gradients: object) -> None:
     if node.guard is not None:
         node.guard.trigger()
     raise RuntimeError(
-        "this tensor was computed in another process, and its autograd graph cannot be transferred. "
+        "this tensor was restored or computed in another process, and lacks its autograd graph. "
         "Compute the tensor and call backward() in the same cell."
     )
 

@@ -7,6 +7,7 @@ Only the values that differ are loaded, so the time depends on the change, and o
 `timeline`    Knows which save has the state before each cell, and runs the command.
 `difference`  Compares two saves.
 `ties`        Finds what saved values share with unsaved ones, which an undo must not separate.
+`graphs`      Makes autograd graphs fail at the tensors that an undo replaces.
 `replacing`   Loads the differing values, either all of them or none.
 ============  ==========================================================================
 """

@@ -29,7 +29,6 @@ from lakeshore.kernel.saving.features import default_databases
 from lakeshore.kernel.saving.head import Head
 from lakeshore.kernel.saving.image import (
     FACTS,
-    GRAPH,
     PART,
     WRITTEN,
     Facts,
@@ -41,6 +40,7 @@ from lakeshore.kernel.saving.image import (
 from lakeshore.kernel.saving.index import index_of
 from lakeshore.kernel.saving.shell_state import RESULT
 from lakeshore.kernel.saving.unloaded import UNLOADED
+from lakeshore.kernel.undo import graphs
 from lakeshore.kernel.undo.difference import Link, Value, changed, values_of, without_unused
 from lakeshore.kernel.undo.ties import Ties
 from lakeshore.metrics.memory import free_memory
@@ -142,7 +142,10 @@ class Replacement:
         first, so that a GPU need not hold both.
         """
         temporary.disown()  # an object that is replaced must not delete its files
+        guards = graphs.guard(self._image, self._present, self._changed)
         with transient_pass() as this_pass, silenced(), contextlib.ExitStack() as on_failure:
+            for revoke in guards:
+                on_failure.callback(revoke)
             replaced = self._replaced_writers()
             if is_forced:
                 disarm(replaced)
@@ -254,7 +257,6 @@ def _layout(record: Record) -> Record:
 
 def _gaps_in(head: Head, subjects: list[str]) -> Iterator[str]:
     """Yield what a save lacks of some values."""
-    for subject, why in head.save.missing.items():
-        names = subject.removeprefix(PART).removeprefix(GRAPH).split(", ")
-        if not set(names).isdisjoint(subjects):
+    for subject, why in graphs.missing_without_graphs(head).items():
+        if subject.removeprefix(PART) in subjects:
             yield f"{subject}: {why}"

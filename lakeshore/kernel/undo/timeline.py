@@ -18,10 +18,11 @@ from lakeshore.base.text import first_line, some
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.kernel.saving.head import Head
 from lakeshore.kernel.saving.history import MOST_STATES, State
-from lakeshore.kernel.saving.image import GRAPH, Image, Packed, check_gpu, subject_of
+from lakeshore.kernel.saving.image import Image, Packed, check_gpu, subject_of
 from lakeshore.kernel.saving.index import Damaged, Moment, index_of
 from lakeshore.kernel.saving.pythons import check_python
 from lakeshore.kernel.undo.command import Command, command_in
+from lakeshore.kernel.undo.graphs import missing_without_graphs
 from lakeshore.kernel.undo.replacing import Replacement
 from lakeshore.kernel.undo.ties import Ties, ties_in
 from lakeshore.tracking import accesses
@@ -165,12 +166,10 @@ def _report(state: State, replacement: Replacement, last: Moment | None) -> Iter
             "Not undone, because their files have changed",
             list(filter(None, map(subject_of, replacement.outdated))),
         ),
-        ("Not undone, because they were not saved", list(state.head.save.missing)),
+        ("Not undone, because they were not saved", list(missing_without_graphs(state.head))),
     ):
         if names:
             yield f"{heading}: {some(names, _LISTED)}."
-    if replacement.restored and any(each.startswith(GRAPH) for each in state.head.save.missing):
-        yield "Repeat the forward pass before you call `backward()`, or restored tensors get no gradients."
     if not (replacement.restored or replacement.removed or replacement.outdated):
         yield "No saved variable was different. Each `%lakeshore undo` goes back by one more cell."
     yield "Changes to files, the working directory and environment variables are not undone."
