@@ -95,7 +95,7 @@ def inputs_of(
     whole = parcel_in(plane, cell["records"], envelope.args, 0)  # the first argument of `run_cell`
     parcel = whole.only(is_wanted).opened(plane)
     with rebuild.keeping_modules():
-        return {name: value for name, value, error in unpack(parcel, table) if error is None}
+        return {name: value for name, value, error in unpack(parcel, table, is_input=True) if error is None}
 
 
 def is_input(record: Record) -> bool:

@@ -579,10 +579,11 @@ class Unpacked(NamedTuple):
     error: Exception | None
 
 
-def unpack(parcel: Parcel, table: Table) -> Iterator[Unpacked]:
+def unpack(parcel: Parcel, table: Table, *, is_input: bool = False) -> Iterator[Unpacked]:
     """Load the values in order, and add their objects to the table.
 
-    The values use the parcel's memory, so a parcel can only be unpacked once.
+    The values use the parcel's memory, so a parcel can only be unpacked once. If it `is_input` of an
+    earlier job, its writers never complete their files.
     """
     for index, (record, (data, *buffers)) in enumerate(parcel.by_record()):
         loader = _Loader(data, buffers, table, parcel.renumbered.get(index, {}))
@@ -597,7 +598,7 @@ def unpack(parcel: Parcel, table: Table) -> Iterator[Unpacked]:
             set_order.restore(loader, loader.file)
             if record.slots or files.versions:
                 memo = loader.memo.copy()
-            written.adopt(memo.values(), files)
+            written.adopt(memo.values(), files, is_input=is_input)
         except Exception as error:  # noqa: BLE001 - loading runs the user's code, which may raise anything
             failure = error
             disarm(loader.memo.copy().values())  # they are about to be dropped, and may be incomplete

@@ -36,7 +36,6 @@ def test_an_earlier_result_does_not_replace_a_newer_file(tmp_path):
         k = start()
         k.ok(IMPORTS)
         seen = k.run(RUN + OPEN + ADD.format("'a'"))
-        print(seen.text)
         assert k.ok("sorted(shelf), cache.data") == "(['a', 'b'], {'a': 1})", seen.text
 
 
@@ -44,8 +43,30 @@ def test_a_resumed_job_goes_on_with_its_writers(tmp_path):
     with project(tmp_path) as start:
         k = start(**ALWAYS)
         loop = f"for word in 'abc':\n    {ADD.format('word')}    shelf.sync()\n    reached(word, 'b')\n"
-        seen = k.run(IMPORTS + CRASH) and k.run(RETRIED + OPEN + loop)
+        k.ok(IMPORTS + CRASH)
+        seen = k.run(RETRIED + OPEN + loop)
         assert "resumed at line" in seen.text
         assert n_crashes(k) == 1
         k.ok("del shelf, cache\nimport gc\ngc.collect()")
     assert stored(k.folder) == (["a", "b", "c"],) * 2
+
+
+def test_the_notebooks_copy_leaves_what_a_killed_job_has_written(tmp_path):
+    with project(tmp_path) as start:
+        k = start()
+        k.ok(IMPORTS, OPEN + ADD.format("'a'"))
+        seen = k.run("%%lakeshore run q --retries 0\n" + ADD.format("'b'") + "os.kill(os.getpid(), 9)")
+        assert "shelf.dir" in seen.text
+        k.client.stop_channels()
+        k.manager.shutdown_wait_time = 60
+        k.manager.shutdown_kernel()
+    assert stored(k.folder) == (["a", "b"], ["a"])
+
+
+def test_running_a_cell_again_leaves_the_newer_file(tmp_path):
+    with project(tmp_path) as start:
+        k = start()
+        cell = RUN + "n = len(shelf) + len(cache.data)"
+        k.ok(IMPORTS, OPEN + ADD.format("'a'"), cell, ADD.format("'b'"), cell, "import gc\ngc.collect()")
+        assert not (k.folder / "cache.json").exists()
+        assert k.ok("n, len(dbm.dumb.open('shelf', 'r'))") == "(4, 2)"

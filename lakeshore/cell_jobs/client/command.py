@@ -37,6 +37,7 @@ from lakeshore.cell_jobs.reuse.repeats import role_of
 from lakeshore.cell_jobs.sweeps.command import GridRun
 from lakeshore.cell_jobs.variables import require_consent
 from lakeshore.cells.ending import Applied
+from lakeshore.cells.opened import written
 from lakeshore.cells.oversized_results import groups_of
 from lakeshore.cells.settings import environment, process_settings
 from lakeshore.cells.stored import Stored
@@ -302,6 +303,8 @@ class Run:
                 self.notes.append(
                     f"the cell looked for a variable, but {lookups.not_sent(name, inputs.left)}"
                 )
+        if not stored.is_complete:
+            self.notes += written.abandon(inputs.table.objects, since=row["submitted_at"])
         result = self._result(row, stored)
         if result is None:
             return Applied()

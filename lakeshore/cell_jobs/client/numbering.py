@@ -62,7 +62,9 @@ def number_like(earlier: Earlier, inputs: Inputs, restorable: Collection[str]) -
         if not is_variable:
             return None
         with rebuild.keeping_modules():
-            [(_, value, error)] = unpack(parcel.only(record.__eq__).opened(earlier.plane), table)
+            [(_, value, error)] = unpack(
+                parcel.only(record.__eq__).opened(earlier.plane), table, is_input=True
+            )
         if error is not None:
             return None
         copies[name] = value

@@ -10,9 +10,10 @@ import json
 import os
 import pickle
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lakeshore.base.file_version import Versions, version_of_file
+from lakeshore.base.file_version import Versions, modified_at, version_of_file
 from lakeshore.cells.opened import writers
 from lakeshore.cells.opened.finalizers import disarm
 from lakeshore.cells.opened.sources import is_in_job
@@ -78,14 +79,27 @@ def check(versions: Mapping[str, Any]) -> None:
         raise CannotResume(f"it would write its old state to {shown(files)}, which has changed since")
 
 
-def adopt(objects: Iterable[Any], written: Written) -> None:
+def adopt(objects: Iterable[Any], written: Written, *, is_input: bool) -> None:
     """Decide whether the writers that a pickle has built will complete their files.
 
     They do only if they replace their originals: as a job's results do in the notebook, and as a save does in
     the process that continues from it.
     """
-    is_spare = not live.is_resuming.get() and (written.is_save or is_in_job())
+    is_spare = not live.is_resuming.get() and (written.is_save or is_input or is_in_job())
     if is_spare or live.is_trial.get():
         disarm(obj for obj, _ in writers.among(objects))
     elif written.versions:
         (passes.current() or passes.Pass()).revived += [obj for obj, _ in writers.among(objects)]
+
+
+def abandon(objects: Iterable[Any], since: float) -> list[str]:
+    """Disarm the writers whose files a killed job has changed after a Unix time. Return the notes."""
+    notes = []
+    for obj, files in writers.among(objects):
+        if newer := [path for path in files if version_of_file(path) and modified_at(Path(path), 0) > since]:
+            disarm([obj])
+            notes.append(
+                f"the job has changed {shown(newer)}, so the notebook's {type(obj).__name__} is outdated. "
+                "Open the file again, and do not close or use the old object"
+            )
+    return notes
