@@ -49,7 +49,6 @@ def _in_attempts(hook: Function, module: str | None = None) -> Callable[[Functio
         attempt = current.get()
         if attempt is None:
             return original(*args, **kwargs)
-        attempt.prepare()
         return hook(attempt, original, *args, **kwargs)
 
     return around(call, module)
@@ -71,6 +70,7 @@ def _spawn(attempt: Attempt, original: Function, path: Any, argv: Any, env: Any,
     variables = {name: value for name, value in given.items() if os.fsencode(name) != _NAME}
     if re.search(_UNMARKED, " ".join(texts_of(argv))):
         return original(path, argv, variables, **options)
+    attempt.prepare()
     pid = original(path, argv, variables | {_NAME: attempt.mark.encode()}, **options)
     attempt.note(pid)
     return pid
@@ -89,6 +89,7 @@ def _fork_exec(attempt: Attempt, original: Function, *args: Any) -> Any:
 
 def _system(attempt: Attempt, original: Function, command: Any) -> Any:
     if f"{VARIABLE}={attempt.mark}".encode() in _inherited():
+        attempt.prepare()
         return original(command)
     # Other threads share the environment that the original passes on. With `cwd`, this uses `fork_exec`.
     code = subprocess.call(  # noqa: S602 - the job's own command
@@ -98,6 +99,7 @@ def _system(attempt: Attempt, original: Function, command: Any) -> Any:
 
 
 def _fork(attempt: Attempt, original: Function) -> Any:
+    attempt.prepare()
     result = original()
     pid = result if isinstance(result, int) else result[0]
     attempt.note(pid or os.getpid())  # both processes do so, since either may be killed or be late
@@ -114,6 +116,7 @@ class _Exported(str):
 
 
 def _launch(attempt: Attempt, original: Function, self: Any, process: Any) -> None:
+    attempt.prepare()
     vars(process)["_lakeshore_mark"] = _Exported(attempt.mark)
     original(self, process)
     attempt.note(self.pid)
