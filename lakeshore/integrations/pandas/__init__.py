@@ -4,7 +4,7 @@ from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, TABLE_CALLS
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS, Trait.INDEXES_CHEAPLY},
-    classes={Role.TABLE: "pandas:DataFrame", Role.COLUMN: "pandas:Series", Role.FROZEN: "pandas:Index"},
+    classes={Role.TABLE: "pandas:DataFrame", Role.COLUMN: "pandas:Series"},
     untracked=r"pandas\.options",
     carried_calls=r".*set_option",
     resumable_calls=r".*",

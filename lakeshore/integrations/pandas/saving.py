@@ -19,6 +19,7 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.integrations.pandas import twins
 from lakeshore.integrations.pandas.views import MEMORY, arrays_in, copies_on_write
 from lakeshore.kernel.saving.features import LEAN_REDUCERS, SCALARS, SINGLETONS
+from lakeshore.kernel.undo.features import FROZEN
 from lakeshore.wire.large import LARGE
 
 _SHOWN: Final = "the references of results"
@@ -143,3 +144,4 @@ LEAN_REDUCERS.add("pandas.core.internals.blocks:Block", lambda block, *_: block.
 SINGLETONS.add("pandas:StringDtype", value=True)
 SCALARS.add("pandas:NAType", value=True)
 SCALARS.add("pandas:NaTType", value=True)
+FROZEN.add("pandas:Index", value=True)

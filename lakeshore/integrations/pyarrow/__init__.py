@@ -1,10 +1,9 @@
 """PyArrow's arrays share buffers and its readers hold files, neither of which a plain pickle preserves."""
 
-from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, TABLE_CALLS, Integration, Role, Trait
+from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, TABLE_CALLS, Integration, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.ALWAYS_LOADS},
-    classes={Role.FROZEN: "pyarrow.lib:_PandasConvertible"},  # the base of arrays and tables
     resumable_calls=r".*",
     read_only={FUNCTIONS_AND_METHODS: TABLE_CALLS},
 )

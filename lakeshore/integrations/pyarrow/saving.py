@@ -7,6 +7,7 @@ from typing import Any
 
 from lakeshore.cells.pickling.table import Table
 from lakeshore.kernel.saving.features import LEAN_REDUCERS, SINGLETONS
+from lakeshore.kernel.undo.features import FROZEN
 from lakeshore.wire.large import LARGE
 
 
@@ -19,3 +20,4 @@ def _reduce_buffer(buffer: Any, _: Table, known: dict[Any, Any]) -> Any:
 
 LEAN_REDUCERS.add("pyarrow:Buffer", _reduce_buffer)
 SINGLETONS.add("pyarrow:DataType", value=True)
+FROZEN.add("pyarrow.lib:_PandasConvertible", value=True)  # the base of arrays and tables

@@ -4,7 +4,7 @@ import sys
 from typing import Any
 
 from lakeshore.kernel.saving.features import GRADIENT_MODES, SINGLETONS, GradientMode
-from lakeshore.kernel.undo.graphs import GUARDS, Revoke
+from lakeshore.kernel.undo.features import GUARDS, Revoke
 
 
 def _guard(objects: list[Any]) -> list[Revoke]:

@@ -8,6 +8,7 @@ Only the values that differ are loaded, so the time depends on the change, and o
 `difference`  Compares two saves.
 `ties`        Finds what saved values share with unsaved ones, which an undo must not separate.
 `graphs`      Makes autograd graphs fail at the tensors that an undo replaces.
+`features`    What integrations add to these.
 `replacing`   Loads the differing values, either all of them or none.
 ============  ==========================================================================
 """

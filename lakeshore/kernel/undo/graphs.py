@@ -6,18 +6,13 @@ Only a later `backward` fails: at a restored tensor that lacks its graph, or at 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from typing import Any, Final
+from collections.abc import Collection
 
-from lakeshore.base.integrations.features import Feature
 from lakeshore.kernel.saving.attempt import keeping_random_states, silenced, transient_pass
 from lakeshore.kernel.saving.head import Head
 from lakeshore.kernel.saving.image import GRAPH, Image
+from lakeshore.kernel.undo.features import GUARDS, Revoke
 from lakeshore.wire.parcel_records import Kind
-
-Revoke = Callable[[], object]
-GUARDS: Final = Feature[Callable[[list[Any]], list[Revoke]]]("saving")
-"""A function that makes the existing graphs of a library fail at the tensors among some objects."""
 
 
 def missing_without_graphs(head: Head) -> dict[str, str]:

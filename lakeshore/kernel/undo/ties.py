@@ -26,9 +26,10 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.process.user_code import home_of, is_users
 from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.image import Image, Packed
+from lakeshore.kernel.undo.features import FROZEN
 from lakeshore.wire.parcel_records import Kind
 
-_UNAFFECTED: Final = (Role.FROZEN, Role.PROGRESS_BAR)
+_UNAFFECTED: Final = (Role.PROGRESS_BAR,)
 _TABLES: Final = (Role.TABLE, Role.COLUMN)
 """A table shares parts with its copies, but no changes: https://pandas.pydata.org/docs/user_guide/copy_on_write"""
 
@@ -98,7 +99,7 @@ def _state_of(definition: Any) -> list[Any]:
 def _is_closed(kind: type, roles: tuple[Role, ...] = (*_UNAFFECTED, *_TABLES)) -> bool:
     """Return whether the parts of an instance are of no concern. An event loop leads to the whole kernel."""
     is_shared = is_of_the_process(kind, "lakeshore.") or issubclass(kind, asyncio.AbstractEventLoop)
-    return is_shared or any(registry.has_role(kind, role) for role in roles)
+    return is_shared or bool(FROZEN.for_class(kind)) or any(registry.has_role(kind, role) for role in roles)
 
 
 def _changeable(kind: Any, objects: list[Any], table: Table) -> list[Any]:
