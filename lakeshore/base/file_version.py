@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import stat
 import time
 from pathlib import Path
 from typing import Final, NamedTuple, Self
@@ -57,19 +56,6 @@ class FileVersion(NamedTuple):
     def is_settled(self) -> bool:
         """Return whether the version is so old that another edit could not leave its times unchanged."""
         return time.time_ns() - max(self.portable.modified_ns, self.changed_ns) >= _SETTLED_NS
-
-
-Versions = dict[str, str | None]
-"""The `version_of_file` for each of some paths."""
-
-
-def version_of_file(path: str) -> str | None:
-    """Return the `PortableVersion` of a regular file as text, or None if the path leads to no such file."""
-    try:
-        found = os.stat(path)  # noqa: PTH116 - an empty path must not mean the working directory
-    except (OSError, ValueError):
-        return None
-    return str(FileVersion.of(found).portable) if stat.S_ISREG(found.st_mode) else None
 
 
 def modified_at(path: Path, default: float) -> float:

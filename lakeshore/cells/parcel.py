@@ -26,7 +26,6 @@ from blake3 import blake3
 from lakeshore import wire
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.search import DEFINITIONS
-from lakeshore.base.file_version import Versions
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.base.text import first_line, size
@@ -259,7 +258,7 @@ class Packer:
         self.probes: dict[str, Probe] = {}
         self.refused: dict[str, str] = {}
         self.references: dict[str, list[int]] = {}
-        self.written: dict[str, Versions] = {}
+        self.written: dict[str, written.Versions] = {}
         self.hidden: credentials.Hidden | None = None
         self._links: NewLinks  # during `pack`
 

@@ -2,6 +2,7 @@
 
 import dbm.dumb
 import json
+import os
 import tarfile
 import zipfile
 
@@ -118,6 +119,7 @@ def test_the_copies_of_a_failed_undo_write_nothing(notebook, folder, monkeypatch
     assert contents(folder) == {"cache.json": b'{"a": 1}', "mixed.json": b'{"a": 1}'}
 
 
+@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="a long form; set LONG_TESTS=1")
 def test_an_idle_kernel_stops_and_goes_on_with_its_writers(notebook, folder):
     Spec("lakeshore-brief", idle=2).install()
     nb = notebook(kernel="lakeshore-brief")

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lakeshore.base.file_version import Versions, modified_at, version_of_file
+from lakeshore.base.file_version import PortableVersion, modified_at
 from lakeshore.cells.opened import writers
 from lakeshore.cells.opened.finalizers import disarm
 from lakeshore.cells.opened.sources import is_in_job
@@ -22,9 +22,14 @@ from lakeshore.cells.resume import live
 from lakeshore.cells.resume.files.paths import shown
 from lakeshore.cells.resume.obstacles import CannotResume
 from lakeshore.shipping.moved_paths import moved
+from lakeshore.tracking.stamps import Stamp, open_files, stamp_of
 
 _START: Final = pickle.STRING + b"'files'\n" + pickle.POP + pickle.BINBYTES
 _LENGTH_BYTES: Final = 4
+_HASHED_BYTES: Final = 1 << 20
+
+Versions = dict[str, str | None]
+"""For each path, the size and time of its file, and after a ``#`` any digest. None if there is no file."""
 
 
 class Written(NamedTuple):
@@ -48,34 +53,52 @@ def written_in(data: Any) -> Written:
     return Written(*json.loads(bytes(data[start : start + length])))
 
 
+def versions_at(paths: Iterable[str], hashed_bytes: int = _HASHED_BYTES) -> Versions:
+    """Return the present versions of some files."""
+    stamps: dict[str, Stamp | None] = dict.fromkeys(paths)
+    files = list(filter(os.path.isfile, stamps))
+    in_use = open_files() if files else {}
+    stamps |= {path: stamp_of(path, hashed_bytes=hashed_bytes, in_use=in_use) for path in files}
+    return {
+        path: each
+        and f"{PortableVersion(each.size_bytes, each.modified_ns or 0)}#{(each.digest or b'').hex()}"
+        for path, each in stamps.items()
+    }
+
+
 def versions_of(objects: Iterable[Any]) -> Versions:
     """Return the present versions of the files of the writers among some objects."""
-    found = {path for _, files in writers.among(objects) for path in files}
-    return {path: version_of_file(path) for path in found}
+    return versions_at(path for _, files in writers.among(objects) for path in files)
 
 
-def changed(versions: Mapping[str, Any]) -> list[str]:
+def _is_same(now: str | None, before: str | None) -> bool:
+    """Compare two versions. Another copy of a writer may have stored the same content again."""
+    if now is None or before is None:
+        return now is before
+    return not set(now.split("#")).isdisjoint(filter(None, before.split("#")))
+
+
+def changed(versions: Mapping[str, str | None]) -> list[str]:
     """Return the files that are no longer as their writers have left them."""
     accepted = (passes.current() or passes.Pass()).accepted
     move = moved.get()
+    own = {path: path if move is None else move.to_host(path) for path in versions}
+    # In a new context, the looks are observed, so that a kernel on a host asks for the user's files.
+    context = contextvars.Context() if move else contextvars.copy_context()
+    present = context.run(versions_at, own.values())
     found = []
     for path, saved in versions.items():
-        own = path if move is None else move.to_host(path)
-        # In a new context, the look is observed, so that a kernel on a host asks for the user's file.
-        now = version_of_file(own) if move is None else contextvars.Context().run(version_of_file, own)
+        now = present[own[path]]
+        other = accepted.get(path, accepted.get(os.path.realpath(own[path]), saved))
         is_unsent = move is not None and now is None
-        if not is_unsent and now not in (
-            saved,
-            accepted.get(path, accepted.get(os.path.realpath(own), saved)),
-        ):
-            found.append(own)
+        if not (is_unsent or _is_same(now, saved) or _is_same(now, other)):
+            found.append(own[path])
     return found
 
 
 def check(versions: Mapping[str, Any]) -> None:
     """Raise `CannotResume` if a writer would put its old state into a file that has changed."""
-    files = changed(versions)
-    if files:
+    if versions and (files := changed(versions)):
         raise CannotResume(f"it would write its old state to {shown(files)}, which has changed since")
 
 
@@ -96,7 +119,7 @@ def abandon(objects: Iterable[Any], since: float) -> list[str]:
     """Disarm the writers whose files a killed job has changed after a Unix time. Return the notes."""
     notes = []
     for obj, files in writers.among(objects):
-        if newer := [path for path in files if version_of_file(path) and modified_at(Path(path), 0) > since]:
+        if newer := [path for path in filter(os.path.isfile, files) if modified_at(Path(path), 0) > since]:
             disarm([obj])
             notes.append(
                 f"the job has changed {shown(newer)}, so the notebook's {type(obj).__name__} is outdated. "

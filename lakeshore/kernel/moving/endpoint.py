@@ -8,7 +8,6 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lakeshore.base.file_version import Versions
 from lakeshore.base.text import size
 from lakeshore.kernel.files.channel import serve
 from lakeshore.kernel.host import saves_link
@@ -32,7 +31,7 @@ class Offer(NamedTuple):
     content: list[str]
     python: str
     origin: str
-    completed: Versions | None = None
+    completed: dict[str, str | None] | None = None
 
 
 class Endpoint:
@@ -96,7 +95,9 @@ class Endpoint:
         if self._writing is not None:
             self._writing.result()
 
-    def finish(self, save: list[Any], index_name: str, origin: str, files: Versions | None = None) -> None:
+    def finish(
+        self, save: list[Any], index_name: str, origin: str, files: dict[str, str | None] | None = None
+    ) -> None:
         """Make the pieces a save, which the keeper can then be told to use."""
         self._wait()
         for head in heads(self._folder.incoming):

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore.base.file_version import FileVersion, Versions
+from lakeshore.base.file_version import FileVersion
 from lakeshore.kernel.saving.head import latest
 
 _NAME: Final = "completed"
@@ -50,12 +50,12 @@ def record_at_exit(saves: Path, paths: Iterable[str]) -> None:
         vars(sys)["lakeshore_recorder"] = _Recorder(descriptor, _key_of(saves), paths)
 
 
-def write(saves: Path, versions: Versions) -> None:
+def write(saves: Path, versions: dict[str, str | None]) -> None:
     """Store the result of `read` beside the copy of a save."""
     (saves / _NAME).write_bytes(marshal.dumps({_key_of(saves): versions}))
 
 
-def read(saves: Path) -> Versions:
+def read(saves: Path) -> dict[str, str | None]:
     """Return the versions that belong to the newest save."""
     with contextlib.suppress(OSError, EOFError, ValueError):
         recorded: dict[str, dict[str, Any]] = marshal.loads((saves / _NAME).read_bytes())  # noqa: S302 - ours

@@ -15,10 +15,10 @@ from typing import Any, Final, NamedTuple, cast
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
-from lakeshore.base.file_version import Versions
 from lakeshore.cells import arrays, module_state
 from lakeshore.cells.clients import kinds
 from lakeshore.cells.opened.finalizers import disarm
+from lakeshore.cells.opened.written import Versions
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling import passes, set_order

@@ -70,7 +70,9 @@ class Replacement:
         self.removed = sorted(variables - values.keys() - wanted.save.missing.keys())
         self._written = self._facts.aspects.get(WRITTEN, {})
         fitting = {
-            name: each for name, each in values.items() if not written.changed(self._written.get(name, {}))
+            name: each
+            for name, each in values.items()
+            if not (name in self._written and written.changed(self._written[name]))
         }
         self.outdated = list(changed(values, fitting))
         self._live = {name: known[name] for name in self.outdated if name in known}

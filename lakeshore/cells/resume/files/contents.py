@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Final, TypedDict
 
 from lakeshore.base import posix
-from lakeshore.base.file_version import version_of_file
 from lakeshore.base.patching import Patches, Wrapper
+from lakeshore.cells.opened.written import versions_at
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.commits import modified_ns
@@ -257,8 +257,9 @@ class FileContents(Aspect):
             raise CannotResume(f"it had mapped {paths.shown(spoiled)}, which has changed since")
         # The cell repeats what the lost part did, so its writers go on with what is left of that.
         repeated = {change.path for change in changes} | self._remains.leftovers | self._remains.spoiled
-        accepted = {path: version_of_file(path) for path in repeated - rollback.shared}
-        (passes.current() or passes.Pass()).accepted |= accepted
+        (passes.current() or passes.Pass()).accepted |= versions_at(
+            repeated - rollback.shared, hashed_bytes=-1
+        )
         for note in rollback.notes():
             self.session.note(note)
         self.session.sink.remember({self._tag: json.dumps(_Remembered(undone=self._remains.to_stored()))})
