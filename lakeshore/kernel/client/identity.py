@@ -96,7 +96,7 @@ def path_from_server() -> str | None:
     """Return the notebook for which Jupyter Server has started this process."""
     name = os.environ.get("JPY_SESSION_NAME")
     # The parent alone is not enough, since `setproctitle` overwrites the environment that others can read.
-    with contextlib.suppress(psutil.Error):
+    with contextlib.suppress(OSError, SystemError, psutil.Error):  # psutil may raise any of them on macOS
         ancestor = psutil.Process()
         while ancestor := ancestor.parent():
             if ancestor.environ().get("JPY_SESSION_NAME") == name:
