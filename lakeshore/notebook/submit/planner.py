@@ -222,11 +222,12 @@ class _Planner:
         return plan
 
     def as_earlier_call(self, idle: list[ast.Call], *, may_split: bool) -> Plan:
-        """Plan the only one of the `idle` calls as the job, with the statements after it in the notebook."""
+        """Plan the statement with all `idle` calls as the last one. Those after it run in the notebook."""
         values = [getattr(stmt, "value", None) for stmt in self.body]
-        if not may_split or len(idle) > 1 or idle[0] not in values:
+        has_all = [value is not None and [node for node, _ in _elements(value)] == idle for value in values]
+        if not may_split or not any(has_all):
             raise _never_runs(idle[0])
-        end = values.index(idle[0]) + 1
+        end = has_all.index(True) + 1
         plan = self.with_body(self.body[:end]).as_calls()
         later = (node for value in values[end:] if value is not None for node, _ in _elements(value))
         has_other_job = any(isinstance(node, ast.Call) and self.callees.is_users(node.func) for node in later)
@@ -393,8 +394,8 @@ def _never_runs(call: ast.Call) -> UsageError:
     return UsageError(
         f"line {call.lineno}: {name}(...) would not run, because it returns a generator or a coroutine that "
         f"the cell never iterates over or awaits. To submit the call, end the cell with `job = {name}(...)`, "
-        f"or with `jobs = [{name}(...) for ...]` for several calls, without --cell or %%time. To run the "
-        f"call within a job, write `for _ in {name}(...): pass`, or await it"
+        f"or with `jobs = [{name}(...) for ...]` for several calls. To run the call within a job, as under "
+        f"--cell or %%time, write `for _ in {name}(...): pass`, or await it"
     )
 
 

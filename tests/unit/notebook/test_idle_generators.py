@@ -90,13 +90,19 @@ def test_later_lines_run_in_the_kernel_with_the_id(nb: Any, header: str) -> None
     assert len(nb.plane.invocations()) == 1
 
 
+@pytest.mark.parametrize("calls", ["[train(n) for n in (2, 3)]", "train(2), train(3)"])
+def test_later_lines_get_the_ids_of_a_sweep(nb: Any, header: str, calls: str) -> None:
+    cell = nb.run(f"{header}jobs = {calls}\nfor job in jobs:\n    print(q.status(job)['state'])")
+    assert cell.out.startswith("queued\nqueued\n")
+    assert [nb.result(job) for job in nb.names["jobs"]] == [2, 3]
+
+
 @pytest.mark.parametrize(
     "cell",
     [
         "jobs = []\nfor lr in (1, 2):\n    jobs.append(train(5, lr))",
         "for lr in (1, 2):\n    earlier.append((lr, train(5, lr)))\n    print('submitted', lr)",
         "jobs = {}\nfor lr in (1, 2):\n    jobs[lr] = train(5, lr)\njobs",
-        "jobs = [train(5, lr) for lr in (1, 2)]\nfor job in jobs:\n    print(q.result(job))",
         "for lr in (1, 2):\n    train(5, lr)",
         "a = train(1)\nb = train(2)",
         "a, b = train(1), train(2)",
