@@ -35,7 +35,6 @@ from lakeshore.cells.bulks.reading import Bulk, Slice
 from lakeshore.cells.bulks.transfer import Loaded
 from lakeshore.cells.clients import credentials, kinds, search
 from lakeshore.cells.opened import writers, written
-from lakeshore.cells.opened.finalizers import disarm
 from lakeshore.cells.pickling import passes, set_order
 from lakeshore.cells.pickling.deferred import size_of_part
 from lakeshore.cells.pickling.hashers import NoHash, PartsProbe
@@ -48,6 +47,7 @@ from lakeshore.cells.resume import live
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.errors import DispatchError
 from lakeshore.functions import capture, columns
+from lakeshore.functions.finalizers import disarm
 from lakeshore.functions.pickler import Culprit, Unpickler
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane

@@ -16,12 +16,12 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.opened import writers
-from lakeshore.cells.opened.finalizers import disarm
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.reducers import MODELS
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import Table
 from lakeshore.functions import registries
+from lakeshore.functions.finalizers import disarm
 
 __getattr__ = aliases(__name__)
 

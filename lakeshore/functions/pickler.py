@@ -24,9 +24,19 @@ from lakeshore.base import panics
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.integrations.features import HEAP_TYPE
+from lakeshore.base.patching import Assigned
 from lakeshore.base.stored_code import before_code
 from lakeshore.errors import TransportError
-from lakeshore.functions import bundles, capture, deferred, named_types, outlines, reducers, registries
+from lakeshore.functions import (
+    bundles,
+    capture,
+    copies,
+    deferred,
+    named_types,
+    outlines,
+    reducers,
+    registries,
+)
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.branches import heavy_branches
 from lakeshore.functions.columns import Columns
@@ -491,6 +501,7 @@ class Unpickler(pickle.Unpickler):
         self._trial = trial
         self._quiet = quiet
         self._classes: set[type] = set()
+        self._finalizing: list[type] = []
         # Pass None for the tracking id, which cloudpickle would use to find an existing class.
         self._makers: dict[str, Callable[..., Any]] = {
             "_make_skeleton_class": self._make_class,
@@ -506,8 +517,17 @@ class Unpickler(pickle.Unpickler):
 
     def load(self) -> Any:
         """Return the next value."""
-        with panics.AsErrors():
-            return super().load()
+        try:
+            with panics.AsErrors():
+                return super().load()
+        finally:
+            if self._finalizing and (collected := copies.collected.get()) is not None:
+                kinds = set(map(id, self._finalizing))
+                collected += [obj for obj in self.memo.copy().values() if id(type(obj)) in kinds]
+
+    def _note_finalizer(self, found: Any) -> None:
+        if issubclass(type(found), type) and any("__del__" in vars(base) for base in found.__mro__):
+            self._finalizing.append(found)
 
     def find_class(self, module: str, name: str) -> Any:
         """Resolve a name in the pickle. The unpickler calls this method."""
@@ -522,7 +542,9 @@ class Unpickler(pickle.Unpickler):
                     f"a worker cannot load {name!r}, because its module {module!r} is not part of an "
                     "installed package"
                 )
-        return super().find_class(module, name)
+        found = super().find_class(module, name)
+        self._note_finalizer(found)
+        return found
 
     def _is_by_value(self, cls: type) -> bool:
         """Return whether a class was loaded by value, which includes the effects of its hooks."""
@@ -571,6 +593,7 @@ class Unpickler(pickle.Unpickler):
     def _fill_class(self, cls: type, state: tuple[dict[str, Any], dict[str, registries.Entry]]) -> None:
         _, entries = state
         engine._class_setstate(cls, state)
+        self._note_finalizer(cls)
         if not self._trial:
             registries.register(cls, entries)
 
@@ -580,11 +603,15 @@ def try_load(blob: bytes, buffers: Sequence[memoryview] = ()) -> None:
 
     The first attempt skips class hooks. It uses the user's own memory as buffers, so they are read-only.
     """
-    try:
-        Unpickler(
-            io.BytesIO(blob), trial=True, quiet=True, buffers=[view.toreadonly() for view in buffers]
-        ).load()
-    except Unportable:
-        raise
-    except Exception:  # noqa: BLE001 - loading without hooks can fail even if the worker would succeed
-        Unpickler(io.BytesIO(blob), trial=True, buffers=map(bytearray, buffers)).load()
+    made: list[Any] = []
+    with Assigned(copies.collected, made):
+        try:
+            Unpickler(
+                io.BytesIO(blob), trial=True, quiet=True, buffers=[view.toreadonly() for view in buffers]
+            ).load()
+        except Unportable:
+            raise
+        except Exception:  # noqa: BLE001 - loading without hooks can fail even if the worker would succeed
+            Unpickler(io.BytesIO(blob), trial=True, buffers=map(bytearray, buffers)).load()
+        finally:
+            copies.discard(made)

@@ -37,7 +37,7 @@ from lakeshore.errors import (
     UnknownInvocation,
     UnpackError,
 )
-from lakeshore.functions import transport
+from lakeshore.functions import copies, transport
 from lakeshore.functions.body import BodyWrapper, run_body
 from lakeshore.functions.logs import logs_as
 from lakeshore.functions.yields import Yields, is_key_manifest
@@ -297,10 +297,12 @@ class _Run:
         rules, envelope = self._rules, self._envelope
         if envelope.fn.get("kind") == NOTICE:
             return self._notify()
+        loaded: list[Any] = []
         fetching = wire.fetch_result.set(self._result_of)
         try:
             opener = self._sink.content.open if envelope.content else None
-            fn = _resolved(envelope.fn, rules, mount, opener)
+            with Assigned(copies.collected, loaded):
+                fn = _resolved(envelope.fn, rules, mount, opener)
             self._names = getattr(fn.fn if isinstance(fn, BodyWrapper) else fn, "__globals__", {})
             args, kwargs = _arguments(envelope, opener)
             move_back = None
@@ -336,8 +338,9 @@ class _Run:
         setup, importing = envelope.cfg.get("logging"), _NO_CONTEXT
         if isinstance(pool := envelope.fn.get("pooled"), dict):
             fn, importing = _for_pool(fn, pool, rules)
+        spares = copies.discarding_unchanged(loaded) if loaded else _NO_CONTEXT
         with context as run, logs_as(setup) if isinstance(setup, dict) else nullcontext():
-            with self._keeping_variables(), importing:
+            with self._keeping_variables(), importing, spares:
                 value = run_body(
                     fn,
                     args,

@@ -163,3 +163,37 @@ def test_a_transfer_takes_only_the_writers_that_fit_their_files(far_notebook, fo
     laptop = far_notebook(kernel="lakeshore")
     text = laptop.run(restore_command(laptop.run("pass").text)).text
     assert laptop.run("dict(a), cache.data").value == "({'x': 1, 'y': 2}, {'y': 2})", text
+
+
+BUFFER = """
+class Buffer:
+    def __init__(self, path, *rows):
+        self.path, self.rows = path, list(rows)
+    def __del__(self, open=open):
+        with open(self.path, 'a') as file:
+            file.writelines(self.rows)
+class Log:
+    def __init__(self):
+        self.file = open('footer.txt', 'a')
+    def __del__(self):
+        self.file.write('end')
+        self.file.flush()
+"""
+
+
+def test_an_ending_that_appends_runs_only_once(notebook, folder):
+    nb = notebook()
+    nb.ok("import gc, tempfile", BUFFER, "log = Log()\nscratch = tempfile.TemporaryDirectory()")
+    nb.wait_until_saved()
+    nb.ok("scratch.cleanup()\nlog.level = 1")
+    assert "nothing has changed" in nb.run(UNDO).text
+    nb.ok("gc.collect()")
+    assert (folder / "footer.txt").read_text() == ""
+
+    nb.ok("open('empty.txt', 'w').close()\nrows, empty = Buffer('rows.txt', 'a', 'b'), Buffer('empty.txt')")
+    shut_down(nb)
+    nb = notebook()
+    seen = nb.run("empty.rows")
+    assert (seen.value, "rows: " in seen.text) == ("[]", True)
+    shut_down(nb)
+    assert (folder / "rows.txt").read_text() == "ab"

@@ -70,3 +70,16 @@ def test_running_a_cell_again_leaves_the_newer_file(tmp_path):
         k.ok(IMPORTS, OPEN + ADD.format("'a'"), cell, ADD.format("'b'"), cell, "import gc\ngc.collect()")
         assert not (k.folder / "cache.json").exists()
         assert k.ok("n, len(dbm.dumb.open('shelf', 'r'))") == "(4, 2)"
+
+
+def test_a_submit_leaves_the_files_to_the_originals_unless_the_job_changes_its_copy(tmp_path):
+    submit = "%%lakeshore submit gpu --wait\n"
+    with project(tmp_path) as start:
+        k = start()
+        k.ok(IMPORTS, OPEN + ADD.format("'a'"), "other = Cache('other.json')", "%lakeshore worker start gpu")
+        k.ok(submit + "len(shelf) + len(cache.data)")
+        assert k.ok("import gc\ngc.collect()\nos.path.exists('cache.json')") == "False"
+        k.ok(ADD.format("'b'"), "del shelf, cache", submit + "other.data['job'] = 1")
+        k.ok("%lakeshore worker stop", "gc.collect()")
+        assert stored(k.folder) == (["a", "b"],) * 2
+        assert json.loads((k.folder / "other.json").read_text()) == {"job": 1}

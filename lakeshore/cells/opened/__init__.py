@@ -4,5 +4,5 @@
 `reducers` opens the standard library's files, and helps integrations to open those of other libraries.
 
 `writers` finds the objects that store their state in files. `written` loads them only beside unchanged
-files, and `finalizers` keeps their spare copies from writing.
+files, and `functions.finalizers` keeps their spare copies from writing.
 """

@@ -15,12 +15,12 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.base.file_version import PortableVersion, modified_at
 from lakeshore.cells.opened import writers
-from lakeshore.cells.opened.finalizers import disarm
 from lakeshore.cells.opened.sources import is_in_job
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.files.paths import shown
 from lakeshore.cells.resume.obstacles import CannotResume
+from lakeshore.functions.finalizers import disarm
 from lakeshore.shipping.moved_paths import moved
 from lakeshore.tracking.stamps import Stamp, open_files, stamp_of
 
@@ -99,7 +99,8 @@ def changed(versions: Mapping[str, str | None]) -> list[str]:
 def check(versions: Mapping[str, Any]) -> None:
     """Raise `CannotResume` if a writer would put its old state into a file that has changed."""
     if versions and (files := changed(versions)):
-        raise CannotResume(f"it would write its old state to {shown(files)}, which has changed since")
+        names = shown(set(map(os.path.realpath, files)))  # a writer may know a file under several paths
+        raise CannotResume(f"it would write its old state to {names}, which has changed since")
 
 
 def adopt(objects: Iterable[Any], written: Written, *, is_input: bool) -> None:
@@ -111,7 +112,7 @@ def adopt(objects: Iterable[Any], written: Written, *, is_input: bool) -> None:
     is_spare = not live.is_resuming.get() and (written.is_save or is_input or is_in_job())
     if is_spare or live.is_trial.get():
         disarm(obj for obj, _ in writers.among(objects))
-    elif written.versions:
+    elif written.versions or live.is_resuming.get():
         (passes.current() or passes.Pass()).revived += [obj for obj, _ in writers.among(objects)]
 
 

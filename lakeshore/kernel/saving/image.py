@@ -17,7 +17,7 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
 from lakeshore.cells import arrays, module_state
 from lakeshore.cells.clients import kinds
-from lakeshore.cells.opened.finalizers import disarm
+from lakeshore.cells.opened import writers
 from lakeshore.cells.opened.written import Versions
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel, unpack
@@ -40,6 +40,7 @@ from lakeshore.cells.resume.variables import name_of
 from lakeshore.cells.set_up.record import current as set_up
 from lakeshore.cells.settings import early_settings
 from lakeshore.cells.shell import apply_settings, read_settings
+from lakeshore.functions.finalizers import disarm
 from lakeshore.kernel.moving.arrival import with_own_paths
 from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_workers
 from lakeshore.kernel.saving import background, completed, kept, programs, scratch, unloaded, versions
@@ -355,7 +356,11 @@ class Image:
     def expect_exit(self) -> None:
         """Announce that the writers of the newest save are about to complete their files."""
         if self._written:
-            completed.record_at_exit(self.store.folder, chain.from_iterable(self._written.values()))
+            found = writers.within(map(self.namespace.get, self._written), without=[self.namespace])
+            # The saved object still has what its exit appends, so it does not fit the file afterwards.
+            appended = {path for writer, paths in found if writers.appends(writer) for path in paths}
+            paths = set(chain.from_iterable(self._written.values()))
+            completed.record_at_exit(self.store.folder, paths - appended)
 
     def note_reordered(self, name: str, value: object) -> None:
         """Name a loaded value whose sets lack their order. That is no loss for which an idle kernel stays."""

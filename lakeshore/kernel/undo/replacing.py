@@ -6,15 +6,11 @@ import contextlib
 import functools
 import gc
 from collections.abc import Iterator
-from types import FunctionType
 from typing import Any
 
-from lakeshore.analysis.parts import held_by, is_of_the_process
-from lakeshore.analysis.search import Search
 from lakeshore.base.text import size
 from lakeshore.cells import arrays, module_state, rebuild
 from lakeshore.cells.opened import writers, written
-from lakeshore.cells.opened.finalizers import disarm
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling.table import MISSING, Table
@@ -24,6 +20,7 @@ from lakeshore.cells.resume.files import temporary
 from lakeshore.cells.resume.session import described
 from lakeshore.cells.resume.variables import name_of
 from lakeshore.cells.shell import apply_settings
+from lakeshore.functions.finalizers import disarm
 from lakeshore.kernel.saving.attempt import Interrupts, keeping_random_states, silenced, transient_pass
 from lakeshore.kernel.saving.features import default_databases
 from lakeshore.kernel.saving.head import Head
@@ -118,7 +115,7 @@ class Replacement:
         yield from _gaps_in(self._wanted, subjects)
         for name, value in self._live.items():
             for owner in sorted({link.owner for link in value.links}.intersection(self.restored)):
-                yield f"the link between {owner} and {subject_of(name)}: the latter's file has changed"
+                yield f"the link between {owner} and {subject_of(name)}, whose file has changed"
         if (self.restored or self.removed) and self._image.is_changing():
             yield "the work of a running thread or task: it would go on with the present objects"
         size_bytes = sum(value.record.size_bytes for value in self._changed.values())
@@ -182,16 +179,8 @@ class Replacement:
         """Return the live writers whose files the loaded ones take over."""
         records = [self._written[name].keys() for name in self._changed if name in self._written]
         values = map(self._image.namespace.get, [*self.restored, *self.removed] if records else ())
-        search = Search(
-            code=lambda each: held_by(each) if type(each) is FunctionType else [],
-            skips=is_of_the_process,
-            without=[self._image.namespace, *self._shared.values()],
-        )
-        return [
-            obj
-            for obj, paths in writers.among(search.through(values))
-            if any(paths <= each for each in records)
-        ]
+        found = writers.within(values, without=[self._image.namespace, *self._shared.values()])
+        return [obj for obj, paths in found if any(paths <= each for each in records)]
 
     def _delete(self, names: list[str]) -> None:
         for name in names:

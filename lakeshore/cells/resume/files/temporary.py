@@ -11,9 +11,9 @@ import weakref
 from pathlib import Path
 from typing import Any
 
-from lakeshore.cells.opened.finalizers import disarm
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.obstacles import CannotResume
+from lakeshore.functions.finalizers import disarm
 
 _saved: weakref.WeakSet[Any] = weakref.WeakSet()
 
