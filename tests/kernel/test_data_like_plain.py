@@ -151,3 +151,15 @@ def test_nothing_is_lost_or_silently_doubled(notebook, folder, home, seed):
         session.check()
     session.nb.ok("shelf.close()")
     session.check()
+
+
+@pytest.mark.slow
+def test_an_undo_does_not_detach_a_table_from_the_view_of_an_unsaved_owner(notebook):
+    nb = notebook()
+    nb.ok("import socket, pandas as pd\ntable = pd.DataFrame({'a': [1.0, 2.0]})")
+    has_views = nb.ok("pd.__version__ < '3'") == "True"
+    for part, is_view in ("table.copy()", False), ("table['a']", True), ("table[:1]", True):
+        nb.ok(f"owner = {part}, socket.socket()")
+        nb.wait_until_saved()
+        nb.ok("table.iloc[1, 0] += 1")
+        assert nb.run("%lakeshore undo").status == ("error" if is_view and has_views else "ok"), part

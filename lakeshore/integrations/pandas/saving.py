@@ -19,7 +19,7 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.integrations.pandas import twins
 from lakeshore.integrations.pandas.views import MEMORY, arrays_in, copies_on_write
 from lakeshore.kernel.saving.features import LEAN_REDUCERS, SCALARS, SINGLETONS
-from lakeshore.kernel.undo.features import FROZEN
+from lakeshore.kernel.undo.features import FROZEN, WRITTEN_THROUGH
 from lakeshore.wire.large import LARGE
 
 _SHOWN: Final = "the references of results"
@@ -125,6 +125,11 @@ def _reduce_arrow(column: Any, *_unused: object) -> Any:
     return make, arguments, state | {"_pa_array": chunks}
 
 
+def _written_through(table: Any) -> list[Any]:
+    blocks = () if copies_on_write() else table._mgr.blocks
+    return [array for block in blocks for array in arrays_in(block.values) or ()]
+
+
 _NEEDS = Needs(
     "save a table without copying it",
     [
@@ -145,3 +150,5 @@ SINGLETONS.add("pandas:StringDtype", value=True)
 SCALARS.add("pandas:NAType", value=True)
 SCALARS.add("pandas:NaTType", value=True)
 FROZEN.add("pandas:Index", value=True)
+WRITTEN_THROUGH.add("pandas:DataFrame", _written_through)
+WRITTEN_THROUGH.add("pandas:Series", _written_through)

@@ -10,7 +10,7 @@ import builtins
 import ctypes
 import sys
 from collections.abc import Iterator, Mapping
-from itertools import filterfalse
+from itertools import chain, filterfalse
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -26,12 +26,12 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.process.user_code import home_of, is_users
 from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.image import Image, Packed
-from lakeshore.kernel.undo.features import FROZEN
+from lakeshore.kernel.undo.features import FROZEN, WRITTEN_THROUGH
 from lakeshore.wire.parcel_records import Kind
 
 _UNAFFECTED: Final = (Role.PROGRESS_BAR,)
 _TABLES: Final = (Role.TABLE, Role.COLUMN)
-"""A table shares parts with its copies, but no changes: https://pandas.pydata.org/docs/user_guide/copy_on_write"""
+"""A table shares parts with its copies, but changes only in the arrays that are `WRITTEN_THROUGH`."""
 
 
 class Ties(NamedTuple):
@@ -57,7 +57,10 @@ def ties_in(packed: Packed, image: Image, limit: float) -> Ties:
     for holder, roots in _holders(packed, image):
         for kind, objects in search.by_class(roots):
             passes.step()
-            holders |= dict.fromkeys(map(_key_of, _changeable(kind, objects, table)), holder)
+            changeable = _changeable(kind, objects, table)
+            if arrays_of := WRITTEN_THROUGH.for_class(kind):
+                changeable = [*changeable, *chain.from_iterable(map(arrays_of, objects))]
+            holders |= dict.fromkeys(map(_key_of, changeable), holder)
     sharers: dict[int, set[str]] = {}
     for name, probe in packed.packer.probes.items() if holders else ():
         if Kind.VARIABLE.includes(name) or Kind.MODULE.includes(name):
@@ -115,9 +118,8 @@ def _changeable(kind: Any, objects: list[Any], table: Table) -> list[Any]:
         return []
     # https://docs.python.org/3/reference/datamodel.html#object.__hash__ reserves this for immutable values.
     # The method of `ctypes` only raises an error.
-    has_hash = kind.__hash__ not in (None, object.__hash__, ctypes.Array.__hash__) and not CONTENTS.for_class(
-        kind
-    )
+    has_own_hash = kind.__hash__ not in (None, object.__hash__, ctypes.Array.__hash__)
+    has_hash = has_own_hash and not CONTENTS.for_class(kind)
     if is_users(kind):
         return [] if has_hash and kind.__setattr__ is not object.__setattr__ else objects
     if has_hash or hasattr(kind, "__get__"):
