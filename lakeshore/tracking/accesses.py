@@ -425,6 +425,8 @@ def is_users_file(path: str) -> bool:
         return "/__pycache__" not in path
     if "/site-packages/" in path or "/__pycache__" in path or "/ipykernel_" in path:
         return False
+    if "/lakeshore-attempts-" in path:  # a fork adds itself to the record of its job's programs
+        return False
     return not (path.rpartition(OWN_TREE)[2] + os.sep).startswith(_not_the_users())
 
 
