@@ -139,13 +139,14 @@ def measure(n_jobs: int, rate: float, seconds: float, is_logged: bool = False) -
                     if is_idle and message["parent_header"].get("msg_id") == request:
                         return text, n_bytes
 
+            shown_at = time.monotonic()  # the panel already sends updates during that cell
             _, sent = run(SHOW.format(path=path))
             began = time.monotonic()
             # A cell that waits keeps the other threads running, and what they send belongs to it.
             printed, while_running = run(WAIT)
             elapsed = time.monotonic() - began
             first, used = map(float, printed.split())
-            return Cost(first, used / elapsed, sent + while_running, elapsed)
+            return Cost(first, used / elapsed, sent + while_running, time.monotonic() - shown_at)
         finally:
             client.stop_channels()
             manager.shutdown_kernel(now=True)
