@@ -61,7 +61,7 @@ def test_a_tool_that_sends_the_first_request_shares_the_durable_kernel(notebook,
     assert nb.ok(restore_command(nb.run("pass").text), "rows, model") == "([1, 2, 3], 6)"
 
 
-@pytest.mark.parametrize("program", PROGRAMS if LONG else ["nbclient"])
+@pytest.mark.parametrize("program", PROGRAMS if LONG else ["nbclient", "nbconvert"])
 def test_a_program_starts_empty_and_leaves_nothing(notebook, folder, home, program):
     command = write_report(folder, program)
     earlier = notebook()

@@ -19,6 +19,9 @@ from lakeshore.kernel.client.records import KernelRecord
 from lakeshore.kernel.messages import Message
 from lakeshore.planes.place import short_id
 
+_NBCONVERT: Final = re.compile(r"(jupyter-)?nbconvert(\.exe)?")
+"""Its ``ExecutePreprocessor`` names the notebook in ``JPY_SESSION_NAME``, just as Jupyter Server does."""
+_PROGRAM_WORDS: Final = 3  # as in ``python -m nbconvert``
 _RANDOM_ID: Final = re.compile(r"(?!cell)[\w-]{8,64}")
 """Tools such as nbstripout number the cells, and VS Code sends a URI."""
 _MOST_CELLS: Final = 2000
@@ -99,6 +102,8 @@ def path_from_server() -> str | None:
     with contextlib.suppress(OSError, SystemError, psutil.Error):  # psutil may raise any of them on macOS
         ancestor = psutil.Process()
         while ancestor := ancestor.parent():
+            if any(_NBCONVERT.fullmatch(Path(word).name) for word in ancestor.cmdline()[:_PROGRAM_WORDS]):
+                return None
             if ancestor.environ().get("JPY_SESSION_NAME") == name:
                 return None  # a program that runs within that notebook has passed the variable on
     # The kernel starts in the notebook's directory. Some servers give a path relative to their own.
