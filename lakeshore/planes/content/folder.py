@@ -2,6 +2,7 @@
 
 A file gets its final name only after its bytes have been verified against the hash in that name. Until then,
 its name ends in ``.part``. Only one process at a time appends to it, so an interrupted transfer can resume.
+Where there are no locks, as on Windows, a writer moves that file to a name of its own while it writes.
 
 A file with the wrong size or bytes is never deleted for that reason, because it may still be being copied
 here. It only counts as absent, so the next writer of its content replaces it.
@@ -17,6 +18,7 @@ import math
 import mmap
 import os
 import sys
+import tempfile
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
@@ -36,6 +38,10 @@ from lakeshore.wire.large import Source
 PIECE_BYTES: Final = 4 * 1024 * 1024
 """The size of a piece: the amount of content that is held in memory, in one request or in one row."""
 PART: Final = ".part"
+_DRAFTS: Final = "drafts"
+"""The subdirectory for the files that are being written, on a file system without locks."""
+_ABANDONED_SECONDS: Final = 86_400.0
+"""The age at which a draft counts as that of a process that was killed."""
 _SHARED: Final = ".shared"
 """The suffix of an empty file that says that another database may need the content, too."""
 _DAMAGED_NS: Final = 333_333_332 * 10**9
@@ -170,11 +176,12 @@ class ContentFolder:
             self._complete(name, file, lambda _: (), no_progress)
             return None
 
-    def _write(self, file: BinaryIO, piece: Piece) -> None:
-        file.write(piece)
+    def _write(self, file: BinaryIO, piece: Piece) -> int:
+        n_bytes = file.write(piece)
         file.flush()  # must happen before the file is hashed or unlocked
         if self.cache_bytes is None and sys.platform == "linux":
             _begin_writing(file.fileno())
+        return n_bytes
 
     def _complete(self, name: str, file: BinaryIO, pieces: Pieces, progress: Progress) -> None:
         """Append the missing pieces, verify the file, and give it its final name.
@@ -182,53 +189,78 @@ class ContentFolder:
         The file is hashed, not the pieces, because they may be views of memory that changes meanwhile.
         """
         digest = new_hash(size_of(name))
-        hashed = 0
-        for piece in pieces(file.seek(0, os.SEEK_END)):
-            self._write(file, piece)
-            hashed = _hash_windows(digest, file, hashed, file.tell() - file.tell() % _WINDOW_BYTES)
-            progress(file.tell())
-        _hash_windows(digest, file, hashed, file.tell())
-        if f"{digest.hexdigest()}-{file.tell()}" != name:
+        # The bytes are counted, because `mmap.mmap` rewinds the file on Windows (Modules/mmapmodule.c).
+        hashed, written = 0, file.seek(0, os.SEEK_END)
+        for piece in pieces(written):
+            written += self._write(file, piece)
+            hashed = _hash_windows(digest, file, hashed, written - written % _WINDOW_BYTES)
+            progress(written)
+        _hash_windows(digest, file, hashed, written)
+        if f"{digest.hexdigest()}-{written}" != name:
             file.truncate(0)
             raise mismatch(name)
-        part = self.path / f"{name}{PART}"
         if sys.platform == "win32":  # Windows cannot rename an open file
             file.close()
+        try:
+            self._publish(name, Path(file.name))
+        except PermissionError:  # Windows cannot replace the file of a faster writer while it is in use
+            if sys.platform != "win32" or not self.has(name):
+                raise
+
+    def _publish(self, name: str, verified: Path) -> None:
         if self.cache_bytes is None:
-            self._blobs.put(name, part)
+            self._blobs.put(name, verified)
             for folder in self.path.parents[0], self.path.parents[1]:  # their entries may be new, too
                 sync(folder)
         else:  # a cached file needs no fsync, because it is verified when it is used
-            part.replace(self.path / name)
+            verified.replace(self.path / name)
         seal(self.path / name)
 
     @contextlib.contextmanager
     def _incomplete(self, name: str, progress: Progress) -> Iterator[BinaryIO | None]:
-        """Yield the locked ``.part`` file of a content, or None if the content is complete."""
-        part = self.path / f"{name}{PART}"
+        """Yield the incomplete file of a content to one writer, or None if the content is complete."""
         while not self.has(name):
-            flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | getattr(os, "O_BINARY", 0)
             self._blobs  # noqa: B018 - creates the directory
-            with os.fdopen(os.open(part, flags, 0o600), "r+b") as file:
-                # Without locks, two writers may damage the file, which verification detects.
+            with self._draft(name) as path, open(path, "a+b", opener=_open_privately) as file:
                 while not try_lock(file.fileno(), if_unsupported=True):
                     progress(self.received(name))
                     time.sleep(_LOCK_PAUSE)
-                if not _is_at(file, part):  # it was completed or removed meanwhile
+                if not _is_at(file, path):  # it was completed or removed meanwhile
                     continue
                 if self.has(name):
-                    part.unlink()
+                    _discard(file)
                     break
                 try:
                     yield file
                 except OSError as error:
                     if error.errno in FULL:  # the plane needs the space to record the failure
-                        part.unlink(missing_ok=True)
+                        _discard(file)
                     raise
                 finally:
                     _unlock(file)
                 return
         yield None
+
+    @contextlib.contextmanager
+    def _draft(self, name: str) -> Iterator[Path]:
+        """Yield the path to write: the ``.part`` file if it can be locked, and otherwise a private one."""
+        part = self.path / f"{name}{PART}"
+        if _has_locks(self.path):
+            yield part
+            return
+        draft = self.path / _DRAFTS / os.urandom(8).hex()
+        draft.parent.mkdir(mode=0o700, exist_ok=True)
+        with contextlib.suppress(OSError):  # there is nothing to resume, or another writer has taken it
+            self._blobs.tidy(_DRAFTS, _ABANDONED_SECONDS)
+            os.utime(part)  # so that the draft does not count as abandoned
+            part.replace(draft)
+        try:
+            yield draft
+        finally:
+            with contextlib.suppress(OSError):
+                if not self.has(name) and file_bytes(draft) > file_bytes(part):
+                    draft.replace(part)
+                draft.unlink(missing_ok=True)
 
     def open(self, name: str) -> memoryview:
         """Memory-map a content copy-on-write, so changes to the view affect neither the file nor other views.
@@ -325,6 +357,24 @@ def _evict(path: Path) -> bool:
             path.unlink()
             return True
     return False
+
+
+@functools.lru_cache
+def _has_locks(folder: Path) -> bool:
+    with tempfile.TemporaryFile(dir=folder) as file:
+        return try_lock(file.fileno(), if_unsupported=False)
+
+
+def _open_privately(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+def _discard(file: BinaryIO) -> None:
+    """Delete an open file. Windows cannot, so the file is only emptied there, and deleted once closed."""
+    if sys.platform == "win32":
+        os.truncate(file.name, 0)
+    else:
+        Path(file.name).unlink(missing_ok=True)
 
 
 def _is_at(file: BinaryIO, path: Path) -> bool:
