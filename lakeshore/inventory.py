@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.base.text import plural
 
 _METADATA: Final = re.compile(r"([^-]+)(?:-([^-]+).*)?\.(?:dist|egg)-info")
@@ -55,7 +56,7 @@ class Inventory:
             "platform": self.platform,
             "packages": dict(sorted(self.packages.items())),
             "modules": sorted(self.modules),
-            "paths": list(self.paths),
+            "paths": list(filter(is_plain_text, self.paths)),
             "gpus": list(self.gpus),
         }
 
@@ -139,7 +140,7 @@ def _read(stamps: tuple[tuple[str, int], ...]) -> Inventory:
     standard = sysconfig.get_path("stdlib")
     for folder in dict.fromkeys(entry for entry, _ in stamps):
         is_standard = standard in (folder, str(Path(folder).parent)) and "-packages" not in Path(folder).name
-        if is_standard or not is_plain_text(folder):
+        if is_standard or not is_usable_path(folder):
             continue
         names = _names_in(folder)
         found = distributions_in(folder)

@@ -7,6 +7,7 @@ import re
 from typing import Any
 
 from lakeshore import settings
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.base.text import encodable
 from lakeshore.planes.place import environment_id, machine_id, working_folder
 
@@ -27,7 +28,7 @@ def notebook_path(shell: Any) -> str | None:
         or names.get("__session__")  # ipykernel 6.22 and later
         or os.environ.get("JPY_SESSION_NAME")  # Jupyter Server 2
     )
-    return path if isinstance(path, str) and path.isprintable() and path.endswith(".ipynb") else None
+    return path if isinstance(path, str) and is_usable_path(path) and path.endswith(".ipynb") else None
 
 
 def origin(shell: Any, *, number: str, source: str, n_jobs: int = 1) -> dict[str, Any]:

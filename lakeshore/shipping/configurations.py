@@ -6,6 +6,8 @@ import re
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.file_names import is_usable_path
+
 MOST_EXAMINED: Final = 100
 """More files than this, in a directory or named one by one, are taken for data, which is not examined."""
 _MOST_BYTES: Final = 256 * 1024
@@ -50,7 +52,7 @@ def values_in(text: str) -> set[str]:
     values = set()
     for match in _VALUE.finditer(_COMMENT.sub("", text)):
         value = match["double"] or match["single"] or match["bare"]
-        if not match["of_key"] and value.isprintable():
+        if not match["of_key"] and is_usable_path(value):
             values.add(value)
     return set(sorted(values)[:_MOST_PATHS])
 

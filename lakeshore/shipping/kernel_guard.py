@@ -33,6 +33,8 @@ _IMPORTERS: Final = re.compile("importlib|pkgutil|pkg_resources")
 """These list every directory of `sys.path`. `find_spec` provides what an import needs."""
 _PATH_MODULES: Final = frozenset("os posixpath genericpath pathlib glob shutil importlib lakeshore".split())  # noqa: SIM905
 """These build paths for their own use, which the other hooks see."""
+_UNUSABLE: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+"""The same as `lakeshore.base.file_names.UNUSABLE`."""
 _RETRY_SECONDS: Final = 0.5
 LISTED_BYTES: Final = 50 * 1024 * 1024
 """A larger file is not sent merely because code goes through its large directory."""
@@ -133,7 +135,7 @@ def _path_of(given: Any) -> str:
         path = os.path.abspath(os.fsdecode("." if given is None else given))
     except (TypeError, OSError):
         return ""
-    return path if path.isprintable() else ""
+    return "" if _UNUSABLE.search(path) else path
 
 
 class FileGuard:
@@ -244,7 +246,7 @@ class FileGuard:
 
     def provide_named(self, text: str) -> list[str]:
         """Provide the paths in a command or an error message, and return those that have now appeared."""
-        words = {*re.split(r"""[\s='"<>|;:,()]+""", text), *re.split(r"""['"\n]""", text)}
+        words = {*re.split(r"""[\s='"<>|;:,()]+""", text, flags=re.ASCII), *re.split(r"""['"\n]""", text)}
         appeared = []
         for word in sorted(words - {""}):
             path = _path_of(os.path.dirname(word.partition("*")[0]) if "*" in word else word)

@@ -17,6 +17,7 @@ from lakeshore.analysis.modules import Location
 from lakeshore.analysis.new_builtins import FROZEN_DICT
 from lakeshore.analysis.object_graph import MOST_ITEMS, is_text, reachable, users_parts
 from lakeshore.analysis.parts import CONTAINERS, first_items
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.shipping.written_paths import Strings
 
 _LONGEST_TEXT: Final = 1024
@@ -116,7 +117,7 @@ class Mentions:
         """Add the values of the environment variables that the code names, if they may be relative paths."""
         for name in (self.strings.literals | self.strings.unsure).intersection(os.environ):
             value = os.environ[name]
-            if value.isprintable() and not value.startswith("/"):
+            if is_usable_path(value) and not value.startswith("/"):
                 self._add_text(value)
                 self.strings.add_written(value)
 
@@ -126,7 +127,7 @@ class Mentions:
 
     def _add_text(self, text: str) -> None:
         if 0 < len(text) < _LONGEST_TEXT:
-            self.texts.update(line for line in text.splitlines() if line.isprintable())
+            self.texts.update(line for line in text.splitlines() if is_usable_path(line))
 
     def _add_code(self, code: CodeType, package: str) -> None:
         for text in bytecode.string_literals(code):

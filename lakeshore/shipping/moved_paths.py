@@ -22,7 +22,7 @@ def pattern_of(*folders: str) -> re.Pattern[str]:
     """Return the pattern of the paths in any of the directories, also within a command line or a URL."""
     choices = "|".join(map(re.escape, sorted(folders, key=len, reverse=True)))
     start = r"(?:(?<![^\s'\"=:,;(<>|])|(?<=://)|(?<=:///))"
-    return re.compile(rf"{start}(?P<folder>{choices})(?P<rest>/[^\s'\":,;]*|(?![^\s'\":,;)]))")
+    return re.compile(rf"{start}(?P<folder>{choices})(?P<rest>/[^\s'\":,;]*|(?![^\s'\":,;)]))", re.ASCII)
 
 
 class Move(NamedTuple):

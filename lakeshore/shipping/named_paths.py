@@ -19,6 +19,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
+from lakeshore.base.file_names import words_of
 from lakeshore.shipping.file_versions import Listings
 from lakeshore.shipping.hidden import CLUTTER, HiddenFiles, is_hidden
 from lakeshore.shipping.manifest import MODEST_FILES
@@ -105,7 +106,7 @@ class _Hints:
 
 def path_words(text: str) -> set[str]:
     """Return the words of a command line or a query that have a dot or a slash."""
-    return {word for word in text.translate(_SEPARATORS).split() if "." in word or "/" in word}
+    return {word for word in words_of(text.translate(_SEPARATORS)) if "." in word or "/" in word}
 
 
 def _is_absolute(text: str) -> bool:
@@ -126,7 +127,7 @@ def as_pattern(text: str) -> str | None:
     if " " in text and "{" not in text:  # a sentence, which is not worth searching
         return None
     pattern = _FIELD.sub("*", text)
-    if not _WILDCARD.search(pattern) or len(pattern.split()) != 1:
+    if not _WILDCARD.search(pattern) or len(words_of(pattern)) != 1:
         return None
     literal = pattern
     if pattern != text:  # "*.csv" asks for all such files, but "{}.csv" does not

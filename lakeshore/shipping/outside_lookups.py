@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.shipping.hidden import HiddenFiles, is_hidden
 from lakeshore.tracking.accesses import GLOBS, Access, glob_of, is_importing, unobserved
 
@@ -48,7 +49,7 @@ class OutsideLookups:
         if not is_outside or access not in ("read", "look", "name") or len(self.sought) >= _MOST_LOOKUPS:
             return
         name = os.path.relpath(path, self._folder)
-        if is_hidden(name) or not name.isprintable() or is_importing():
+        if is_hidden(name) or not is_usable_path(name) or is_importing():
             return
         with unobserved():
             if not os.path.lexists(path):

@@ -17,6 +17,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.shipping.credentials import may_be_credential
 from lakeshore.shipping.git_trees.git import ignored_among
 from lakeshore.shipping.hidden import CLUTTER, HiddenFiles, is_hidden
@@ -223,7 +224,7 @@ def _entries(
     prefix = "" if name == "." else f"{name}/"
     try:
         with os.scandir(folder / name) as listing:
-            usable = (each for each in listing if each.name not in _OF_TOOLS and each.name.isprintable())
+            usable = (each for each in listing if each.name not in _OF_TOOLS and is_usable_path(each.name))
             pairs = ((prefix + entry.name, entry) for entry in usable if not is_sent(prefix + entry.name))
             return dict(islice(pairs, most))
     except OSError:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore import settings
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.base.text import some
 from lakeshore.operations.stored import WorkspaceReport
 from lakeshore.planes.place import short_id
@@ -180,7 +181,7 @@ def _fail_if_lacking(job: HostedJob, unsent: UnsentFiles) -> None:
     if error is not None:
         if not job.options.get("is_call"):
             # Earlier releases take a report without `found` for that of the written files.
-            job.report(WorkspaceReport(found=[], missing=sorted(filter(str.isprintable, unsent.missing))))
+            job.report(WorkspaceReport(found=[], missing=sorted(filter(is_usable_path, unsent.missing))))
         raise error
 
 
@@ -205,7 +206,7 @@ def _report_found(job: HostedJob, folder: Path, tracer: Tracer, sought: dict[str
     found = sorted(tracer.found())
     if (found or sought) and not tracer.copies.is_users:
         names = [os.path.relpath(path, folder) for path in found]
-        job.report(WorkspaceReport(found=[name for name in names if name.isprintable()], sought=sought))
+        job.report(WorkspaceReport(found=[name for name in names if is_usable_path(name)], sought=sought))
 
 
 def _store_written(job: HostedJob, copies: Copies, tracer: Tracer, own: JobFolder | None) -> None:

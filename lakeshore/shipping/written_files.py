@@ -13,6 +13,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.base.file_version import FileVersion
 from lakeshore.operations.stored import WorkspaceReport, Written, key_of
 from lakeshore.shipping.hidden import is_hidden
@@ -32,7 +33,7 @@ _CLUTTER: Final = (".lakeshore", ".changed-", ".nfs", ".DS_Store")
 def is_reported(name: str) -> bool:
     """Return whether a file counts as a job's work. A hidden one may, since Zarr keeps its metadata so."""
     folder, _, last = name.rpartition("/")
-    return name.isprintable() and not is_hidden(folder) and not last.startswith(_CLUTTER)
+    return is_usable_path(name) and not is_hidden(folder) and not last.startswith(_CLUTTER)
 
 
 def is_returnable(name: str) -> bool:

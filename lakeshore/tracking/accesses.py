@@ -24,6 +24,7 @@ from urllib.parse import unquote, urlsplit
 
 from lakeshore import settings
 from lakeshore.base import posix
+from lakeshore.base.file_names import words_of
 from lakeshore.ids import NEW_ID_EVENT
 from lakeshore.tracking import stamps
 
@@ -60,7 +61,8 @@ LONGEST_PATH: Final = 1024
 OWN_TREE: Final = ".lakeshore-tree"
 """The directory below which a job of a sweep has its counterpart of each absolute path."""
 _REDIRECTION: Final = re.compile(
-    r"""(?P<operator>>>|>|\btee\s+(?:-a|--append)\s|\btee\s)\s*(?P<word>"[^"]+"|'[^']+'|[^\s;|&<>()'"]+)"""
+    r"""(?P<operator>>>|>|\btee\s+(?:-a|--append)\s|\btee\s)\s*(?P<word>"[^"]+"|'[^']+'|[^\s;|&<>()'"]+)""",
+    re.ASCII,
 )
 _PATH_MAX: Final = 4096
 _NAME_MAX: Final = 255
@@ -304,7 +306,7 @@ def _report_command(command: Any) -> None:
     texts = texts_of(command)
     for path in named_in(texts):
         report("argument", path)
-    for word in " ".join(texts).split():
+    for word in words_of(" ".join(texts)):
         if "*" in word:
             folder = Path(word.strip("'\"")).parent.absolute()
             if is_users_file(str(folder)) and folder.is_dir():
@@ -435,7 +437,7 @@ def named_in(texts: Iterable[str]) -> set[str]:
     words: set[str] = set()
     for text in texts:
         if len(text) < LONGEST_PATH:
-            words.update(word.strip("'\"") for word in (text, *text.split()))
+            words.update(word.strip("'\"") for word in (text, *words_of(text)))
     files = set()
     for word in words:
         if not word or "\0" in word:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, NamedTuple
 
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.base.file_version import FileVersion
 from lakeshore.tracking import accesses
 from lakeshore.tracking.stamps import is_clutter
@@ -22,7 +23,7 @@ from lakeshore.tracking.stamps import is_clutter
 _MOST_WORDS: Final = 2000
 _MOST_ENTRIES: Final = 2_000_000
 """The number of directory entries that one walk may list. Listings are kept for the next cell."""
-_SEPARATORS: Final = re.compile(r"""[\s='"<>|;,()]+""")
+_SEPARATORS: Final = re.compile(r"""[\s='"<>|;,()]+""", re.ASCII)
 _COMPUTED: Final = re.compile(r"[*?{%$\[]")
 _FILE_NAME: Final = re.compile(r"[\w./~-]*\w\.[A-Za-z]\w{0,11}")
 _PATTERN: Final = re.compile(r"[\w./~*?-]*[*?][\w.*?-]*")
@@ -65,7 +66,7 @@ class Places:
         folders: dict[str, None] = {}
         for word in _words_in(texts):
             start = _COMPUTED.split(word)[0]
-            if start and start.isprintable() and "://" not in start:
+            if start and is_usable_path(start) and "://" not in start:
                 folders |= dict.fromkeys((start, os.path.dirname(start)))
         # A relative path that is not a file in the project needs no system call, and most strings are words.
         entries = {"..", "~", "", *os.listdir(self.project)}  # noqa: PTH208 - a list of strings
@@ -108,7 +109,9 @@ def _words_in(texts: Iterable[str]) -> Iterable[str]:
 
 def possible_paths(texts: Iterable[str]) -> Iterable[str]:
     """Return the strings and their words that could be paths. A string may be a command or a query."""
-    return (word for word in _words_in(texts) if 0 < len(word) < accesses.LONGEST_PATH and word.isprintable())
+    return (
+        word for word in _words_in(texts) if 0 < len(word) < accesses.LONGEST_PATH and is_usable_path(word)
+    )
 
 
 def is_shared(folder: str) -> bool:

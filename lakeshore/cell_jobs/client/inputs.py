@@ -18,6 +18,7 @@ from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.bytecode import string_constants
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import parse_source
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.client.collector import Collector
 from lakeshore.cell_jobs.client.hashes import kernel_seed
@@ -279,7 +280,7 @@ def collect(
 def _lines_of(texts: list[str]) -> list[str]:
     """Return `Cell.texts`. A query or a script has several lines, whereas a long text is data."""
     lines = (line.strip() for text in texts if len(text) < _LONGEST_SCRIPT for line in text.splitlines())
-    return sorted({line for line in lines if len(line) < LONGEST_PATH and line.isprintable()})
+    return sorted({line for line in lines if len(line) < LONGEST_PATH and is_usable_path(line)})
 
 
 def _add_beside(

@@ -17,6 +17,7 @@ from lakeshore.analysis import dynamic, named_in_text
 from lakeshore.analysis.object_graph import is_text, reachable
 from lakeshore.analysis.parsing import WORD, compile_source
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.reuse.earlier_cells import Earlier
 from lakeshore.cells.request import Cell
@@ -90,7 +91,7 @@ class Guesses:
     def _add_sql_files(self) -> None:
         folder = Path.cwd()
         search = PathSearch(folder, HiddenFiles(folder))
-        search.add({text for text in self.texts if text.isprintable()})
+        search.add({text for text in self.texts if is_usable_path(text)})
         found = search.found
         for file in found.files.union(found.absolute, *found.files_by_group().values()) - self._files:
             self._files.add(file)

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from lakeshore.analysis import bytecode, dynamic
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.cells import updates
 from lakeshore.cells.bulks.slices import Known
 from lakeshore.cells.descriptions import descriptions
@@ -206,7 +207,7 @@ def code_of(footprints: Iterable[Footprint]) -> HeldCode:
             reads_any |= dynamic.reads_any_global(code)
     return HeldCode(
         reads=sorted(reads),
-        texts=sorted(text for text in texts if text.isprintable()),
+        texts=sorted(text for text in texts if is_usable_path(text)),
         reads_any=reads_any,
         own_modules=sorted(own_modules),
         used=sorted(filter(None, used)),

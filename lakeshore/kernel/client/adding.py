@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.cells.settings.environment import is_private
 from lakeshore.kernel.client.records import all_records
 from lakeshore.kernel.client.sites import Host
@@ -76,7 +77,7 @@ def _python_after(setup: Setup, python: str | None) -> str | None:
 
 def _directory(setup: Setup, path: str) -> str:
     advice = "Pass a directory that outlasts an allocation, as in --saves '$SCRATCH'"
-    if not path or not path.isprintable() or "SLURM_" in path:
+    if not path or not is_usable_path(path) or "SLURM_" in path:
         raise ValueError(f"--saves: cannot use {path!r}. {advice}.")
     if setup.ssh.address.is_local and not path.startswith(("~", "$")):
         path = str(Path(path).absolute())

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from lakeshore.analysis import parsing
+from lakeshore.base.file_names import words_of
 from lakeshore.kernel.files.tree import Tree, parent_of
 from lakeshore.shipping.chunks import is_file, size_in, version_of
 from lakeshore.shipping.configurations import MOST_EXAMINED, paths_among_words
@@ -133,7 +134,7 @@ class Naming:
         mentions.add_cell(code)
         if parsing.compile_source(code) is None:
             mentions.add_modules(_MODULE_OPTION.findall(code))
-            words = " ".join(_COMMAND.findall(code.replace("\\\n", " "))).replace("=", " ").split()
+            words = words_of(" ".join(_COMMAND.findall(code.replace("\\\n", " "))).replace("=", " "))
             mentions.texts.update(words)
             mentions.strings.paths.update(words)
         return mentions

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.file_names import UNUSABLE
 from lakeshore.base.locks import RLock
 from lakeshore.base.text import size, some
 from lakeshore.kernel.files.channel import Channel
@@ -28,7 +29,7 @@ from lakeshore.shipping.returned import names_by_reason
 
 _HIDDEN: Final = "it is hidden or excluded. " + how_to_send("the notebook's directory")
 _CREDENTIAL: Final = "it is named like a credential. To send it, write its path as a string in a cell"
-_UNPRINTABLE: Final = "its name has an invisible character. To send it, rename it"
+_UNUSABLE_NAME: Final = "its name has a control character or is not UTF-8. To send it, rename it"
 _NOTEBOOK: Final = "it is this notebook"
 _CHANGING: Final = "{} changed while it was being sent. Run the cell again."
 _LATE: Final = "a change to {} was noticed only now. Recent cells may have read the old version."
@@ -245,9 +246,9 @@ class Sender:
         if self.notebook in tree.versions:
             reasons[self.notebook] = _NOTEBOOK
         files = {name: why for name, why in reasons.items() if is_file(tree.versions[name])}
-        for name in tree.unprintable:
+        for name in tree.unusable:
             if version_of(tree.folder / name):
-                files["".join(each if each.isprintable() else "?" for each in name)] = _UNPRINTABLE
+                files[UNUSABLE.sub("?", name)] = _UNUSABLE_NAME
         return files | dict.fromkeys(tree.withheld, _HIDDEN)
 
     def _above(self) -> dict[str, list[int]]:

@@ -11,6 +11,7 @@ from itertools import filterfalse, islice
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.shipping.chunks import version_of
 from lakeshore.shipping.hidden import CLUTTER, INCLUDE_FILE, HiddenFiles, is_hidden
 from lakeshore.shipping.kernel_copies import FOLDER
@@ -42,7 +43,7 @@ class Tree:
         The `state_of` each listed directory.
     withheld : set of str
         The hidden and excluded entries, which count as absent.
-    unprintable : set of str
+    unusable : set of str
         The entries that listings have left out because of their names.
     changed, newly_listed : set of str
         What the host has not been told yet.
@@ -56,7 +57,7 @@ class Tree:
         self.versions: dict[str, str] = {}
         self.listed: dict[str, str] = {}
         self.withheld: set[str] = set()
-        self.unprintable: set[str] = set()
+        self.unusable: set[str] = set()
         self.changed: set[str] = set()
         self.newly_listed: set[str] = set()
         self._rules = version_of(folder / INCLUDE_FILE)
@@ -113,8 +114,8 @@ class Tree:
         prefix = "" if name == "." else f"{name}/"
         with contextlib.suppress(OSError), os.scandir(self.folder / name) as entries:
             names = [prefix + each.name for each in islice(entries, most)]
-            self.unprintable.update(filterfalse(str.isprintable, names))
-            names = [each for each in names if each.isprintable()]
+            self.unusable.update(filterfalse(is_usable_path, names))
+            names = [each for each in names if is_usable_path(each)]
             return map(self.name_of, names) if name.endswith("..") else names
         return []
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 from urllib.parse import quote, unquote
 
+from lakeshore.base.file_names import is_usable_path
 from lakeshore.planes.http.access import AddressError
 
 LOCAL: Final = "localhost"
@@ -57,7 +58,7 @@ class SshAddress:
 
     def within(self, directory: str) -> SshAddress:
         """Return this address with a directory. A relative path starts at the home directory on the host."""
-        if not directory or not directory.isprintable():
+        if not directory or not is_usable_path(directory):
             raise AddressError(f"expected the path of a directory on {self.host}, got {directory!r}.")
         return replace(self, directory=directory if directory.startswith(("/", "~")) else f"~/{directory}")
 

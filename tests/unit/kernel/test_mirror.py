@@ -10,6 +10,7 @@ import sys
 from collections import Counter
 
 import pytest
+from unusual_names import UNUSUAL
 
 from lakeshore.kernel.files import pruning
 from lakeshore.kernel.files.channel import Channel
@@ -440,11 +441,21 @@ def test_the_kernel_keeps_a_hidden_or_excluded_file_that_it_wrote(start, near, f
     assert kernel.said == []
 
 
-def test_a_name_with_a_special_space_is_reported(start, near, far, home):
-    write(near, {"shots/10.00\u202fAM.png": "1"})
+def test_files_with_unusual_names_travel_in_both_directions(start, near, far):
+    write(near, {f"{name}/{name}": name for name in UNUSUAL})
+    kernel = start()
+    assert contents(far) == contents(near)
+    write(far, {f"small {name}/{name}": name for name in UNUSUAL})
+    kernel.collect()
+    assert contents(near) == contents(far)
+    assert kernel.said == []
+
+
+def test_a_name_with_a_control_character_is_reported(start, near, far, home):
+    write(near, {"shots/10.00\x1bAM.png": "1"})
     start()
     index = pruning.read_index(home / "agent/kernels/a/files.json")
-    assert "invisible character" in index.withheld[f"{far}/shots/10.00?AM.png"]
+    assert "control character" in index.withheld[f"{far}/shots/10.00?AM.png"]
 
 
 def test_a_local_deletion_spares_what_the_kernel_has_changed(start, near, far):
