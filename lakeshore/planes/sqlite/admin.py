@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple, cast
 
 import apsw
 
+from lakeshore.base.file_systems import file_system
 from lakeshore.errors import LakeshoreError, PlaneUnavailable
 from lakeshore.planes.blobs import file_bytes, sync
 from lakeshore.planes.health import Finding, Measure
@@ -25,7 +26,7 @@ from lakeshore.planes.notifier import is_own_folder, open_subscription
 from lakeshore.planes.sqlite.backup_content import BackupContent, Outdated, SqliteStore
 from lakeshore.planes.sqlite.connection import WAL_LIMIT_BYTES, Connection, sync_fully
 from lakeshore.planes.sqlite.drafts import draft_of
-from lakeshore.planes.sqlite.files import file_system, make_private, pipes_folder, refuse_network
+from lakeshore.planes.sqlite.files import make_private, pipes_folder, refuse_network
 from lakeshore.planes.store import content_health, engine
 from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.engine import Transaction

@@ -8,7 +8,6 @@ import os
 import re
 import shutil
 import stat
-import sys
 import tempfile
 import time
 import weakref
@@ -18,16 +17,10 @@ from pathlib import Path
 
 from lakeshore import settings
 from lakeshore.base import posix
+from lakeshore.base.file_systems import file_system, is_network
 from lakeshore.base.locks import Lock
 from lakeshore.errors import PlaneUnavailable
 
-_NETWORK = frozenset(
-    {"acfs", "afpfs", "afs", "beegfs", "ceph", "cifs", "coda", "cvfs", "dvs", "gfs", "gfs2", "glusterfs"}
-    | {"gpfs", "ibrix", "lustre", "ncpfs", "nfs", "nfs4", "ocfs2", "orangefs", "panfs", "pvfs2", "smb2"}
-    | {"smb3", "smbfs", "snfs", "webdav", "wekafs"}
-)
-"""https://www.sqlite.org/wal.html: "WAL does not work over a network filesystem". The names are those that
-https://github.com/coreutils/coreutils/blob/master/src/stat.c marks as remote, and newer ones."""
 _OF_HOST = frozenset(
     {"9p", "drvfs", "fakeowner", "grpcfuse", "osxfs", "prl_fs", "vboxsf", "virtiofs", "vmhgfs"}
     | {"fuse.grpcfuse", "fuse.osxfs", "fuse.virtiofs", "fuse.vmhgfs-fuse"}
@@ -35,7 +28,6 @@ _OF_HOST = frozenset(
 """File systems that share a host directory with Docker Desktop, Podman, OrbStack, Lima, WSL, VirtualBox,
 Parallels or VMware. Even a single writer can corrupt a database on them:
 https://github.com/openclaw/openclaw/issues/120549."""
-_LOCAL_FUSE = frozenset({"fuseblk", "fuse.fuse-overlayfs"})
 _OTHERS_WRITE = stat.S_IWGRP | stat.S_IWOTH
 _READ_BY_SQLITE = ("-wal", "-shm", "-journal")
 """The suffixes of files that SQLite reads as part of the database, regardless of who created them."""
@@ -131,6 +123,8 @@ def make_home(home: Path) -> None:
 def refuse_network(path: Path) -> None:
     """Reject a directory on a network, cluster, FUSE or host-shared file system, where WAL mode is unsafe.
 
+    https://www.sqlite.org/wal.html: "WAL does not work over a network filesystem".
+
     Raises
     ------
     PlaneUnavailable
@@ -144,7 +138,7 @@ def refuse_network(path: Path) -> None:
             "directory that is not shared, such as a Docker volume, or use a control plane (LAKESHORE_URL). "
             "To skip this check at your own risk, set LAKESHORE_ALLOW_NETWORK_FS=1."
         )
-    if kind in _NETWORK or (kind.startswith("fuse") and kind not in _LOCAL_FUSE):
+    if is_network(kind):
         local = _local_home()
         raise PlaneUnavailable(
             f"{str(path)!r} is on a file system of type {kind}, where processes cannot safely share a "
@@ -164,37 +158,6 @@ def _local_home() -> str:
     except (ImportError, KeyError, OSError):  # the user has no name
         user = "home"
     return f"/var/tmp/lakeshore-{user}"  # noqa: S108 - `make_home` makes it private
-
-
-def file_system(path: Path) -> str:
-    """Return the type of the file system that holds `path` (``"ext4"``, ``"nfs4"``), or ``""`` if unknown."""
-    if sys.platform == "darwin":
-        return _darwin_file_system(path)
-    try:
-        table = Path("/proc/self/mountinfo").read_text("utf-8", "surrogateescape")
-    except OSError:
-        return ""
-    target, best, kind = str(path.resolve()), -1, ""
-    for line in table.splitlines():
-        left, _, right = line.partition(" - ")
-        mount = re.sub(r"\\([0-7]{3})", lambda octal: chr(int(octal[1], 8)), left.split(" ")[4])
-        inside = target == mount or target.startswith(mount.rstrip("/") + "/")
-        if inside and len(mount) >= best:
-            best, kind = len(mount), right.split(" ", 1)[0]
-    if kind == "virtiofs" and best == len("/"):
-        return "rootfs"  # the root of a container in its own virtual machine (Kata), which is not shared
-    return kind
-
-
-def _darwin_file_system(path: Path) -> str:
-    import ctypes
-
-    # struct statfs of <sys/mount.h> (64-bit inodes): f_fstypename is 16 bytes at offset 72.
-    buffer = ctypes.create_string_buffer(4096)
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.statfs(os.fsencode(path), buffer) != 0:
-        return ""
-    return buffer.raw[72:88].split(b"\0", 1)[0].decode("ascii", "replace")
 
 
 def is_own(path: Path) -> bool:
