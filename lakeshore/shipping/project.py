@@ -10,6 +10,7 @@ import contextlib
 import glob
 import os
 import posixpath
+import re
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -19,6 +20,7 @@ from typing import Final
 
 from lakeshore.base.file_names import is_usable_path
 from lakeshore.shipping.credentials import may_be_credential
+from lakeshore.shipping.file_versions import Listings
 from lakeshore.shipping.git_trees.git import ignored_among
 from lakeshore.shipping.hidden import CLUTTER, HiddenFiles, is_hidden
 from lakeshore.shipping.manifest import MOST_FILES, ListedFile
@@ -33,15 +35,29 @@ _TOTAL_BYTES: Final = 32 * 1024 * 1024
 _MOST_SINGLE: Final = 2
 """A job that has lacked more files of one kind is going through all of them."""
 _OF_TOOLS: Final = frozenset({"node_modules", *CLUTTER})
-_PERSONAL: Final = ("Desktop", "Documents", "Downloads", "Dropbox", "OneDrive")
-_SHARED: Final = ("/tmp", "/private/tmp", "/content/drive/MyDrive")  # noqa: S108 - they are only compared
+_PERSONAL: Final = ("Desktop", "Documents", "Downloads")
+"""These are no projects in the home directory, or at the top of a cloud drive."""
+_DRIVES: Final = re.compile(
+    r"(.+ )?Dropbox( \(.+\))?|OneDrive( - .+)?|(.+ - )?Google Drive|My Drive \(.+\)|Box( Sync)?|iCloud ?Drive"
+)
+"""The names of cloud drives in the home directory. On macOS, they are links."""
+_SHARED: Final = re.compile(
+    r"(/private)?/tmp|/Volumes/GoogleDrive|.*/My ?Drive"
+    # The directories in a Google Drive, such as "My Drive", are named in the user's language.
+    r"|.*/Library/(Mobile Documents|CloudStorage(/GoogleDrive-[^/]+)?)(/[^/]+)?"
+)
 
 
 def is_project(folder: Path) -> bool:
-    """Return whether the files in a directory belong together, unlike those of a home directory."""
-    home = Path(os.path.expanduser("~"))  # noqa: PTH111 - it raises no error
-    is_personal = home.is_relative_to(folder) or (folder.parent == home and folder.name in _PERSONAL)
-    return not is_personal and str(folder) not in _SHARED
+    """Return whether the files in a directory belong together, unlike those of a home or a cloud drive."""
+    real = Path(os.path.realpath(folder))
+    home = Path(os.path.realpath(os.path.expanduser("~")))  # noqa: PTH111 - it raises no error
+    if home.is_relative_to(real) or _SHARED.fullmatch(real.as_posix()):
+        return False
+    if real.name in _PERSONAL and not is_project(real.parent):
+        return False
+    names = [*_PERSONAL, *filter(_DRIVES.fullmatch, Listings(home).entries("."))]
+    return all(Path(os.path.realpath(home / name)) != real for name in names)
 
 
 def without_private(folder: Path, names: list[str]) -> list[str]:

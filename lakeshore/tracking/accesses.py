@@ -67,6 +67,10 @@ _REDIRECTION: Final = re.compile(
 _PATH_MAX: Final = 4096
 _NAME_MAX: Final = 255
 _SHARED_MEMORY: Final = "/dev/shm/"  # noqa: S108 - people keep data sets there
+_NO_FILES: Final = ("/proc/", "/sys/", "/dev/")
+_OF_TOOLS: Final = r".*/(?:site-packages|ipykernel_\d+)/"
+_MACOS_CACHES: Final = ("Caches", "Fonts", "Jupyter", "Keychains", "Logs", "Preferences", "Python")
+"""The rest of ``~/Library`` may have the user's data, such as the folders of Dropbox, OneDrive and iCloud."""
 _OUTSIDE: Final = frozenset({"socket.connect", "builtins.input", NEW_ID_EVENT})
 COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0, "os.exec": 1, "os.posix_spawn": 1}
 """The events that start a program, each with the index of the command among its arguments."""
@@ -392,14 +396,40 @@ def is_importing() -> bool:
 
 
 @functools.cache
-def _not_the_users() -> tuple[str, ...]:
+def _not_the_users() -> re.Pattern[str]:
+    """Return the pattern of the directories of the system, of packages and of caches. The innermost wins."""
     home = Path.home()
-    caches = (home / name for name in (".cache", ".config", ".ipython", ".matplotlib", "Library"))
+    caches = [home / name for name in (".cache", ".config", ".ipython", ".matplotlib")]
+    caches += [home / "Library" / name for name in _MACOS_CACHES]
     libraries = (Path(os.__file__).parent, *site.getsitepackages(), site.getusersitepackages())
     configured = filter(None, map(os.getenv, ("IPYTHONDIR", "MPLCONFIGDIR")))
     own = (Path(__file__).parents[1], settings.read().home, *configured)
-    system = ("/proc", "/sys", "/dev", "/etc", "/usr/share", "/usr/lib", "/System")
-    return tuple(f"{folder}".rstrip(os.sep) + os.sep for folder in (*caches, *libraries, *own, *system))
+    system = ("/etc", "/usr/share", "/usr/lib", "/System")
+    folders = [f"{folder}".rstrip(os.sep) + os.sep for folder in (*caches, *libraries, *own, *system)]
+    return re.compile("|".join([_OF_TOOLS, *map(re.escape, sorted(folders, reverse=True))]), re.DOTALL)
+
+
+def _working_folder() -> str:
+    """Return the working directory with a final separator, or an empty string if it has been removed."""
+    try:
+        return os.getcwd().rpartition(OWN_TREE)[2] + os.sep  # noqa: PTH109 - faster
+    except OSError:
+        return ""
+
+
+_real_folder = functools.lru_cache(maxsize=1024)(lambda path: os.path.realpath(path) + os.sep)
+
+
+def _is_of_project(path: str, excluded: str) -> bool:
+    """Return whether a path in an excluded directory belongs to a project that is there.
+
+    A notebook in ``~/.cache/thesis/notebooks`` has all of ``~/.cache/thesis``, but no other cache.
+    """
+    top = excluded + path.removeprefix(excluded).partition(os.sep)[0]
+    working = _working_folder()
+    if working == excluded:
+        return Path(excluded) != settings.home()
+    return working.startswith(_real_folder(top))
 
 
 def _can_be_path(text: str) -> bool:
@@ -416,20 +446,24 @@ def is_in_packages(given: object) -> bool:
     """
     if type(given) is not str or "/site-packages/" not in given:
         return False
+    if "/site-packages/" in _working_folder():
+        return False
     return ".." not in given and not given.startswith(_SHARED_MEMORY)
 
 
 def is_users_file(path: str) -> bool:
     """Return whether a file may be the user's data or code, rather than a system, package or cache file."""
-    if not _can_be_path(path):
+    if not _can_be_path(path) or "/__pycache__" in path:
         return False
     if path.startswith(_SHARED_MEMORY):
-        return "/__pycache__" not in path
-    if "/site-packages/" in path or "/__pycache__" in path or "/ipykernel_" in path:
-        return False
+        return True
     if "/lakeshore-attempts-" in path:  # a fork adds itself to the record of its job's programs
         return False
-    return not (path.rpartition(OWN_TREE)[2] + os.sep).startswith(_not_the_users())
+    path = path.rpartition(OWN_TREE)[2] + os.sep
+    if path.startswith(_NO_FILES):
+        return False
+    excluded = _not_the_users().match(path)
+    return excluded is None or _is_of_project(path, excluded[0])
 
 
 def named_in(texts: Iterable[str]) -> set[str]:

@@ -77,8 +77,12 @@ class Reporter:
     def report_path(self, kind: str, given: Any) -> None:
         """Report an access to a file. For one that is opened, the kind is the number of the flags."""
         path = os.path.abspath(os.fsdecode(given))
-        if not path.startswith(self._libraries) and "/site-packages/" not in path:
+        # A project may be among the packages. The reader of the reports then decides about each path.
+        if not self._is_installed(path) or self._is_installed(os.path.abspath(".") + os.sep):
             self.report(kind, path)
+
+    def _is_installed(self, path: str) -> bool:
+        return path.startswith(self._libraries) or "/site-packages/" in path
 
     def report(self, kind: str, subject: str) -> None:
         """Report an access once for each cell, since the workers of a pool may serve several."""
