@@ -133,7 +133,9 @@ def private_folder(name: str) -> Path:
     import tempfile  # few processes need it
 
     base = Path("/tmp") if os.name == "posix" else Path(tempfile.gettempdir())  # noqa: S108 - checked below
-    folder = base / f"lakeshore-{name}-{os.geteuid() if hasattr(os, 'geteuid') else None}"
+    user = os.geteuid() if hasattr(os, "geteuid") else None
+    # In a rootless container, every user has the id 0. See `lakeshore.planes.ssh.existing`.
+    folder = base / f"lakeshore-{name}-{os.environ.get('LAKESHORE_OUTER_UID', user) if user == 0 else user}"
     folder.mkdir(mode=0o700, exist_ok=True)
     found = folder.lstat()
     if not (stat.S_ISDIR(found.st_mode) and is_private(found)):
