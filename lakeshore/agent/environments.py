@@ -21,9 +21,12 @@ from lakeshore.errors import DispatchError
 from lakeshore.planes.place import short_id
 from lakeshore.planes.ssh.protocol import Choices, Registration
 
-_INVENTORY: Final = (
-    "import json, lakeshore.inventory as i; print(json.dumps(i.current_inventory().to_data()))"
-)
+_MARK: Final = "lakeshore-inventory"
+"""Encloses the answer, because a wrapper of Python may print text of its own."""
+_INVENTORY: Final = f"""\
+import json, lakeshore.inventory as i
+print({_MARK!r} + json.dumps(i.current_inventory().to_data()) + {_MARK!r})
+"""
 _RECENT_SECONDS: Final = 24 * 3600.0
 """An unused directory is kept for this long, because a client may be about to register it."""
 
@@ -125,7 +128,8 @@ class Environments:
         """
         devices = [] if variables is None else _devices_for(choices, variables)
         folder = self._layout.environment(digest)
-        notes, inventory = json.loads((folder / "notes.json").read_bytes()), _inventory_of(folder)
+        notes = json.loads((folder / "notes.json").read_bytes())
+        inventory = _inventory_of(folder, self._layout.python(digest))
         with self._lock:
             own, updated = choices.id_for(client), {}
             for id, each in self._all.items():
@@ -162,17 +166,17 @@ def _devices_for(choices: Choices, variables: Mapping[str, str]) -> list[dict[st
         raise ValueError(f"gpus {error}") from None
 
 
-def _inventory_of(folder: Path) -> dict[str, Any]:
+def _inventory_of(folder: Path, python: Path) -> dict[str, Any]:
     """Return the inventory of a virtual environment. Raise `DispatchError` if it is broken."""
     done = subprocess.run(  # noqa: S603 - an interpreter that we installed
-        [folder / "bin" / "python", "-P", "-c", _INVENTORY], capture_output=True, text=True, check=False
+        [python, "-P", "-c", _INVENTORY], capture_output=True, text=True, check=False
     )
     if done.returncode:
         raise DispatchError(
             f"lakeshore cannot be imported in the host's environment. Delete {folder} on the host, and "
             f"connect again. Python reported: {done.stderr.strip().rpartition(chr(10))[2]}"
         )
-    inventory: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])
+    inventory: dict[str, Any] = json.loads(done.stdout.split(_MARK)[1])
     return inventory
 
 

@@ -53,8 +53,9 @@ class Layout:
         return self.home / "environments" / digest
 
     def python(self, digest: str) -> Path:
-        """Return the interpreter of a virtual environment."""
-        return self.environment(digest) / "bin" / "python"
+        """Return the program that starts the Python of a virtual environment, inside its wrapper if any."""
+        launcher = self.environment(digest) / "enter"  # see `lakeshore.planes.ssh.existing`
+        return launcher if launcher.exists() else self.environment(digest) / "bin" / "python"
 
     def folder(self, name: str) -> Path:
         """Return a directory in the agent's directory, creating it if necessary."""

@@ -52,7 +52,7 @@ def activate(options: KernelOptions, variables: dict[str, str]) -> str:
 def _build(prefix: Path) -> None:
     """Put the layer on top of this process's environment. What pip has installed in it stays."""
     base = Path(sys.prefix)
-    for link in (prefix / "base", *prefix.glob("bin/python*")):
+    for link in (prefix / "base", prefix / "enter", *prefix.glob("bin/python*")):
         if link.is_symlink() or link.name == "python":
             link.unlink()
     libraries = base / "libraries"
@@ -72,6 +72,7 @@ def _build(prefix: Path) -> None:
         path.append((base / "path").read_text())
     (prefix / "path").write_text(os.pathsep.join(path))
     (prefix / "notes.json").write_text("[]")
+    (prefix / "enter").symlink_to(base / "enter")  # it dangles unless Python has a wrapper
     (prefix / "base").symlink_to(base)  # last, because it marks the layer as complete
 
 

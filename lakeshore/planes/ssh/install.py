@@ -21,9 +21,11 @@ from lakeshore.base.text import plural
 from lakeshore.errors import NotSupported
 from lakeshore.planes.ssh import tools, variants
 from lakeshore.planes.ssh.command import SshFailed
+from lakeshore.planes.ssh.existing import LAUNCHER, Interpreter, existing_python
 from lakeshore.planes.ssh.host import Host
 from lakeshore.planes.ssh.packages import (
     EXTRA,
+    PYTHON,
     Environment,
     Files,
     Package,
@@ -38,6 +40,7 @@ from lakeshore.planes.ssh.tools import UV, Report, UvFailed
 _OFFLINE: Final = re.compile(r"Failed to fetch|error sending request|Network connectivity is disabled")
 _PROGRESS: Final = re.compile(r"(Downloading|Installed|\s*Building) ")
 _SHOWN_CHARACTERS: Final = 4000
+_RUN_PROGRAM: Final = "-c 'import os, sys; os.execv(sys.argv[1], sys.argv[1:])'"
 
 
 def install(
@@ -48,7 +51,8 @@ def install(
     Parameters
     ----------
     python : str or None
-        An interpreter on the host whose packages are used. Only lakeshore and its requirements are added.
+        An interpreter on the host, or its wrapper. Only lakeshore and its requirements are added to its
+        packages.
     setup : Setup, optional
         The commands that this interpreter may need.
 
@@ -61,12 +65,21 @@ def install(
     """
     target = f"environments/{environment.digest(python)}"
     packages = f"packages/{environment.packages_digest(python)}"
-    if host.has(f"{target}/bin/python"):
+    if host.has(f"{target}/bin/python") or host.has(f"{target}/{LAUNCHER}"):
         return
-    # The link `python` dangles if the interpreter was removed, for example by an upgrade of the system.
-    host.run(f"[ -x {packages}/python ] || rm -rf {packages}; [ -x {target}/bin/python ] || rm -rf {target}")
-    if not host.has(packages):
-        _install_packages(host, environment, python, packages, report, setup)
+    is_sufficient = host.is_local and python == sys.executable and environment.can_be_agent
+    existing = None if python is None or is_sufficient else _find_python(host, python, packages, setup)
+    launcher = existing.launcher if existing else ""
+    if existing and launcher:  # a site may change the interpreter that its wrapper starts
+        packages = f"packages/{environment.packages_digest(f'{python} {existing.path} {existing.version}')}"
+    else:  # the link `python` dangles if the interpreter was removed, as by an upgrade of the system
+        host.run(f"[ -x {packages}/python ] || rm -rf {packages}")
+    host.run(f"[ -x {target}/bin/python ] || [ -x {target}/{LAUNCHER} ] || rm -rf {target}")
+    if is_sufficient:  # this needs no internet
+        link = f'ln -s {shlex.quote(sys.executable)} "$work/python"'
+        host.run(f"{link}; publish {packages}", {"record.json": b'{"notes": [], "unavailable": []}'})
+    elif not host.has(packages):
+        _install_packages(host, environment, existing, packages, report)
     record = json.loads(host.run(f"touch {packages}; cat {packages}/record.json; echo")[0])
     files, notes = environment.packages[NAME].files()[0], record["notes"]
     notes += _nearest_notes(
@@ -82,27 +95,45 @@ def install(
     flags = [] if python is None else ["--existing", f"--libraries={host.libraries}"]
     if host.is_local and python == sys.executable:  # environment modules add directories through PYTHONPATH
         flags += [f"--also={folder}" for folder in package_folders()]
+    start = f'"$(readlink {packages}/python)" -I'
+    if existing and launcher:  # -I would ignore the wrapper's variables
+        archive[LAUNCHER] = launcher.encode()
+        start = f'chmod +x "$work/{LAUNCHER}"; {existing.command} -P'
     host.run(
-        f'"$(readlink {packages}/python)" -I "$work/files/lakeshore/agent/assemble.py" {shlex.join(flags)} '
+        f'{start} "$work/files/lakeshore/agent/assemble.py" {shlex.join(flags)} '
         f'"$work" "$home/{packages}" "$home/{target}"; publish {target}',
         archive,
         label="lakeshore",
     )
 
 
+def environment_of_agent(host: Host, environment: Environment, python: str | None, report: Report) -> str:
+    """Return the directory in which the agent runs. That is the result of `install`, unless it has a wrapper.
+
+    The agent stays outside wrappers, because it needs the host's sbatch, and also starts the workers of other
+    environments.
+    """
+    if host.has(f"environments/{environment.digest(python)}/{LAUNCHER}"):
+        python = sys.executable if host.is_local else tools.matching_python(host, report)
+        install(host, environment, python, report)
+    return f"environments/{environment.digest(python)}"
+
+
+def _find_python(host: Host, python: str, packages: str, setup: Setup | None) -> Interpreter:
+    # With the libraries that an earlier installation has recorded, the interpreter needs no --setup.
+    earlier = host.run(f"cat {packages}/record.json 2>/dev/null || printf {{}}; echo")[0]
+    host.libraries = json.loads(earlier).get("libraries", "")
+    found = existing_python(host, python, setup)
+    host.libraries = found.libraries or host.libraries
+    return found
+
+
 def _install_packages(
-    host: Host, environment: Environment, python: str | None, target: str, report: Report, setup: Setup | None
+    host: Host, environment: Environment, existing: Interpreter | None, target: str, report: Report
 ) -> None:
-    if host.is_local and python == sys.executable and environment.can_be_agent:  # this needs no internet
-        record = json.dumps({"notes": [], "unavailable": []}).encode()
-        host.run(f'ln -s {shlex.quote(python)} "$work/python"; publish {target}', {"record.json": record})
-        return
-    interpreter = None
-    if python is not None:
-        interpreter, host.libraries = tools.existing_python(host, python, setup)
     tools.send_uv(host, report)
-    interpreter = interpreter or tools.matching_python(host, report)
-    _Packages(host, environment, interpreter, report, only_own=python is not None).install(target)
+    interpreter = existing or Interpreter(tools.matching_python(host, report), PYTHON.removesuffix("t"))
+    _Packages(host, environment, interpreter, report, only_own=existing is not None).install(target)
 
 
 def _nearest_notes(host: Host, folder: str, packages: list[Package]) -> list[str]:
@@ -157,7 +188,7 @@ class _Packages:
 
     host: Host
     environment: Environment
-    interpreter: str
+    interpreter: Interpreter
     report: Report
     only_own: bool
     is_offline: bool = False
@@ -275,19 +306,19 @@ class _Packages:
             "libraries": self.host.libraries,
         }
         files["record.json"] = json.dumps(record).encode()
-        python = shlex.quote(self.interpreter)
+        python = shlex.quote(self.interpreter.path)
         publish = f'ln -s {python} "$work/python"; publish "$home/{target}"'
         if not self.is_offline:
-            script = f'cd "$work"; UV_HTTP_RETRIES=2 {UV} {shlex.join(arguments)} --python {python} 2>&1'
+            uv = f"{self.interpreter.command} {_RUN_PROGRAM} {UV}" if self.interpreter.launcher else UV
+            script = f'cd "$work"; UV_HTTP_RETRIES=2 {uv} {shlex.join(arguments)} --python {python} 2>&1'
             self.host.run(f"{script}; {publish}", files, on_line=self._show)
             return
-        (version,) = self.host.run(f"""{python} -c 'import sys; print("%d.%d" % sys.version_info[:2])'""")
         driver = self.host.ask_nvidia_smi("driver_version")
         with tools.staging() as folder:
             for name, content in files.items():
                 assert isinstance(content, bytes)
                 (folder / name).write_bytes(content)
-            arguments += ["--python", sys.executable, "--python-version", version]
+            arguments += ["--python", sys.executable, "--python-version", self.interpreter.version]
             arguments += ["--python-platform", self.host.wheel_platform]
             variables = {"UV_CUDA_DRIVER_VERSION": driver} if driver else {}
             tools.run_uv(*arguments, folder=folder, on_line=self._show, variables=variables)

@@ -313,7 +313,7 @@ class SshDispatch(HttpDispatch):
         from packaging.version import Version
 
         from lakeshore.planes.ssh.host import Host
-        from lakeshore.planes.ssh.install import install
+        from lakeshore.planes.ssh.install import environment_of_agent, install
         from lakeshore.planes.ssh.setup import Setup
 
         host = Host(self._ssh)
@@ -334,7 +334,7 @@ class SshDispatch(HttpDispatch):
             if is_newer or status.code == environment.code:
                 return
             self._ssh.report("upgrading the agent; its jobs keep running")
-        target = f"environments/{environment.digest(choices.python)}"
+        target = environment_of_agent(host, environment, choices.python, self._ssh.report)
         host.run(f"echo {environment.code} >{target}/code; ln -sfn {target} current")
         if status is not None:
             self._ssh.run(agent_script("stop"))

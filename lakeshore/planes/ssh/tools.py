@@ -12,15 +12,15 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from importlib import metadata
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 import uv
 
 from lakeshore.errors import NotSupported
 from lakeshore.planes.ssh.command import SshFailed
-from lakeshore.planes.ssh.host import Host, quote_path
+from lakeshore.planes.ssh.existing import WORKS
+from lakeshore.planes.ssh.host import Host
 from lakeshore.planes.ssh.packages import PYTHON, Files, walk
-from lakeshore.planes.ssh.setup import Setup
 
 Report = Callable[[str], object]
 """A function that shows a line of progress."""
@@ -30,10 +30,6 @@ UV: Final = f'"$home"/{_UV_FOLDER}/uv'
 """The uv program in a script."""
 _SENT_FOLDER: Final = f"tools/python-{PYTHON}"
 _SENT: Final = f'"$home"/{_SENT_FOLDER}/bin/python{PYTHON}'
-_WORKS: Final = "-c 'import bz2, ctypes, lzma, sqlite3, ssl, venv, zlib'"
-_DESCRIBE: Final = (
-    """"$python" -c 'import sys; print(sys.executable); print("%d.%d" % sys.version_info[:2])' 2>&1 || echo"""
-)
 _NOT_NEEDED: Final = ("site-packages", "dist-packages", "test", "idlelib", "sitecustomize.py")
 _RELATIVE_LIBRARIES: Final = b"$ORIGIN/../lib"
 
@@ -112,41 +108,6 @@ def send_uv(host: Host, report: Report) -> None:
         host.run(script, {"uv": folder / "bin" / "uv"}, label="uv")
 
 
-class Interpreter(NamedTuple):
-    """The absolute path of a Python on a host, and the LD_LIBRARY_PATH without which it does not work."""
-
-    path: str
-    libraries: str = ""
-
-
-def existing_python(host: Host, path: str, setup: Setup | None) -> Interpreter:
-    """Find an interpreter on a host. `path` may also be its environment's directory.
-
-    Raises
-    ------
-    NotSupported
-        If there is no such interpreter, or it is too old for lakeshore.
-    """
-    locate = f"""\
-cd; python={quote_path(path)}
-if [ -d "$python" ]; then python=$python/bin/python; fi
-"""
-    libraries = ""
-    if setup and setup.commands and host.run(f'{locate}"$python" {_WORKS} >/dev/null 2>&1 || echo fails'):
-        *found, libraries = setup.ask(f'{locate}{_DESCRIBE}; echo "${{LD_LIBRARY_PATH:-}}"')
-    else:
-        found = host.run(locate + _DESCRIBE)
-    version = re.fullmatch(r"(\d+)\.(\d+)", found[-1])
-    if version is None or (int(version[1]), int(version[2])) < (3, 11):
-        problem = f"Python {version[0]}" if version else " ".join(found).strip()
-        raise NotSupported(
-            f"cannot use {path} on {host.name}: expected Python 3.11 or newer, got: {problem}. Activate the "
-            "environment on the host, run `which python`, and pass the path that it prints. If it needs a "
-            "module, load that with --setup."
-        )
-    return Interpreter(found[-2], libraries)
-
-
 def matching_python(host: Host, report: Report) -> str:
     """Return the path of a Python of this minor version on a host, installing one if necessary.
 
@@ -155,7 +116,8 @@ def matching_python(host: Host, report: Report) -> str:
     NotSupported
         If none can be found, downloaded or sent.
     """
-    find = f"{UV} python find --system --no-project cpython@{PYTHON} 2>/dev/null || true"
+    # If the PATH has a wrapper, uv may name an interpreter that only exists inside it.
+    find = f'ls "$({UV} python find --system --no-project cpython@{PYTHON} 2>/dev/null)" 2>/dev/null || true'
     if found := host.run(f"if [ -x {_SENT} ]; then echo {_SENT}; else {find}; fi"):
         return found[-1]
     report(f"installing Python {PYTHON}")
@@ -166,7 +128,7 @@ def matching_python(host: Host, report: Report) -> str:
     problems = []
     sources = [_this_python] if host.is_like_this_machine and sys.platform == "linux" else []
     for source in (*sources, _downloaded_python):
-        script = f'"$work"/bin/python{PYTHON} {_WORKS}; publish {_SENT_FOLDER}; echo {_SENT}'
+        script = f'"$work"/bin/python{PYTHON} {WORKS}; publish {_SENT_FOLDER}; echo {_SENT}'
         try:
             with staging() as folder:
                 return host.run(script, source(host, folder), label=f"Python {PYTHON}")[-1]
