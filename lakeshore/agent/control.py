@@ -23,7 +23,6 @@ from lakeshore.base.retry import poll_until
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.ssh.multiplex import Multiplexer
 from lakeshore.planes.ssh.protocol import READY
-from lakeshore.planes.workers import start_mark
 from lakeshore.worker.record import Record, last_output, read_at
 
 LOST_RACE: Final = 4
@@ -152,7 +151,7 @@ def _end(owner: Owner, number: int) -> bool:
     """Send a signal to an agent on this machine, and return whether it exited in time."""
     posix.send_signal(owner.pid, number)
     deadline = time.monotonic() + _STOP_SECONDS
-    return poll_until(lambda: start_mark(owner.pid) != owner.start, deadline, _STEP_SECONDS)
+    return poll_until(lambda: not owner.has_process, deadline, _STEP_SECONDS)
 
 
 def _end_elsewhere(owner: Owner, action: str) -> None:

@@ -34,6 +34,7 @@ from lakeshore.planes.ssh.protocol import SHARED_HOME, known_fields
 from lakeshore.planes.workers import boot_id, pid_namespace, start_mark
 
 DATABASE: Final = "dispatch.sqlite"
+_ZONE_STEP_SECONDS: Final = 900
 _RELEASED: Final = "released"
 _KEPT: Final = 20
 """The number of earlier owners whose directories are kept."""
@@ -91,7 +92,16 @@ class Owner:
             return "gone" if psutil.boot_time() > self.started_at else "unknown"
         if self.namespace != pid_namespace():
             return "unknown"
-        return "running" if start_mark(self.pid) == self.start else "gone"
+        return "running" if self.has_process else "gone"
+
+    @property
+    def has_process(self) -> bool:
+        """Whether the owner's process is running, provided that it is of this machine."""
+        mark = start_mark(self.pid)
+        if mark is not None and self.start is not None and "." in mark:
+            # On macOS, earlier releases have recorded a time that is off by the offset of a time zone.
+            return (float(mark) - float(self.start)) % _ZONE_STEP_SECONDS == 0
+        return mark == self.start
 
     @property
     def is_deposed(self) -> bool:

@@ -202,6 +202,10 @@ def exists(pid: int) -> bool:
             return False
     with contextlib.suppress(OSError):
         return _stat(pid)[0] != "Z"
+    import psutil  # Linux does not need it
+
+    with contextlib.suppress(psutil.Error, OSError):  # on macOS, `kill` also succeeds for a zombie
+        return bool(psutil.Process(pid).status() != psutil.STATUS_ZOMBIE)
     return True
 
 
@@ -218,14 +222,17 @@ def inspect(pid: int) -> tuple[int, float, list[str]]:
         uptime = time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
         started_at = time.time() - uptime + int(_stat(pid)[19]) / os.sysconf("SC_CLK_TCK")
         return folder.stat().st_uid, started_at, command
+    import calendar  # Linux does not need it
+
+    # On macOS, psutil 7 shifts a start time once the clock is set, so a running worker would seem to be new.
     fields = subprocess.run(  # noqa: S603 - a fixed command and a number
         ["/bin/ps", "-ww", "-o", "uid=,lstart=,command=", "-p", str(pid)],
         capture_output=True,
         text=True,
         check=False,
-        env={"LC_ALL": "C"},
+        env={"LC_ALL": "C", "TZ": "UTC0"},
     ).stdout.split()
     if len(fields) < 7:
         raise ProcessLookupError(pid)
-    started_at = time.mktime(time.strptime(" ".join(fields[1:6]), "%a %b %d %H:%M:%S %Y"))
-    return int(fields[0]), started_at, fields[6:]
+    started_at = calendar.timegm(time.strptime(" ".join(fields[1:6]), "%a %b %d %H:%M:%S %Y"))
+    return int(fields[0]), float(started_at), fields[6:]
