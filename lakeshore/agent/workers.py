@@ -206,7 +206,7 @@ class Workers:
     def _origin(self, found: Record) -> _Origin:
         if found.pid not in self._origins:  # an earlier agent has started it
             variables: Mapping[str, str] = {}
-            with contextlib.suppress(psutil.Error):  # it has just exited
+            with contextlib.suppress(psutil.Error, OSError, SystemError):  # it has just exited
                 variables = psutil.Process(found.pid).environ()
             self._origins[found.pid] = _Origin.of(variables)
         return self._origins[found.pid]
@@ -344,7 +344,7 @@ class Workers:
         """Return the interpreters of the running workers."""
         paths = []
         for found in self.running():
-            with contextlib.suppress(psutil.Error, IndexError):  # it has just exited
+            with contextlib.suppress(psutil.Error, OSError, SystemError, IndexError):  # it has just exited
                 paths.append(Path(psutil.Process(found.pid).cmdline()[0]))
         return paths
 

@@ -20,16 +20,21 @@ _HELPERS: Final = (
     r"\bmultiprocessing\.(forkserver|resource_tracker|spawn)\b|\bdebugpy\b",
 )
 """The command lines of processes that are started again on demand. `Activity` has the user's own pools."""
+_UNLESS_UNREADABLE: Final = contextlib.suppress(OSError, SystemError, psutil.Error)
+"""Skips a process that has just ended. On macOS, psutil may raise any of these errors (psutil issue 2854)."""
 
 
 def running() -> dict[str, str]:
     """Return the entries of `Save.missing` for the programs, without those that these have started."""
     of_libraries = (registry.facts_of(package).helper_programs for package in registry.imported())
     helpers = "|".join([*_HELPERS, *of_libraries])
-    pids = set(filter(_is_of_kernel, psutil.pids())) - {os.getpid()}
+    pids: set[int] = set()
+    with _UNLESS_UNREADABLE:
+        since = psutil.Process(os.getppid()).create_time()
+        pids = {pid for pid in psutil.pids() if pid != os.getpid() and _is_of_kernel(pid, since)}
     missing = {}
     for pid in sorted(pids):
-        with contextlib.suppress(psutil.Error):  # it has just ended
+        with _UNLESS_UNREADABLE:
             process = psutil.Process(pid)
             words = process.cmdline()
             if words and process.ppid() not in pids and not re.search(helpers, " ".join(words)):
@@ -42,14 +47,19 @@ def running() -> dict[str, str]:
 
 def without_newest(missing: dict[str, str]) -> dict[str, str]:
     """Return `Save.missing` without the program for which the cell is waiting."""
-    children = sorted(psutil.Process().children(), key=lambda child: (child.create_time(), child.pid))
-    newest = tuple(f"(process {child.pid})" for child in children[-1:])
+    newest: tuple[str, ...] = ()
+    with _UNLESS_UNREADABLE:
+        children = sorted(psutil.Process().children(), key=lambda child: (child.create_time(), child.pid))
+        newest = tuple(f"(process {child.pid})" for child in children[-1:])
     return {subject: why for subject, why in missing.items() if not subject.endswith(newest)}
 
 
-def _is_of_kernel(pid: int) -> bool:
-    with contextlib.suppress(OSError, SystemError, psutil.Error):  # psutil may raise any of them on macOS
+def _is_of_kernel(pid: int, since: float) -> bool:
+    """Return whether a process descends from the kernel, whose keeper has started at the time `since`."""
+    with _UNLESS_UNREADABLE:
         session = os.getsid(pid)  # the many threads of the operating system have none
-        if pid and session:
-            return session == os.getpid() or psutil.Process(pid).environ().get(_MARK) == str(os.getppid())
+        if session == os.getpid():
+            return True
+        if pid and session and (process := psutil.Process(pid)).create_time() >= since:
+            return bool(process.environ().get(_MARK) == str(os.getppid()))
     return False
