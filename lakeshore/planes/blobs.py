@@ -38,10 +38,10 @@ class FolderStore:
         with temporary_file(folder) as file:
             yield file
 
-    def put(self, name: str, file: Path) -> None:
-        """Atomically move a scratch file into place as the blob `name`."""
+    def put(self, name: str, file: Path, *, flushes_drive: bool = True) -> None:
+        """Atomically move a scratch file into place as the blob `name`. For the option, see `sync`."""
         target = self._base / name
-        sync(file)
+        sync(file, flushes_drive=flushes_drive)
         while True:
             target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             try:
@@ -52,7 +52,7 @@ class FolderStore:
             else:
                 break
         with contextlib.suppress(FileNotFoundError):  # as above
-            sync(target.parent)
+            sync(target.parent, flushes_drive=flushes_drive)
 
     def size(self, name: str) -> int | None:
         """Return a blob's size in bytes, or None if it does not exist."""
@@ -166,12 +166,16 @@ def try_lock(descriptor: int, *, if_unsupported: bool) -> bool:
     return True
 
 
-def sync(path: Path) -> None:
-    """Flush a file, or the entries of a directory, to disk."""
+def sync(path: Path, *, flushes_drive: bool = True) -> None:
+    """Flush a file, or the entries of a directory, to disk.
+
+    On macOS, fsync(2) leaves data in the drive's cache, and flushing that takes up to 20 ms. One flush also
+    covers everything that was synced before it without `flushes_drive`: see F_FULLFSYNC in Apple's fcntl(2).
+    """
     if sys.platform == "win32" and path.is_dir():  # Windows cannot open a directory
         return
     with posix.opened(path, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY) as descriptor:
-        if sys.platform == "darwin":  # on macOS, fsync(2) leaves data in the drive's cache
+        if sys.platform == "darwin" and flushes_drive:
             import fcntl
 
             with contextlib.suppress(OSError):  # not every file system supports F_FULLFSYNC

@@ -61,6 +61,7 @@ def _move(folder: KernelFolder, target: Path) -> None:
     for source in sources:
         shutil.rmtree(target / source.name, ignore_errors=True)
         shutil.copytree(source, target / source.name, symlinks=True, copy_function=_copy_durably)
+    sync(target)
     draft = folder.link.with_suffix(".new")
     draft.unlink(missing_ok=True)
     draft.symlink_to(target)
@@ -71,4 +72,4 @@ def _move(folder: KernelFolder, target: Path) -> None:
 
 def _copy_durably(source: str, target: str) -> None:
     shutil.copy(source, target)
-    sync(Path(target))
+    sync(Path(target), flushes_drive=False)

@@ -66,11 +66,13 @@ def heads(folder: Path, suffix: str = SUFFIX) -> Iterator[Head]:
 
 
 def write_head(folder: Path, save: Save, index_name: str, suffix: str = SUFFIX) -> Path:
-    """Make a save whose content is durable the newest one in a directory."""
+    """Make a save whose content is written the newest one in a directory. This flushes the drive twice."""
     serial = 1 + max((int(path.stem) for path in folder.glob("[0-9]*.*")), default=0)
     path = folder / f"{serial:012}{suffix}"
     with posix.replacing(path, draft=folder / "draft") as file:
         file.write(encode([save, index_name]))
+        file.flush()
+        sync(folder / "draft")  # the content must be durable before any head names it
     sync(folder)
     return path
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -68,8 +69,16 @@ class Index(NamedTuple):
 
 
 def content_of(saves: Path) -> ContentFolder:
-    """Return the pieces and the indexes in a directory of saves."""
-    return ContentFolder(saves / "content")
+    """Return the pieces and the indexes in a directory of saves. `write_head` flushes the drive."""
+    return ContentFolder(saves / "content", flushes_drive=False)
+
+
+def has_piece(content: ContentFolder, name: str) -> bool:
+    """Return whether a new save can rely on a piece that an earlier process may have written.
+
+    On macOS, a power failure before `write_head` can leave a piece that has its name, but not its bytes.
+    """
+    return content.has(name) and (sys.platform != "darwin" or content.is_sound(name))
 
 
 def read_piece(content: ContentFolder, name: str, into: memoryview | None = None) -> Any:
@@ -83,7 +92,7 @@ def read_piece(content: ContentFolder, name: str, into: memoryview | None = None
 
 
 def write_piece(content: ContentFolder, name: str, data: bytes) -> None:
-    """Store bytes durably, unless they are there already or do not match their name."""
+    """Store bytes for the next head, unless they are there already or do not match their name."""
     content.fill(name, lambda start: [memoryview(data)[start:]])
 
 

@@ -94,10 +94,13 @@ class ContentFolder:
     ----------
     cache_bytes : int, optional
         If given, the directory is part of a cache, and this is the size limit for its parent directory.
+    flushes_drive : bool
+        False if the caller flushes the drive once for many contents. See `lakeshore.planes.blobs.sync`.
     """
 
-    def __init__(self, path: Path, cache_bytes: int | None = None) -> None:
+    def __init__(self, path: Path, cache_bytes: int | None = None, *, flushes_drive: bool = True) -> None:
         self.path, self.cache_bytes = path, cache_bytes
+        self._flushes_drive = flushes_drive
 
     @property
     def _blobs(self) -> FolderStore:
@@ -209,9 +212,9 @@ class ContentFolder:
 
     def _publish(self, name: str, verified: Path) -> None:
         if self.cache_bytes is None:
-            self._blobs.put(name, verified)
             for folder in self.path.parents[0], self.path.parents[1]:  # their entries may be new, too
-                sync(folder)
+                sync(folder, flushes_drive=False)
+            self._blobs.put(name, verified, flushes_drive=self._flushes_drive)
         else:  # a cached file needs no fsync, because it is verified when it is used
             verified.replace(self.path / name)
         seal(self.path / name)
