@@ -15,7 +15,7 @@ from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.trained.left_behind import CanSend, stand_ins
-from lakeshore.integrations.torch import lost_graphs
+from lakeshore.integrations.torch import lost_graphs, paged
 from lakeshore.integrations.torch.devices import backends, cpu_copies, records, reducers
 
 _State = tuple[Any, dict[str, Any], dict[str, Any]]
@@ -226,6 +226,7 @@ def fill_tensor(tensor: Any, state: _State) -> None:
     torch = sys.modules["torch"]
     grad, attributes, members = state
     vars(tensor).update(attributes)
+    paged.allocate_again(tensor)
     with _without_overrides():
         for name, value in members.items():
             object.__setattr__(tensor, name, value)
