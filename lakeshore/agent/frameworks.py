@@ -1,4 +1,4 @@
-"""Check that the frameworks of an environment see a worker's GPU. They fall back to the CPU quietly."""
+"""Check that the frameworks of an environment can compute on a worker's GPU. They may use the CPU quietly."""
 
 from __future__ import annotations
 
@@ -15,18 +15,26 @@ from lakeshore.planes.ssh.variants import FRAMEWORKS, Framework
 
 _MARK: Final = "lakeshore: "
 _PROGRAM: Final = """\
-import importlib.util, json, warnings
+import importlib.util, json, re, warnings
 if importlib.util.find_spec({module!r}):
     with warnings.catch_warnings(record=True) as caught:
         import {module}
         del caught[:]
-        problem = None if {sees_gpu} else {problem}
-    print("\\n{mark}" + json.dumps([{module}.__version__, problem]))
+        fault = "does not see the GPU, so it will only use the CPU"
+        try:
+            problem = None if {sees_gpu} else {problem}
+        except AttributeError:  # the check does not fit this version, which says nothing about the GPU
+            problem = None
+        except Exception as error:
+            fault, problem = "cannot compute on the GPU", str(error).strip().partition("\\n")[0]
+            if re.search("out.of.memory|busy or unavailable", problem, re.IGNORECASE):
+                problem = None  # another program is in the way, and the build may well work
+    print("\\n{mark}" + json.dumps([{module}.__version__, fault, problem]))
 """
 
 
 def problems(python: Path, variables: Mapping[str, str], existing: str | None) -> list[str]:
-    """Return a note for each installed framework that does not see a GPU.
+    """Return a note for each installed framework that does not see a GPU, or cannot compute on it.
 
     Parameters
     ----------
@@ -57,11 +65,11 @@ def _problem(framework: Framework, python: Path, variables: Mapping[str, str], s
         return f"{unknown}, because it did not start within {duration(error.timeout)}"
     answers = [line.removeprefix(_MARK) for line in done.stdout.splitlines() if line.startswith(_MARK)]
     if answers:
-        version, problem = json.loads(answers[-1])
+        version, fault, problem = json.loads(answers[-1])
         if problem is None:
             return None
         reason = one_line(problem, 400).removesuffix(".")
-        return f"{framework.name} {version} does not see the GPU, so it will only use the CPU: {reason}"
+        return f"{framework.name} {version} {fault}: {reason}"
     if done.returncode == 0:  # it is not installed
         return None
     last_line = done.stderr.strip().rpartition("\n")[2] or f"status {done.returncode}"
@@ -71,11 +79,13 @@ def _problem(framework: Framework, python: Path, variables: Mapping[str, str], s
 def _advice(variables: Mapping[str, str], existing: str | None) -> str:
     query = nvidia_smi(variables, "--query-gpu=driver_version", "--format=csv,noheader")
     version = query.partition("\n")[0].strip()
-    driver = f"the host's NVIDIA driver ({version})" if version else "the host's GPU driver"
+    driver = (
+        f"the host's GPU and its NVIDIA driver ({version})" if version else "the host's GPU and its driver"
+    )
     if existing is not None:
         return f"Install a build for {driver} in {existing}, and connect again"
     return (
         f"Install a version on this machine that supports {driver}, or prepare an environment on the host "
-        "and connect with --python PATH. After an update of the driver, run `lakeshore disconnect HOST "
-        "--remove` and connect again"
+        "and connect with --python PATH. After an update of the driver or of lakeshore, run `lakeshore "
+        "disconnect HOST --remove` and connect again"
     )

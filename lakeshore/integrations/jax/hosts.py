@@ -73,7 +73,7 @@ FRAMEWORKS.add(
     Framework(
         name="JAX",
         module="jax",
-        sees_gpu="jax.default_backend() != 'cpu'",
+        sees_gpu="jax.default_backend() != 'cpu' and (jax.numpy.ones(1) + 1).item()",
         problem="'it has no working plugin for this GPU'",
         # JAX would take 75% of the GPU: https://docs.jax.dev/en/latest/gpu_memory_allocation.html.
         variables={"XLA_PYTHON_CLIENT_PREALLOCATE": "false"},

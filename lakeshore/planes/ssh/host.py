@@ -137,9 +137,9 @@ class Host:
         )
 
     def ask_nvidia_smi(self, field: str) -> str:
-        """Return a field of the first GPU, such as ``driver_version``, or an empty string."""
+        """Return the lowest value of a field among the GPUs, such as ``compute_cap``, or an empty string."""
         query = f"nvidia-smi --query-gpu={field} --format=csv,noheader 2>/dev/null"
-        return self.run(f'if found=$({query}); then echo "$found"; else echo; fi')[0].strip()
+        return self.run(f'if found=$({query}); then echo "$found" | sort -n; else echo; fi')[0].strip()
 
     def has(self, path: str) -> bool:
         """Return whether a path exists, relative to the agent's directory."""

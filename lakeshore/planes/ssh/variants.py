@@ -40,7 +40,8 @@ class Variant(Protocol):
 class Framework(NamedTuple):
     """A library, with Python expressions for whether it sees a GPU and for why it does not.
 
-    They run with the environment `variables`, and ``caught`` is the list of their warnings.
+    They run with the environment `variables`, and ``caught`` is the list of their warnings. `sees_gpu`
+    also computes on the GPU, and so raises an error if the library cannot use it.
     """
 
     name: str
