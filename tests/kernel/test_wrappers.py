@@ -4,6 +4,7 @@ import contextlib
 import os
 import shlex
 import subprocess
+import sys
 
 import pytest
 from kernel_front import notebooks
@@ -71,6 +72,14 @@ def check_kernel(folder, home, *options):
 
 def test_a_kernel_and_its_jobs_stay_in_a_container(lab, folder, home):
     check_kernel(folder, home, "gpubox", "--python", container(lab, "boxed").name)
+
+
+@long
+def test_a_kernel_on_this_machine_stays_in_a_module(folder, home, tmp_path, request):
+    request.addfinalizer(lambda: app.run(["disconnect", "localhost", "--stop"]))
+    (tmp_path / "of_site.py").write_text("NAME = 'site'")
+    text = f'export INSIDE=yes PYTHONPATH={tmp_path}\nexec {sys.executable} "$@"'
+    check_kernel(folder, home, "localhost", "--python", write(tmp_path / "my python", text))
 
 
 @long

@@ -25,7 +25,8 @@ _OF_CUDA_BUILDS: Final = ("nvidia-", "cuda-", "triton")
 _NVML: Final = "nvidia-ml-py"
 _OLD_CAPABILITY: Final = re.compile(r"[56]\.\d|7\.0")
 """No build after CUDA 12.6 has code for these: PYTORCH_RELEASES_CODE_CC in ``torch/cuda/__init__.py``."""
-_CUDA_12_DRIVER: Final = 525
+_CUDA_12_DRIVER: Final = "525"
+"""The oldest driver for CUDA 12. All versions begin with three digits, so they can be compared as text."""
 
 
 class _Build:
@@ -34,8 +35,7 @@ class _Build:
     def __init__(self, host: Host, pins: Mapping[str, str]) -> None:
         self._host = host
         self._pins = pins
-        self._backends = _backends_for(host)
-        self._untried = list(self._backends)
+        self._untried = _backends_for(host)
 
     def additions(self) -> Additions:
         if "torch" not in self._pins:  # the host cannot have any build
@@ -56,15 +56,14 @@ class _Build:
 
     def reconsider(self, package: str | None) -> None:
         if package is None or package in _OF_TORCH:  # the index may be reachable, or have the other versions
-            self._untried = list(self._backends)
+            self._untried = _backends_for(self._host)
 
 
 def _backends_for(host: Host) -> list[str]:
     """Return the values of ``--torch-backend`` to try, best first. ``auto`` only considers the driver."""
-    if host.gpu == "nvidia" and _OLD_CAPABILITY.fullmatch(host.ask_nvidia_smi("compute_cap")):
-        driver = host.ask_nvidia_smi("driver_version").partition(".")[0]
-        if driver.isdecimal() and int(driver) >= _CUDA_12_DRIVER:
-            return ["cu126", "auto"]  # versions before 2.6 only have older builds
+    is_old = host.gpu == "nvidia" and _OLD_CAPABILITY.fullmatch(host.ask_nvidia_smi("compute_cap"))
+    if is_old and host.ask_nvidia_smi("driver_version") >= _CUDA_12_DRIVER:
+        return ["cu126", "auto"]  # versions before 2.6 only have older builds
     return ["auto" if host.gpu else "cpu"]
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import importlib
-import sys
 from typing import Any
 
 
@@ -18,13 +17,13 @@ def allocate_again(tensor: Any) -> None:
     A machine without a GPU has no such memory. The tensor then keeps its values and its ``page_deviceid``, so
     it is paged again when it returns to a GPU.
     """
-    if "is_paged" not in vars(tensor) or "page_deviceid" not in vars(tensor):
-        return
-    torch = sys.modules["torch"]
-    tensor.is_paged = False
-    with contextlib.suppress(Exception):  # the error of a build without CUDA depends on its version
-        device = torch.device("cuda", tensor.page_deviceid % max(1, torch.cuda.device_count()))
-        get_paged = importlib.import_module("bitsandbytes.functional").get_paged
-        paged = get_paged(*tensor.shape, dtype=tensor.dtype, device=device)
-        tensor.data = paged.copy_(tensor)
-        vars(tensor).update(vars(paged))
+    if {"is_paged", "page_deviceid"} <= vars(tensor).keys():
+        tensor.is_paged = False
+        with contextlib.suppress(Exception):  # the error of a build without CUDA depends on its version
+            import torch
+
+            device = torch.device("cuda", tensor.page_deviceid % max(1, torch.cuda.device_count()))
+            functional = importlib.import_module("bitsandbytes.functional")
+            paged = functional.get_paged(*tensor.shape, dtype=tensor.dtype, device=device)
+            tensor.data = paged.copy_(tensor)
+            vars(tensor).update(vars(paged))

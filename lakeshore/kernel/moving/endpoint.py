@@ -15,7 +15,7 @@ from lakeshore.kernel.host.ledger import CellLedger
 from lakeshore.kernel.options import ORIGIN, KernelFolder, origin_of
 from lakeshore.kernel.saving import completed, kept
 from lakeshore.kernel.saving.head import Save, heads, write_head
-from lakeshore.kernel.saving.index import Damaged, content_of, has_piece, index_of, read_piece, write_piece
+from lakeshore.kernel.saving.index import Damaged, content_of, index_of, read_piece, write_piece
 from lakeshore.kernel.saving.pythons import python_of
 from lakeshore.planes.blobs import free_bytes
 from lakeshore.wire.content import check_name, size_of
@@ -76,7 +76,8 @@ class Endpoint:
                 for name in content.names().keys() & names:
                     if not self._incoming.has(name) and content.has(name):
                         kept.link(str(content.path / name), str(self._incoming.path / name))
-        lacking = [name for name in names if not has_piece(self._incoming, name)]
+        has = self._incoming.is_sound if sys.platform == "darwin" else self._incoming.has  # see `content_of`
+        lacking = [name for name in names if not has(name)]
         needed = sum(map(size_of, lacking))
         if needed > free_bytes(self._incoming.path):
             raise OSError(f"{self._folder.incoming} has no room for {size(needed)}. Free some disk space")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -69,16 +68,12 @@ class Index(NamedTuple):
 
 
 def content_of(saves: Path) -> ContentFolder:
-    """Return the pieces and the indexes in a directory of saves. `write_head` flushes the drive."""
-    return ContentFolder(saves / "content", flushes_drive=False)
+    """Return the pieces and the indexes in a directory of saves.
 
-
-def has_piece(content: ContentFolder, name: str) -> bool:
-    """Return whether a new save can rely on a piece that an earlier process may have written.
-
-    On macOS, a power failure before `write_head` can leave a piece that has its name, but not its bytes.
+    Only `write_head` flushes the drive. On macOS, a power failure before that can leave a piece with its name
+    but without its bytes, so a new save must verify a piece of an earlier process before it relies on it.
     """
-    return content.has(name) and (sys.platform != "darwin" or content.is_sound(name))
+    return ContentFolder(saves / "content", flushes_drive=False)
 
 
 def read_piece(content: ContentFolder, name: str, into: memoryview | None = None) -> Any:

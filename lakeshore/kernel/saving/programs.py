@@ -28,10 +28,8 @@ def running() -> dict[str, str]:
     """Return the entries of `Save.missing` for the programs, without those that these have started."""
     of_libraries = (registry.facts_of(package).helper_programs for package in registry.imported())
     helpers = "|".join([*_HELPERS, *of_libraries])
-    pids: set[int] = set()
-    with _UNLESS_UNREADABLE:
-        since = psutil.Process(os.getppid()).create_time()
-        pids = {pid for pid in psutil.pids() if pid != os.getpid() and _is_of_kernel(pid, since)}
+    since = psutil.Process().create_time()
+    pids = {pid for pid in psutil.pids() if pid != os.getpid() and _is_of_kernel(pid, since)}
     missing = {}
     for pid in sorted(pids):
         with _UNLESS_UNREADABLE:
@@ -47,19 +45,15 @@ def running() -> dict[str, str]:
 
 def without_newest(missing: dict[str, str]) -> dict[str, str]:
     """Return `Save.missing` without the program for which the cell is waiting."""
-    newest: tuple[str, ...] = ()
-    with _UNLESS_UNREADABLE:
-        children = sorted(psutil.Process().children(), key=lambda child: (child.create_time(), child.pid))
-        newest = tuple(f"(process {child.pid})" for child in children[-1:])
+    children = sorted(psutil.Process().children(), key=lambda child: (child.create_time(), child.pid))
+    newest = tuple(f"(process {child.pid})" for child in children[-1:])
     return {subject: why for subject, why in missing.items() if not subject.endswith(newest)}
 
 
 def _is_of_kernel(pid: int, since: float) -> bool:
-    """Return whether a process descends from the kernel, whose keeper has started at the time `since`."""
+    """Return whether a process descends from the kernel, which has started at the time `since`."""
     with _UNLESS_UNREADABLE:
         session = os.getsid(pid)  # the many threads of the operating system have none
-        if session == os.getpid():
-            return True
         if pid and session and (process := psutil.Process(pid)).create_time() >= since:
-            return bool(process.environ().get(_MARK) == str(os.getppid()))
+            return session == os.getpid() or process.environ().get(_MARK) == str(os.getppid())
     return False

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import sys
 import threading
 import time
 from collections import ChainMap, deque
@@ -26,7 +27,7 @@ from lakeshore.cells.pickling.hashers import fast_hash
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.saving.head import CHECKPOINT, SUFFIX, Head, Save, encode, heads, write_head
 from lakeshore.kernel.saving.history import RECOVERY_SAVES, History, forget, state_of
-from lakeshore.kernel.saving.index import Damaged, Moment, content_of, has_piece, index_of, write_piece
+from lakeshore.kernel.saving.index import Damaged, Moment, content_of, index_of, write_piece
 from lakeshore.kernel.saving.pieces import Reader, index_for
 from lakeshore.kernel.saving.pythons import check_python
 from lakeshore.planes.blobs import FULL, free_bytes
@@ -86,7 +87,8 @@ class Store:
                 key = _key_of(Source.of(data))  # a thread may have changed the memory
             passes.step(len(data))
             name = self._pin(name_of(Source.of(data)))
-            if not has_piece(self._content, name):
+            # For the reason to verify the piece, see `content_of`.
+            if not (self._content.is_sound(name) if sys.platform == "darwin" else self._content.has(name)):
                 self._uncommitted_bytes += len(data)
                 self._submit(self._write, name, data)
         self._names[key] = name

@@ -205,39 +205,41 @@ class ContentFolder:
         if sys.platform == "win32":  # Windows cannot rename an open file
             file.close()
         try:
-            self._publish(name, Path(file.name))
+            if self.cache_bytes is None:
+                for folder in self.path.parents[0], self.path.parents[1]:  # their entries may be new, too
+                    sync(folder, flushes_drive=False)
+                self._blobs.put(name, Path(file.name), flushes_drive=self._flushes_drive)
+            else:  # a cached file needs no fsync, because it is verified when it is used
+                Path(file.name).replace(self.path / name)
+            seal(self.path / name)
         except PermissionError:  # Windows cannot replace the file of a faster writer while it is in use
             if sys.platform != "win32" or not self.has(name):
                 raise
 
-    def _publish(self, name: str, verified: Path) -> None:
-        if self.cache_bytes is None:
-            for folder in self.path.parents[0], self.path.parents[1]:  # their entries may be new, too
-                sync(folder, flushes_drive=False)
-            self._blobs.put(name, verified, flushes_drive=self._flushes_drive)
-        else:  # a cached file needs no fsync, because it is verified when it is used
-            verified.replace(self.path / name)
-        seal(self.path / name)
-
     @contextlib.contextmanager
     def _incomplete(self, name: str, progress: Progress) -> Iterator[BinaryIO | None]:
         """Yield the incomplete file of a content to one writer, or None if the content is complete."""
+        part = self.path / f"{name}{PART}"
         while not self.has(name):
             self._blobs  # noqa: B018 - creates the directory
-            with self._draft(name) as path, open(path, "a+b", opener=_open_privately) as file:
+            with (
+                self._draft(part) as path,
+                open(path, "a+b", opener=functools.partial(os.open, mode=0o600)) as file,
+            ):
                 while not try_lock(file.fileno(), if_unsupported=True):
                     progress(self.received(name))
                     time.sleep(_LOCK_PAUSE)
                 if not _is_at(file, path):  # it was completed or removed meanwhile
                     continue
                 if self.has(name):
-                    _discard(file)
+                    part.unlink(missing_ok=True)
                     break
                 try:
                     yield file
                 except OSError as error:
                     if error.errno in FULL:  # the plane needs the space to record the failure
-                        _discard(file)
+                        os.truncate(file.fileno(), 0)  # Windows cannot delete a draft while it is open
+                        part.unlink(missing_ok=True)
                     raise
                 finally:
                     _unlock(file)
@@ -245,9 +247,8 @@ class ContentFolder:
         yield None
 
     @contextlib.contextmanager
-    def _draft(self, name: str) -> Iterator[Path]:
+    def _draft(self, part: Path) -> Iterator[Path]:
         """Yield the path to write: the ``.part`` file if it can be locked, and otherwise a private one."""
-        part = self.path / f"{name}{PART}"
         if _has_locks(self.path):
             yield part
             return
@@ -261,7 +262,7 @@ class ContentFolder:
             yield draft
         finally:
             with contextlib.suppress(OSError):
-                if not self.has(name) and file_bytes(draft) > file_bytes(part):
+                if not self.has(part.stem) and file_bytes(draft) > file_bytes(part):
                     draft.replace(part)
                 draft.unlink(missing_ok=True)
 
@@ -366,18 +367,6 @@ def _evict(path: Path) -> bool:
 def _has_locks(folder: Path) -> bool:
     with tempfile.TemporaryFile(dir=folder) as file:
         return try_lock(file.fileno(), if_unsupported=False)
-
-
-def _open_privately(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)
-
-
-def _discard(file: BinaryIO) -> None:
-    """Delete an open file. Windows cannot, so the file is only emptied there, and deleted once closed."""
-    if sys.platform == "win32":
-        os.truncate(file.name, 0)
-    else:
-        Path(file.name).unlink(missing_ok=True)
 
 
 def _is_at(file: BinaryIO, path: Path) -> bool:

@@ -61,12 +61,9 @@ _LAUNCHER: Final = """\
 export LAKESHORE_OUTER_UID="$(id -u)"
 saved=$(mktemp /tmp/lakeshore-XXXXXXXX) || exit
 env | grep -E '^((LAKESHORE|SLURM|UV)_[A-Z_]+|[A-Z]+_(VISIBLE_DEVICES|DEVICE_ORDER|NUM_THREADS))=' >"$saved"
-{exports}
-exec {wrapper} -c {program} "$saved" "$PWD" "${{0%/*}}" "$@"
-"""
-_EXPORTS: Final = """\
-export PATH="$PATH":{programs}
+[ -z {programs} ] || export PATH="$PATH":{programs}
 [ -z {libraries} ] || export LD_LIBRARY_PATH="${{LD_LIBRARY_PATH:+$LD_LIBRARY_PATH:}}"{libraries}
+exec {wrapper} -c {program} "$saved" "$PWD" "${{0%/*}}" "$@"
 """
 # Inside the wrapper, this changes to the environment that contains the launcher, if there is one.
 _ENTER: Final = """\
@@ -146,10 +143,10 @@ def existing_python(host: Host, path: str, setup: Setup | None) -> Interpreter:
             f"{' or '.join(found['unshared'])} with Python, so the agent could not control its workers. "
             "Use a wrapper that does, such as `apptainer exec` without --contain, --containall or --pid."
         )
-    exports = _EXPORTS.format(
-        programs=shlex.quote(found["programs"]), libraries=shlex.quote(found["libraries"])
-    )
     launcher = _LAUNCHER.format(
-        exports=exports if setup else "", wrapper=shlex.join(found["wrapper"]), program=shlex.quote(_ENTER)
+        programs=shlex.quote(found["programs"] if setup else ""),  # for a wrapper that needs --setup
+        libraries=shlex.quote(found["libraries"] if setup else ""),
+        wrapper=shlex.join(found["wrapper"]),
+        program=shlex.quote(_ENTER),
     )
     return Interpreter(found["path"], version, launcher=launcher)

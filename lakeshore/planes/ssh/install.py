@@ -69,17 +69,20 @@ def install(
         return
     is_sufficient = host.is_local and python == sys.executable and environment.can_be_agent
     existing = None if python is None or is_sufficient else _find_python(host, python, packages, setup)
-    launcher = existing.launcher if existing else ""
-    if existing and launcher:  # a site may change the interpreter that its wrapper starts
+    if existing and existing.launcher:  # a site may change the interpreter that its wrapper starts
         packages = f"packages/{environment.packages_digest(f'{python} {existing.path} {existing.version}')}"
     else:  # the link `python` dangles if the interpreter was removed, as by an upgrade of the system
         host.run(f"[ -x {packages}/python ] || rm -rf {packages}")
     host.run(f"[ -x {target}/bin/python ] || [ -x {target}/{LAUNCHER} ] || rm -rf {target}")
     if is_sufficient:  # this needs no internet
-        link = f'ln -s {shlex.quote(sys.executable)} "$work/python"'
-        host.run(f"{link}; publish {packages}", {"record.json": b'{"notes": [], "unavailable": []}'})
+        host.run(
+            f'ln -s {shlex.quote(sys.executable)} "$work/python"; publish {packages}',
+            {"record.json": b'{"notes": [], "unavailable": []}'},
+        )
     elif not host.has(packages):
-        _install_packages(host, environment, existing, packages, report)
+        tools.send_uv(host, report)
+        interpreter = existing or Interpreter(tools.matching_python(host, report), PYTHON.removesuffix("t"))
+        _Packages(host, environment, interpreter, report, only_own=python is not None).install(packages)
     record = json.loads(host.run(f"touch {packages}; cat {packages}/record.json; echo")[0])
     files, notes = environment.packages[NAME].files()[0], record["notes"]
     notes += _nearest_notes(
@@ -96,8 +99,8 @@ def install(
     if host.is_local and python == sys.executable:  # environment modules add directories through PYTHONPATH
         flags += [f"--also={folder}" for folder in package_folders()]
     start = f'"$(readlink {packages}/python)" -I'
-    if existing and launcher:  # -I would ignore the wrapper's variables
-        archive[LAUNCHER] = launcher.encode()
+    if existing and existing.launcher:  # -I would ignore the wrapper's variables
+        archive[LAUNCHER] = existing.launcher.encode()
         start = f'chmod +x "$work/{LAUNCHER}"; {existing.command} -P'
     host.run(
         f'{start} "$work/files/lakeshore/agent/assemble.py" {shlex.join(flags)} '
@@ -126,14 +129,6 @@ def _find_python(host: Host, python: str, packages: str, setup: Setup | None) ->
     found = existing_python(host, python, setup)
     host.libraries = found.libraries or host.libraries
     return found
-
-
-def _install_packages(
-    host: Host, environment: Environment, existing: Interpreter | None, target: str, report: Report
-) -> None:
-    tools.send_uv(host, report)
-    interpreter = existing or Interpreter(tools.matching_python(host, report), PYTHON.removesuffix("t"))
-    _Packages(host, environment, interpreter, report, only_own=existing is not None).install(target)
 
 
 def _nearest_notes(host: Host, folder: str, packages: list[Package]) -> list[str]:

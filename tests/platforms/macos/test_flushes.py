@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from lakeshore.cells.parcel import Parcel
-from lakeshore.kernel.saving import head, index
+from lakeshore.kernel.saving import head
+from lakeshore.kernel.saving import store as saving
 from lakeshore.kernel.saving.head import Save, heads
 from lakeshore.kernel.saving.store import Store
 from lakeshore.planes import blobs
@@ -46,7 +47,7 @@ def drive(monkeypatch):
     drive = Drive()
     darwin = type(sys)("sys")
     vars(darwin).update(platform="darwin", maxsize=sys.maxsize)
-    for module in blobs, index:
+    for module in blobs, saving:
         monkeypatch.setattr(module, "sys", darwin, raising=False)
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", drive.flush)

@@ -60,7 +60,7 @@ def program():
         yield started
 
 
-@pytest.mark.parametrize("method", ["environ", "cmdline", "name", "children"])
+@pytest.mark.parametrize("method", ["environ", "cmdline", "name"])
 def test_an_error_of_psutil_does_not_fail_a_save(program, monkeypatch, method):
     def fail(*_):
         raise SystemError("returned a result with an exception set")
@@ -73,4 +73,4 @@ def test_a_save_reads_no_variables_of_processes_that_are_older_than_the_kernel(p
     environ, read = psutil.Process.environ, []
     monkeypatch.setattr(psutil.Process, "environ", lambda self: read.append(self) or environ(self))
     assert any(f"(process {program.pid})" in subject for subject in programs.running())
-    assert min(each.create_time() for each in read) >= psutil.Process(os.getppid()).create_time()
+    assert min(each.create_time() for each in read) >= psutil.Process().create_time()
