@@ -15,6 +15,8 @@ LONG = bool(os.environ.get("LONG_TESTS"))
 PROGRAMS = {
     "nbclient": '-c "from nbclient.cli import main; main()" report.ipynb',
     "nbconvert": "-m nbconvert --execute --to notebook report.ipynb",
+    "nbconvert.exporters": '-c "import nbconvert as n; n.NotebookExporter(preprocessors='
+    "[n.preprocessors.ExecutePreprocessor()]).from_filename('report.ipynb')\"",
     "nbval": "-m pytest -p no:cacheprovider --nbval-lax report.ipynb",
     "papermill": "-m papermill report.ipynb output.ipynb",
 }
@@ -61,7 +63,7 @@ def test_a_tool_that_sends_the_first_request_shares_the_durable_kernel(notebook,
     assert nb.ok(restore_command(nb.run("pass").text), "rows, model") == "([1, 2, 3], 6)"
 
 
-@pytest.mark.parametrize("program", PROGRAMS if LONG else ["nbclient", "nbconvert"])
+@pytest.mark.parametrize("program", PROGRAMS if LONG else ["nbclient", "nbconvert.exporters"])
 def test_a_program_starts_empty_and_leaves_nothing(notebook, folder, home, program):
     command = write_report(folder, program)
     earlier = notebook()

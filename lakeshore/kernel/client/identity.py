@@ -14,14 +14,12 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import psutil
+from jupyter_core.paths import jupyter_runtime_dir
 
 from lakeshore.kernel.client.records import KernelRecord
 from lakeshore.kernel.messages import Message
 from lakeshore.planes.place import short_id
 
-_NBCONVERT: Final = re.compile(r"(jupyter-)?nbconvert(\.exe)?")
-"""Its ``ExecutePreprocessor`` names the notebook in ``JPY_SESSION_NAME``, just as Jupyter Server does."""
-_PROGRAM_WORDS: Final = 3  # as in ``python -m nbconvert``
 _RANDOM_ID: Final = re.compile(r"(?!cell)[\w-]{8,64}")
 """Tools such as nbstripout number the cells, and VS Code sends a URI."""
 _MOST_CELLS: Final = 2000
@@ -98,16 +96,29 @@ def note_cell(record: KernelRecord, request: Message) -> bool:
 def path_from_server() -> str | None:
     """Return the notebook for which Jupyter Server has started this process."""
     name = os.environ.get("JPY_SESSION_NAME")
+    if name and _is_being_exported(name):
+        return None
     # The parent alone is not enough, since `setproctitle` overwrites the environment that others can read.
     with contextlib.suppress(OSError, SystemError, psutil.Error):  # psutil may raise any of them on macOS
         ancestor = psutil.Process()
         while ancestor := ancestor.parent():
-            if any(_NBCONVERT.fullmatch(Path(word).name) for word in ancestor.cmdline()[:_PROGRAM_WORDS]):
-                return None
             if ancestor.environ().get("JPY_SESSION_NAME") == name:
                 return None  # a program that runs within that notebook has passed the variable on
     # The kernel starts in the notebook's directory. Some servers give a path relative to their own.
     return os.path.realpath(name if Path(name).is_absolute() else Path(name).name) if name else None
+
+
+def _is_being_exported(path: str) -> bool:
+    """Return whether nbconvert has started this process, from its command or from a script.
+
+    It names the notebook just as Jupyter Server does. Unlike a server, it keeps the file open while the cells
+    run (``Exporter.from_filename``), and has no file in Jupyter's runtime directory.
+    """
+    with contextlib.suppress(OSError, ValueError, SystemError, psutil.Error):
+        launcher = psutil.Process(int(os.environ.get("JPY_PARENT_PID") or os.getppid()))
+        if not Path(jupyter_runtime_dir(), f"jpserver-{launcher.pid}.json").exists():
+            return os.path.realpath(path) in (file.path for file in launcher.open_files())
+    return False
 
 
 def is_of_program(request: Message) -> bool:
