@@ -51,7 +51,8 @@ from lakeshore.cells.stored import write_ending
 from lakeshore.context import run
 from lakeshore.errors import JobCancelled, LakeshoreError, NotImportable, TransportError
 from lakeshore.operations.stored import Ending, files_frames, hardware_frames
-from lakeshore.planes.place import is_this_machine, machine_id
+from lakeshore.planes.paths import has_files_of
+from lakeshore.planes.place import machine_id
 from lakeshore.shipping.job_imports import importing
 from lakeshore.shipping.moved_values import with_paths_of_host
 from lakeshore.shipping.own_folders import running
@@ -63,7 +64,7 @@ from lakeshore.tracking.reads import Reads
 from lakeshore.tracking.stamps import FileUse
 from lakeshore.wire.content import Split
 from lakeshore.wire.parcel_records import ERROR, FRAMES, MODULES, SHELL, VALUE, Kind, label_of
-from lakeshore.worker import os_process, output
+from lakeshore.worker import job_folder, os_process, output
 from lakeshore.worker.children import gpu_use
 from lakeshore.worker.output import Sink
 
@@ -92,7 +93,7 @@ def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
     snapshot = latest_snapshot(cell, sink)
     # The patches also cover loading and storing, since a variable may hold one of the patched functions.
     with (
-        _job_environment(cell, sink, snapshot) as notes,
+        _job_environment(cell, sink, snapshot),
         _own_modules(request),
         lending.in_job([cell["code"], *(source.text for source in sources_of(cell).values())]),
         reporting_looks(),
@@ -107,7 +108,7 @@ def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
             variables = JobVariables(
                 live_objects.current, request, table, run.invocation_id or "", sink.content.open
             )
-            notes += _load(shell, cell, Parcel.read(cell["records"], parts), variables, sink, snapshot)
+            notes = _load(shell, cell, Parcel.read(cell["records"], parts), variables, sink, snapshot)
             error = _execute(shell, cell, variables, sink, notes, snapshot)
             value = None if error is not None or result is None else _result(shell, result)
     if "resident" not in cell:
@@ -145,13 +146,12 @@ def _result(shell: JobShell, variables: str) -> Any:
 
 def _is_beside_kernel(cell: Cell) -> bool:
     """Return whether the kernel's paths mean the same here."""
-    return is_this_machine(cell["machine"])
+    return has_files_of(cell["machine"], cell["folder"])
 
 
 @contextlib.contextmanager
-def _job_environment(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Iterator[list[str]]:
-    """Set the environment and the import path, which libraries read when they are imported. Yield notes."""
-    notes = []
+def _job_environment(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Iterator[None]:
+    """Set the environment and the import path, which libraries read when they are imported."""
     path: list[str] = []
     modules = cell["modules"]
     saved: Sources = {}
@@ -160,8 +160,6 @@ def _job_environment(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Itera
         path = cell["path"]
         saved = snapshots.sources_of(snapshot, sink.content.open) | modules
         modules = {}
-        if not Path(cell["folder"]).is_dir():
-            notes.append(f"the directory {cell['folder']} no longer exists, so the cell ran in {Path.cwd()}")
     elif snapshot is not None:  # an earlier attempt may have left the credentials of its clients
         with contextlib.suppress(OSError, LakeshoreError):
             environment.take_over(run.invocation_id or "", take_all=False)
@@ -179,7 +177,7 @@ def _job_environment(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Itera
             f"adding {flags}\n"
         )
     with edited_among(saved) as edited, importing(path, modules | edited):
-        yield notes
+        yield
 
 
 @contextlib.contextmanager
@@ -268,6 +266,10 @@ class _Before:
         self.folder = str(Path.cwd())
 
 
+def _is_written_here(path: str, use: FileUse) -> bool:
+    return use.kind in ("changing", "output") and Path(path).is_relative_to(Path.cwd())
+
+
 def _execute(
     shell: JobShell,
     cell: Cell,
@@ -279,8 +281,13 @@ def _execute(
     """Run the cell and store its changes. Return the error that it raised, or None."""
 
     own = running.current.get()
+    is_elsewhere = cell["machine"] is not None and not has_files_of(cell["machine"])
 
     def write_uses(uses: dict[str, FileUse]) -> None:
+        nonlocal is_elsewhere
+        if is_elsewhere and any(_is_written_here(path, use) for path, use in uses.items()):
+            is_elsewhere = False
+            sink.write("stderr", f"lakeshore: {job_folder.on_other_machine()}\n")
         if own is not None:
             uses = own.uses_of_project(uses, reads)
         if uses:

@@ -26,7 +26,7 @@ from lakeshore.notebook_jobs.effect import check_effect
 from lakeshore.notebook_jobs.inject import inject
 from lakeshore.notebook_jobs.kernel import Kernel, find_kernel
 from lakeshore.notebook_jobs.relay import Receiver, receiving
-from lakeshore.planes.place import is_this_machine
+from lakeshore.planes.paths import has_files_of
 from lakeshore.worker import display, output
 from lakeshore.worker.display import COLOUR
 from lakeshore.worker.outcome import Document, Reported, how_ended
@@ -108,7 +108,7 @@ def _folder_of(notebook: Notebook, machine: str | None, scratch: Path) -> Path:
     """Return the working directory: the notebook's own, or on another host a copy of the files it sent."""
     own = Path(notebook.folder).absolute()
     # Without files the plane is local, so this is the same machine even if its host name has changed.
-    is_here = notebook.files is None or is_this_machine(machine) or notebook.host == socket.gethostname()
+    is_here = notebook.files is None or has_files_of(machine) or notebook.host == socket.gethostname()
     if is_here and own.is_dir():
         return own
     if notebook.files is None:

@@ -12,7 +12,7 @@ from lakeshore.operations.members import Members
 from lakeshore.operations.senders import Sender, own_among, senders_of
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.place import machine_id
+from lakeshore.planes.paths import has_files_of
 from lakeshore.wire.origin import Origin
 
 _MOST_ROWS: Final = 10 * MAX_ROWS
@@ -51,7 +51,8 @@ def _is_own_cell(origin: Origin, folder: str | None) -> bool:
         return False
     is_absolute = bool(PureWindowsPath(origin.path).root)  # this class reads both kinds of path
     # A job for a connected host records no machine.
-    return origin.machine in ("", machine_id()) and (is_absolute or origin.folder == folder)
+    is_here = not origin.machine or has_files_of(origin.machine)
+    return is_here and (is_absolute or origin.folder == folder)
 
 
 def _with_sweep(plane: Plane, id: str) -> str | list[str]:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore import settings
+from lakeshore.base import same_files
 
 _HOSTS_NAMESPACE: Final = 0xEFFFFFFE
 """The inode of the UTS namespace outside all containers: ``PROC_UTS_INIT_INO`` in ``linux/proc_ns.h``."""
@@ -25,7 +26,7 @@ def short_id(*parts: str) -> str:
 
 @functools.cache
 def machine_id() -> str:
-    """Return an id that is shared by processes in which the same path refers to the same file.
+    """Return the id of this machine or container. For paths, compare it with `paths.has_files_of`.
 
     It comes from the host name, which a laptop may take from its network (``set-hostname.c`` in Apple's
     configd, and ``hostname-mode`` in NetworkManager.conf(5)). The first recorded name therefore counts.
@@ -34,7 +35,9 @@ def machine_id() -> str:
     known = host_names()
     if name not in known and not name.startswith("localhost"):  # the name of all nodes that have none yet
         _record(name)
-    return _id_by_name(known[0] if known else name)
+    id = _id_by_name(known[0] if known else name)
+    same_files.add(id, only_on_local_disk=True)
+    return id
 
 
 def is_this_machine(id: object) -> bool:

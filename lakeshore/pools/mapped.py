@@ -15,7 +15,8 @@ from lakeshore.cells import arrays
 from lakeshore.errors import TransportError
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Pickler, SmallFile
-from lakeshore.planes.place import is_this_machine, machine_id
+from lakeshore.planes.paths import has_files_of
+from lakeshore.planes.place import machine_id
 from lakeshore.wire import Pickled
 
 _LONG: Final = 256
@@ -39,7 +40,7 @@ class MappingPickler(Pickler):
 
 def open_mapped(machine: str, inode: int, kind: type, file: str, *place: Any) -> Any:
     """Map the caller's file on the worker. Stored pickles refer to this function by name."""
-    if not is_this_machine(machine):
+    if not has_files_of(machine):
         raise TransportError(
             f"writes to the NumPy memmap of {file!r} would be lost, because the file and this worker are on "
             "different machines. Open the file with mode='r' and return the results instead of writing "

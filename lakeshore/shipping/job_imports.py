@@ -20,7 +20,8 @@ from types import CodeType, ModuleType
 from typing import Any, Final, TypedDict
 
 from lakeshore.analysis.modules import is_own_source
-from lakeshore.planes.place import is_this_machine, machine_id
+from lakeshore.planes.paths import has_files_of
+from lakeshore.planes.place import machine_id
 from lakeshore.shipping.manifest import SentModule, modules_in
 from lakeshore.shipping.moved_values import moved_code, moved_file
 
@@ -243,6 +244,8 @@ def describe_caller(pool: str) -> Caller:
 
 def importing_like(caller: Caller | None) -> contextlib.AbstractContextManager[None]:
     """Return the context in which a job imports like its caller, if that is another process nearby."""
-    if caller is None or not is_this_machine(caller["machine"]) or caller["pid"] == os.getpid():
+    if caller is None or not has_files_of(caller["machine"]):
+        return contextlib.nullcontext()
+    if (caller["machine"], caller["pid"]) == (machine_id(), os.getpid()):
         return contextlib.nullcontext()
     return importing(list(map(os.fsdecode, caller["path"])), {}, owner=caller["pool"])

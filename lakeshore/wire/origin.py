@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import PureWindowsPath
 from typing import Any, Final
 
+from lakeshore.base import same_files
 from lakeshore.wire.envelope import Envelope
 
 _SEARCHED_CHARACTERS: Final = 10_000
@@ -96,7 +97,7 @@ class Origin:
         return difflib.SequenceMatcher(None, ours, theirs, autojunk=False).ratio() >= _SIMILAR
 
     def _is_same_notebook(self, other: Origin) -> bool:
-        if (self.machine, self.path) != (other.machine, other.path):
+        if self.path != other.path or not same_files.are_same(self.machine, other.machine):
             return False
         # An absolute path identifies a notebook even after `%cd`. This class reads both kinds of path.
         return bool(PureWindowsPath(self.path).root) or self.folder == other.folder

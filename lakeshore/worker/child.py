@@ -35,7 +35,7 @@ from lakeshore.errors import ClaimLost, DispatchError, JobCancelled, UnknownInvo
 from lakeshore.functions import transport
 from lakeshore.planes.contract import Claimed
 from lakeshore.wire.codecs import plain_packb
-from lakeshore.worker import os_process, output, patches
+from lakeshore.worker import job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children import gpu_use, pipe
 from lakeshore.worker.execute import perform
@@ -544,8 +544,8 @@ class ChildMain:
         )
         try:
             job = wire.Envelope.from_bytes(envelope, copy=False)
-            if self._rules.job_folders and (folder := os_process.folder_of(job.cfg)) is not None:
-                with contextlib.suppress(OSError):  # it belongs to another user
+            if self._rules.job_folders and (folder := job_folder.folder_of(job.cfg)) is not None:
+                with contextlib.suppress(OSError):  # it has just been removed, which `perform` will note
                     os.chdir(folder)
                     self._last_directory = folder
             outcome = perform(job, claimed, self._rules, reports, cancel)

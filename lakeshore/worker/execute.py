@@ -53,7 +53,7 @@ from lakeshore.wire.codecs import CONTENT_MARK
 from lakeshore.wire.content import LazyOpener, Opener, Split
 from lakeshore.wire.large import BYTES, Packed, cut
 from lakeshore.wire.owned import FillingOpener
-from lakeshore.worker import display, os_process, output, patches
+from lakeshore.worker import display, job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.full_disk import NoSpace
 from lakeshore.worker.options import Rules
@@ -200,6 +200,8 @@ class _Run:
 
     def _call_here(self, mount: Mount | None) -> Done | Failed:
         """Call the function in the working directory, of which a job of a sweep gets its own version."""
+        if self._rules.job_folders and (note := job_folder.why_elsewhere(self._envelope)):
+            self._note(note)
         swept = self._swept()
         if swept is None:
             return self._call(mount)
@@ -224,7 +226,7 @@ class _Run:
             id=self._claimed.id,
             option=cfg["own_folder"],
             members=Members.of(self._envelope),
-            is_beside_kernel=os_process.folder_of(cfg) == str(Path.cwd()),
+            is_beside_kernel=job_folder.folder_of(cfg) == str(Path.cwd()),
             note=self._note,
             report=self._report,
             is_forked=self._is_forked,
@@ -315,7 +317,7 @@ class _Run:
         finally:
             wire.fetch_result.reset(fetching)
         folder = (
-            os_process.folder_of(envelope.cfg) if rules.is_automatic and not settings.read().root else None
+            job_folder.folder_of(envelope.cfg) if rules.is_automatic and not settings.read().root else None
         )
         try:
             context = job_context(

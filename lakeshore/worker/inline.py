@@ -14,8 +14,9 @@ from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.execute import perform
 from lakeshore.worker.heartbeat import RunningJob
+from lakeshore.worker.job_folder import folder_of
 from lakeshore.worker.options import Rules
-from lakeshore.worker.os_process import ProcessState, ProcessToken, folder_of, owns_the_process, process_token
+from lakeshore.worker.os_process import ProcessState, ProcessToken, owns_the_process, process_token
 from lakeshore.worker.outcome import Done, Outcome
 from lakeshore.worker.reporting.journals import Flusher, Journals
 from lakeshore.worker.sigterm_effects import watch

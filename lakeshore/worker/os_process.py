@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from lakeshore.base import posix
-from lakeshore.planes.place import is_this_machine
 from lakeshore.worker.outcome import user_traceback
 
 ProcessToken = tuple[int, int]
@@ -183,15 +182,6 @@ _log = logging.getLogger("lakeshore.worker")
 def owns_the_process() -> bool:
     """Return whether this is the main thread of a process that is not an IPython kernel or shell."""
     return threading.current_thread() is threading.main_thread() and shell() is None
-
-
-def folder_of(cfg: Mapping[str, Any]) -> str | None:
-    """Return the directory of the notebook that submitted a job, or None if it is not on this machine."""
-    origin = cfg.get("origin")
-    if not isinstance(origin, dict) or not is_this_machine(origin.get("machine")):
-        return None
-    folder = origin.get("folder")
-    return folder if isinstance(folder, str) and Path(folder).is_dir() else None
 
 
 def enter_hosted_folder(origin: Mapping[str, Any], root: Path) -> None:

@@ -15,7 +15,8 @@ from lakeshore.operations.stored import StoredFacts, Written
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.host_files import AgentFiles, Range
-from lakeshore.planes.place import is_this_machine, working_folder
+from lakeshore.planes.paths import has_files_of
+from lakeshore.planes.place import working_folder
 from lakeshore.shipping.returned import Returned
 from lakeshore.states import State
 from lakeshore.tracking.accesses import unobserved
@@ -36,7 +37,7 @@ def overwritten_notes(plane: Plane, id: str) -> list[str]:
     with unobserved():
         if is_hosted:
             return _on_host(row, stored)
-        if stored.machine is None or is_this_machine(stored.machine):
+        if stored.machine is None or has_files_of(stored.machine):
             return _on_this_machine(stored)
     return []
 

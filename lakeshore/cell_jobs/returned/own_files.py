@@ -8,7 +8,7 @@ from lakeshore.base.text import some
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.host_files import AgentFiles, OwnFiles
-from lakeshore.planes.place import is_this_machine
+from lakeshore.planes.paths import has_files_of
 from lakeshore.shipping.own_folders import loading
 from lakeshore.shipping.returned import names_by_reason
 from lakeshore.tracking.accesses import unobserved
@@ -20,7 +20,7 @@ def own_files(stored: StoredFacts, *, load: bool = False) -> OwnFiles | None:
         return None
     if agent_url(stored.plane) is not None:
         return AgentFiles(stored.plane).own(stored.id, load=load)
-    if stored.hardware is not None and not is_this_machine(stored.hardware["machine"]):
+    if stored.hardware is not None and not has_files_of(stored.hardware["machine"]):
         place = f"{stored.area}/jobs/{stored.id}/kept on {stored.hardware['host']}"
         return OwnFiles(notes=[f"any files that the job wrote are in {place}"])
     with unobserved():

@@ -22,7 +22,7 @@ from lakeshore.operations.metrics import status_of
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.contract import JobRow, Plane
-from lakeshore.planes.place import is_this_machine
+from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.space import has_lost_variables
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.envelope import stored_envelope
@@ -212,7 +212,7 @@ def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs, role: repea
     if "shipment" in old and "shipment" in new:
         files = HostFiles(old["shipment"], new["shipment"], earlier.row, stored)
         found.add(files.sent_differences())
-    elif stored.machine is None or is_this_machine(stored.machine):
+    elif stored.machine is None or has_files_of(stored.machine):
         files = LocalFiles()
     found.add(stale_files(stored.uses, files, is_finished=stored.ending is not None))
     for path, use in stored.uses.items():

@@ -15,7 +15,7 @@ from lakeshore.notebook.render.terminal import PLAIN, Line, line_html, line_text
 from lakeshore.notebook.render.values import MAX_RESULT, Shown, clip
 from lakeshore.operations import scores
 from lakeshore.operations.stored import Hardware
-from lakeshore.planes.place import is_this_machine
+from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.states import State
 
@@ -204,7 +204,7 @@ def place_text(hardware: Hardware, agent: str | None) -> str:
     address = None if agent is None else SshAddress.read(agent)
     if address is not None and not address.is_local and not hardware["is_node"]:
         host = address.host  # the name by which the user knows it
-    elif is_this_machine(hardware["machine"]):
+    elif has_files_of(hardware["machine"]):
         host = settings.kernel_host() or "this machine"
     else:
         host = hardware["host"]

@@ -253,6 +253,13 @@ SELECT 1 FROM invocation i WHERE ns = :ns AND id = :id AND state = 'succeeded' A
     SELECT 1 FROM journal n JOIN frame ON frame.jid = n.jid AND frame.seq = 2 * i.fence
     WHERE n.ns = :notes AND n.id = 'claim-row-' || i.seq);
 
+-- name: direct_jobs
+-- The newest jobs, unless a server has left its tokens, which are rows, or its notes about rows in the store.
+SELECT ns, id FROM invocation
+WHERE NOT EXISTS (SELECT 1 FROM invocation WHERE ns = :notes)
+    AND NOT EXISTS (SELECT 1 FROM journal WHERE ns = :notes AND (id GLOB 'claim-row-*' OR id GLOB 'submit-row-*'))
+ORDER BY seq DESC LIMIT :limit;
+
 -- name: is_own_journal
 -- A job's journal may have frames of any of its claims. See also mark_served_topic.
 SELECT 1 FROM journal WHERE ns = :ns AND id = :id AND stem <> '' AND NOT EXISTS (

@@ -52,6 +52,7 @@ from lakeshore.planes.sqlite.files import (
     refuse_foreign,
     refuse_network,
 )
+from lakeshore.planes.sqlite.machines import record_machines
 from lakeshore.planes.sqlite.reserve import Reserve
 from lakeshore.planes.sqlite.selection import Selector
 from lakeshore.planes.store import engine
@@ -139,6 +140,8 @@ class Dispatch(Store, HostedPlane):
                 schema.make(self._rows.raw, None)
         else:
             self._open_file(self._path)
+            if self._path == settings.read().database:
+                record_machines(self._read)
 
     def __repr__(self) -> str:
         where = ":memory:" if self._path is None else str(self._path)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 
+from lakeshore.base import same_files
 from lakeshore.errors import UnpackError
 from lakeshore.planes.store.engine import Transaction
 from lakeshore.states import State
@@ -23,7 +24,8 @@ def superseded_jobs(tx: Transaction, ns: str) -> list[str]:
         if envelope is None:
             continue
         origin = envelope.cfg["origin"]
-        notebook = tuple(str(origin.get(name)) for name in ("machine", "folder", "notebook"))
+        machine = "this one" if same_files.is_listed(origin.get("machine")) else origin.get("machine")
+        notebook: tuple[str, ...] = (str(machine), str(origin.get("folder")), str(origin.get("notebook")))
         if not origin.get("notebook"):  # notebooks without a name can only be told apart by their kernels
             notebook += (envelope.cfg["process"],)
         cell_id = origin.get("cell_id")

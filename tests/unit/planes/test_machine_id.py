@@ -1,17 +1,26 @@
 """A machine keeps its id on another network, and does not share it with other nodes or containers."""
 
+import shutil
 import socket
 import time
+from dataclasses import replace
 
 import pytest
 
-from lakeshore.planes import place, workers
+from lakeshore import Dispatch, SyncQueue, thunk
+from lakeshore.base import same_files
+from lakeshore.planes import paths, place, workers
+from lakeshore.planes.sqlite import machines
+from lakeshore.server.namespaces import SystemStore
+from lakeshore.wire.origin import Origin
 
 
 @pytest.fixture
 def start(home, monkeypatch):
     """Return the id that a new process gets with some hardware and host name. All share their home."""
-    monkeypatch.setattr(place, "machine_id", place.machine_id.__wrapped__)
+    uncached = place.machine_id.__wrapped__
+    for module in (place, paths, machines):
+        monkeypatch.setattr(module, "machine_id", uncached)
 
     def start(hardware, name):
         monkeypatch.setattr(place, "_hardware_key", lambda: hardware)
@@ -58,3 +67,42 @@ def test_a_dead_worker_is_noticed_under_an_earlier_name(start, host, is_same_boo
     id = f"{host}-{pid}-{namespace:04x}abcdef"
     worker = {"worker_id": id, "host": host, "pid": pid, "seen_at": time.time(), "running": 1}
     assert workers.is_gone(worker) == workers.has_died(id) == (is_same_boot and host != "other")
+
+
+def test_containers_with_one_local_home_have_the_same_files(start, tmp_path):
+    first = start(None, "first")
+    start(None, "second")
+    assert paths.has_files_of(first, str(tmp_path))
+    assert not paths.has_files_of(first, str(tmp_path / "only in the first"))
+    assert not any(map(paths.has_files_of, ["0123456789abcdef", "..", "", None]))
+
+
+def test_a_network_home_counts_only_for_the_machines_that_open_its_store(start, home, monkeypatch):
+    monkeypatch.setattr(same_files, "file_system", lambda path: "nfs4")
+    node = start(None, "node")
+    first = start(None, "first")
+    Dispatch(home / "dispatch.sqlite").close()
+    start(None, "second")
+    assert not paths.has_files_of(first)
+    Dispatch(home / "dispatch.sqlite").close()
+    assert (paths.has_files_of(first), paths.has_files_of(node)) == (True, False)
+
+
+@pytest.mark.parametrize("was_served", [False, True])
+def test_the_jobs_of_an_earlier_release_are_local_unless_a_server_had_the_store(start, home, was_served):
+    stored = "0123456789abcdef"
+    with Dispatch(home / "dispatch.sqlite") as plane:
+        SyncQueue("q", dispatch=plane).submit(thunk(len, "").with_cfg(origin={"machine": stored}))
+        plane.submit("q", b"no envelope", id="raw")
+        if was_served:
+            SystemStore(plane).journal_append("claim-row-1", 0, b"a token")
+    shutil.rmtree(home / "machines")
+    start(None, "second")
+    Dispatch(home / "dispatch.sqlite").close()
+    assert paths.has_files_of(stored) is not was_served
+
+
+def test_a_cell_is_the_same_cell_in_the_next_container(start):
+    first, second = (Origin("/a.ipynb", cell_id="1", machine=start(None, name)) for name in "ab")
+    assert first.is_same_cell(second)
+    assert not first.is_same_cell(replace(second, machine="0123456789abcdef"))
