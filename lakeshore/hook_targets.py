@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from lakeshore.functions.pickler import loads
     from lakeshore.joblib import Backend
     from lakeshore.kernel.client.magic import run_in_shell
-    from lakeshore.notebook.kernel_workers import show_worker
+    from lakeshore.notebook.kernel_workers import ensure_thread, show_worker
     from lakeshore.notebook.panels.live_panel import show_queue, show_stream
     from lakeshore.notebook_jobs.saved import save_notebook
     from lakeshore.planes.base import inherit_public_methods
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from lakeshore.worker.thread import start_worker
 
     hooks.bring_back_files = bring_back_all
+    hooks.ensure_thread = ensure_thread
     hooks.fetch_key = fetch_key
     hooks.identify_call = identify
     hooks.inherit_public_methods = inherit_public_methods

@@ -48,6 +48,7 @@ def _lazy(module: str, name: str) -> Any:
 
 
 bring_back_files: Callable[[Any, list[str]], list[str]] = _lazy("cell_jobs.fetch", "bring_back_all")
+ensure_thread: Callable[[Any, str], None] = _lazy("notebook.kernel_workers", "ensure_thread")
 fetch_key: Callable[[str, Path], bool] = _lazy("planes.default", "fetch_key")
 identify_call: Callable[[Any], list[str]] = _lazy("cell_jobs.reuse.call_identity", "identify")
 inherit_public_methods: Callable[[type], None] = _lazy("planes.base", "inherit_public_methods")

@@ -32,14 +32,15 @@ from lakeshore.notebook.detached_workers import DetachedProcess
 from lakeshore.notebook.panels.surface import UI_THREAD, Display, surface
 from lakeshore.notebook.planes import flag, named_planes
 from lakeshore.notebook.render.status_line import note_html
-from lakeshore.notebook.tables import NO_MATH, Table
+from lakeshore.notebook.tables import NO_MATH, Table, say
 from lakeshore.operations.holders import holders
 from lakeshore.operations.mismatch import inventories_of, inventory_cells
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, WorkerRow
 from lakeshore.planes.default import agent_url, default_plane, require_own_workers
-from lakeshore.planes.workers import PRESENT_SECONDS, is_gone, none_for
+from lakeshore.planes.place import environment_id
+from lakeshore.planes.workers import PRESENT_SECONDS, Share, is_gone, none_for
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.version import __version__
 from lakeshore.worker import launch
@@ -296,7 +297,14 @@ def _environment(plane: Plane) -> dict[str, str]:
     return launch.file_variables(plane)
 
 
-_workers: dict[tuple[int, str], KernelWorker] = {}
+class _AutomaticThread(WorkerThread):
+    """The automatic worker on Windows. It leaves the jobs of other directories to their own kernels."""
+
+    def _share(self) -> Share:
+        return Share(environment_id())
+
+
+_workers: dict[tuple[int | str, ...], KernelWorker] = {}
 _stopping: list[KernelWorker] = []
 """Workers that were asked to stop but had not exited yet."""
 _found: dict[int, KernelWorker] = {}
@@ -354,6 +362,17 @@ def start(plane: Plane, queue: str, **options: Any) -> KernelWorker:
     deadline = time.monotonic() + START_SECONDS
     poll_until(lambda: not worker.starting, deadline, _LOOK_SECONDS)
     return worker
+
+
+def ensure_thread(plane: Plane, queue: str) -> None:
+    """Start the automatic worker as a thread, unless this kernel has a worker for the queue."""
+    with _lock:
+        own = (worker for worker in _workers.values() if worker.plane is plane and worker.queue == queue)
+        if any(worker.running and not worker.stopping for worker in own):
+            return
+        runner = _AutomaticThread(SyncQueue(queue, dispatch=plane)).start()
+        _workers[id(plane), queue, "automatic"] = KernelWorker(plane, queue, runner, "thread", None, False)
+    say(["started a worker in a thread. On Windows, jobs run only while this kernel does"])
 
 
 def stop(queue: str | None = None) -> list[KernelWorker]:
@@ -710,7 +729,7 @@ class WorkerPanel:
             if self._over.wait(_LAG_TICK):
                 return
             late = time.monotonic() - began - _LAG_TICK
-            if late > LAG_SECONDS:
+            if late > LAG_SECONDS and hasattr(os, "fork"):  # Windows has no --process
                 self._explain_lag(late, job, executed)
 
     def _explain_lag(self, seconds: float, job_before: str | None, executed_before: int) -> None:

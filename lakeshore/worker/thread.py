@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
 from lakeshore.base import hooks, posix
+from lakeshore.planes.workers import Share
 from lakeshore.worker.loop import Worker
 from lakeshore.worker.options import WorkerOptions
 from lakeshore.worker.os_process import shell
@@ -62,11 +63,15 @@ class WorkerThread:
                 f"unknown worker option {min(unknown)!r}. Valid options: "
                 f"{', '.join(sorted(WorkerOptions.__slots__))}."
             )
-        self._worker = Worker(q, WorkerOptions.checked(**options))
+        self._worker = Worker(q, WorkerOptions.checked(**options), share=self._share())
         self._thread = threading.Thread(target=self._run, name=f"lakeshore-worker-{q.name}", daemon=True)
         self._stop_called = False
         self._holders = 1
         self.error: BaseException | None = None
+
+    def _share(self) -> Share | None:
+        """Return the part of the queue's jobs that the worker accepts, or None for the default."""
+        return None
 
     def __repr__(self) -> str:
         return f"<WorkerThread {self.queue!r} {self.state}, {self.executed} executed>"

@@ -24,7 +24,7 @@ from IPython.core.error import UsageError
 
 from lakeshore import settings, wire
 from lakeshore.analysis.scopes import as_module
-from lakeshore.base import hooks
+from lakeshore.base import hooks, posix
 from lakeshore.base.text import age, size, timestamp
 from lakeshore.cells.pickling.picklers import call_digest
 from lakeshore.errors import CaptureTooLarge
@@ -32,7 +32,7 @@ from lakeshore.functions import transport
 from lakeshore.functions.arguments import read_calls
 from lakeshore.functions.capture import LargeCaptureWarning, UndefinedNameWarning
 from lakeshore.functions.thunk import Thunk, thunk
-from lakeshore.notebook import detached_workers, job_refs, whole
+from lakeshore.notebook import detached_workers, job_refs, whole, windows
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.submit import hints, planner, result_calls, seeds, source
 from lakeshore.notebook.submit.callees import is_function
@@ -181,6 +181,8 @@ def submit_notebook(
         say([submits_itself(file)])
         return
     _check(shell, options, plane)
+    if windows.needs_thread(plane):
+        posix.require("running a whole notebook as a job")
     notebook = Notebook(file)
     plan = planner.Plan("def", options.name or notebook.__name__, notebook.__name__, "", ast.Module([], []))
     shape, calls = _calls_of(notebook, shell.user_ns, options)
@@ -257,7 +259,9 @@ def _submit_calls(
     if repeats is not None:
         say([repeats])
     shell.user_ns.update({name: shape for name in (*plan.targets, options.out, "_lakeshore") if name})
-    if options.starts_worker:
+    if options.starts_worker and windows.needs_thread(plane):
+        hooks.ensure_thread(plane, options.queue)
+    elif options.starts_worker:
         detached_workers.ensure_for_submit(plane, options.queue)
     follow(
         shell, plane, shape, ids, options, lambda: _show(plan, calls[0], items, ids, options, plane, has_page)
