@@ -36,6 +36,7 @@ from lakeshore.functions import (
     outlines,
     reducers,
     registries,
+    windows,
 )
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.branches import heavy_branches
@@ -154,6 +155,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.used: set[str] = set()
         self.blocks: dict[tuple[str, int], Block] = {}
         self._source_bytes = 0
+        self._has_whole_module = False
         self._cells: dict[int, tuple[CellType, CellType]] = {}
         self._accepted: dict[int, tuple[type, Layout | None]] = {}  # by `id`, as a class may be unhashable
         self._named_types = named_types.NamedTypes(is_for_variables=self.is_for_variables)
@@ -169,6 +171,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, obj: Any) -> Any:
         """Return the reduction of `obj`. The pickler calls this for each object."""
         kind = type(obj)
+        if windows.IS_WINDOWS and (portable := windows.reduce(obj, may_be_unused=self._has_whole_module)):
+            self.by_name_only = False
+            return portable
         self.used.add(module_of(obj))
         if kind is FunctionType:
             if self._is_local(obj):
@@ -318,6 +323,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         for name in lazy_imports.pending_in(module.__name__):  # a worker cannot import them later
             with contextlib.suppress(Exception):  # the job fails only if it uses the member
                 getattr(module, name.removeprefix(f"{module.__name__}.").partition(".")[0])
+        self._has_whole_module = True
         hidden = ("__builtins__", "__loader__", "__spec__", "__cached__")
         state = {name: value for name, value in vars(module).items() if name not in hidden}
         return ModuleType, (module.__name__,), state
@@ -336,6 +342,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         for name, value in extra_globals(func).items():
             taken.setdefault(name, value)
         slots[_SUBMODULES] += _pending_members(func.__code__, taken.values())
+        if windows.IS_WINDOWS:
+            file = func.__code__.co_filename
+            taken |= {name: windows.as_imported(name, taken[name], func.__globals__, file) for name in taken}
         block = block_of(func.__code__)
         if block is not None and self._source_bytes + len(block.text) <= SOURCE_BYTES:
             block = block._replace(file=self._traveling_file(block.file))
@@ -483,7 +492,7 @@ def _import_listed(name: str) -> Any:
         return None
 
 
-class Unpickler(pickle.Unpickler):
+class Unpickler(windows.Unpickler):
     """Creates each by-value class afresh, whereas cloudpickle would find and modify an existing class.
 
     Parameters

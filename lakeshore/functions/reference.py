@@ -26,6 +26,7 @@ from lakeshore.analysis.modules import (
 )
 from lakeshore.analysis.udf_names import udf_names
 from lakeshore.errors import DispatchError, NotImportable, NotSupported, StaleSource
+from lakeshore.functions import windows
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.source import SourceHash, is_edited, label_of, source_hash
 
@@ -72,6 +73,8 @@ def by_reference(fn: Callable[..., Any], *, force: bool = False) -> dict[str, An
         return None
     module, qualname = name
     if not force and (not names_installed_module(module) or goes_by_value(module)):
+        return None
+    if windows.IS_WINDOWS and not force and windows.reduce(fn):  # other systems have it under another name
         return None
     source = source_hash(fn)
     if source.edited and not force:

@@ -55,6 +55,7 @@ from msgpack import Packer, unpackb
 
 from lakeshore.base import hooks
 from lakeshore.errors import UnpackError
+from lakeshore.wire import paths
 from lakeshore.wire.large import Fields, Parts, split_raw, with_raw
 
 MAX_DIGITS = 100_000
@@ -212,7 +213,7 @@ def _decode_path(body: bytes) -> PurePath:
         raise ValueError("a path cannot contain a NUL character")
     path = PureWindowsPath(text) if windows else PurePosixPath(text)
     is_concrete = text.endswith(("/.", ":.") if windows else "/.")
-    return Path(path) if is_concrete and isinstance(path, type(PurePath())) else path
+    return paths.native(path, must_convert=paths.are_arguments.get()) if is_concrete else path
 
 
 def _encode_pattern(value: re.Pattern[Any]) -> bytes:

@@ -53,6 +53,7 @@ from lakeshore.wire.codecs import CONTENT_MARK
 from lakeshore.wire.content import LazyOpener, Opener, Split
 from lakeshore.wire.large import BYTES, Packed, cut
 from lakeshore.wire.owned import FillingOpener
+from lakeshore.wire.paths import are_arguments
 from lakeshore.worker import display, job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.full_disk import NoSpace
@@ -834,7 +835,8 @@ def _arguments(envelope: wire.Envelope, opener: Opener | None) -> tuple[list[Any
         return [], {}
     if opener is not None and envelope.cfg.get("lazy_content"):
         opener = LazyOpener(opener)
-    args, kwargs = wire.unpack(envelope.args, opener), wire.unpack(envelope.kwargs, opener)
+    with Assigned(are_arguments, True):
+        args, kwargs = wire.unpack(envelope.args, opener), wire.unpack(envelope.kwargs, opener)
     if not isinstance(args, list) or not isinstance(kwargs, dict):
         raise UnpackError(
             "the job's arguments are invalid: expected args to be a list and kwargs to be a dict. Submit "

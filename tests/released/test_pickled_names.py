@@ -97,6 +97,7 @@ PICKLED = {
     "functions.thunk": "Options Thunk result_of thunk",
     "functions.track": "track",
     "functions.udf": "UDF _find_or_load udf",
+    "functions.windows": "PosixPathHere",
     "integrations.boto3.clients": "new_client",
     "integrations.datasets.calls": "_Columns _Outcome",
     "integrations.duckdb.clients": "closed connect connect_to",
@@ -132,6 +133,7 @@ PICKLED = {
     "tracking.stamps": "FileUse Stamp",
     "wire.codecs": "_decode_result_of load_pickle",
     "wire.parcel_records": "Record",
+    "wire.paths": "load_unless_used load_with_drive",
     "worker.patches": "OutputStream OutputStream.write _clear",
 }
 LOOKED_UP = {

@@ -26,6 +26,7 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import Lookups
 from lakeshore.cells.resident.footprints import tensors_among
 from lakeshore.cells.shell import read_settings
+from lakeshore.functions import windows
 from lakeshore.wire.parcel_records import Kind
 
 GUESSED_BYTES: Final = 32 * 1024 * 1024
@@ -195,7 +196,7 @@ class Collector:
             elif limit < math.inf and self.job_inputs.has_lost_changes(value):
                 self.unavailable[name] = "an earlier job has changed it, and that change no longer exists"
             else:
-                self._add(name, value, limit=limit)
+                self._add(name, windows.as_imported(name, value, self._shell.user_ns), limit=limit)
 
     def _want_held(self, name: str, placeholder: Placeholder, limit: float) -> None:
         if name in self.job_inputs.claims:

@@ -86,9 +86,9 @@ class Modules:
         identity["other_modules"] = others
 
     def sources(self, names: Collection[str]) -> dict[str, list[Any]]:
-        """Return `Cell.modules` for some modules."""
+        """Return `Cell.modules` for some modules. Each system reads paths with forward slashes."""
         return {
-            name: list(SentModule(origin.file, origin.source))
+            name: list(SentModule(origin.file and origin.file.replace(os.sep, "/"), origin.source))
             for name, origin in self.origins.items()
             if name in names and is_own_source(sys.modules[name])
         }

@@ -15,9 +15,9 @@ from lakeshore.base.integrations.features import Feature
 _WITH_ZONES: Final = (datetime.datetime, datetime.time)
 _ZONES: Final = frozenset({type(None), datetime.timezone, zoneinfo.ZoneInfo})
 STANDARD_SCALARS: Final = frozenset(
-    {*_WITH_ZONES, datetime.date, datetime.timedelta, decimal.Decimal, pathlib.PosixPath, pathlib.WindowsPath}
+    {*_WITH_ZONES, datetime.date, datetime.timedelta, decimal.Decimal, pathlib.PosixPath}
 )
-"""The scalars of the standard library. Their `repr` is exact."""
+"""The scalars of the standard library. Their `repr` is exact. A `WindowsPath` needs `functions.windows`."""
 _Converter = Callable[[Any], object]
 CONVERTERS: Final = Feature[Callable[[type], _Converter | None]]("bulks")
 """Given a library's class of scalars, returns what converts them to atoms without loss, or None."""

@@ -15,6 +15,7 @@ from lakeshore.cells.bulks.columns import SETS, Group, contents_of, divide, ids_
 from lakeshore.cells.bulks.reading import Bulk
 from lakeshore.cells.bulks.scalars import is_scalar
 from lakeshore.cells.pickling import passes, set_order
+from lakeshore.functions import windows
 
 _MARSHAL_VERSION: Final = 4
 FOR_MARSHAL: Final = frozenset({list, tuple, dict})
@@ -67,7 +68,7 @@ def _pickled(bulk: Bulk, outside: tuple[Any, ...]) -> bytes:
     return file.getvalue()
 
 
-class BulkUnpickler(pickle.Unpickler):
+class BulkUnpickler(windows.Unpickler):
     """Loads a pickle that refers to the `named_nans`, and to objects `outside` by their indexes."""
 
     def __init__(self, data: Any, outside: tuple[Any, ...]) -> None:

@@ -47,7 +47,7 @@ from lakeshore.cells.pickling.reducers import FUNCTION_REDUCERS, MODELS, REDUCER
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table
 from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, hook_items, is_hook_table
-from lakeshore.functions import capture, deferred, named_types
+from lakeshore.functions import capture, deferred, named_types, windows
 from lakeshore.functions.pickler import Culprit, Pickler
 from lakeshore.functions.reference import is_installed_global, reference_of
 from lakeshore.functions.uses import module_of
@@ -189,6 +189,8 @@ class VariablePickler(Pickler):
             self.left_behind.add(obj.label)
             return LeftBehind, tuple(obj)
         passes.step()
+        if windows.IS_WINDOWS and (portable := windows.reduce(obj)):
+            return portable
         known = None if obj is self.root else self.table.self_pickled
         if known is not None and id(obj) in known:  # many variables may lead to one figure
             self.last = obj

@@ -83,10 +83,16 @@ def test_a_path_opens_files_where_it_arrives(text):
     assert_same(round_trip(path), path)
 
 
-@pytest.mark.parametrize("text", ["C:/a", "C:", "C:/", "//host/share/", "a", "."])
-def test_a_path_of_another_system_comes_back_as_its_pure_kind(text, monkeypatch):
+@pytest.mark.parametrize("text", ["C:/a", "C:", "C:/", "//host/share/"])
+def test_a_path_with_a_drive_comes_back_as_its_pure_kind(text, monkeypatch):
     monkeypatch.setattr(codecs, "Path", pathlib.PureWindowsPath)  # a WindowsPath is made on Windows only
     assert_same(round_trip(pathlib.PureWindowsPath(text)), pathlib.PureWindowsPath(text))
+
+
+@pytest.mark.parametrize("text", ["a/b", ".", "/a"])
+def test_a_path_from_windows_names_the_same_file_here(text, monkeypatch):
+    monkeypatch.setattr(codecs, "Path", pathlib.PureWindowsPath)
+    assert_same(round_trip(pathlib.PureWindowsPath(text)), pathlib.Path(text))
 
 
 def test_a_timestamp_is_read_as_an_aware_datetime():
