@@ -31,7 +31,9 @@ MINIMUM = (3, 11)
 HERE = "{}.{}".format(*sys.version_info)
 ROOT = pathlib.Path(__file__).resolve().parent
 VENV = ROOT / ".venv"
-PYTHON = str(VENV / "bin" / "python")
+POSIX_PYTHON = VENV / "bin" / "python"
+WINDOWS_PYTHON = VENV / "Scripts" / "python.exe"
+PYTHON = str(WINDOWS_PYTHON if os.name == "nt" else POSIX_PYTHON)
 STAMP = VENV / "lakeshore-installed.json"
 EXTRAS = {
     "demo": "notebooks",
@@ -130,7 +132,11 @@ def venv_works():
 
 def make_venv():
     """Create `.venv` with the first tool that works: venv, uv, virtualenv, Debian's python3-venv."""
-    shutil.rmtree(VENV, ignore_errors=True)
+    # WSL and Windows may share a checkout. Windows cannot follow the link to the interpreter of WSL.
+    if (POSIX_PYTHON if os.name == "nt" else WINDOWS_PYTHON).parent.exists():
+        raise TaskError(
+            f"{VENV} belongs to another operating system. Rename or delete it, or use another clone."
+        )
     ways = [[sys.executable, "-m", "venv", str(VENV)]]
     uv = shutil.which("uv")
     if uv:
@@ -147,10 +153,12 @@ def make_venv():
         if run([sys.executable, "-m", "venv", str(VENV)]) == 0 and venv_works():
             return
     shutil.rmtree(VENV, ignore_errors=True)
+    debian = (
+        f"On Debian and Ubuntu, apt-get install {package} also helps. " if shutil.which("apt-get") else ""
+    )
     raise TaskError(
         f"could not create a virtual environment with {sys.executable}: its venv module does not work here. "
-        f"Debian and Ubuntu: apt-get install {package}; elsewhere: install uv or virtualenv. "
-        "Then run this again."
+        f"Install uv or virtualenv. {debian}Then run this again."
     )
 
 

@@ -90,8 +90,26 @@ class Follower(threading.Thread):
         say(f"result: {shown(result)}")
 
 
+def for_this_system(folder: Path) -> Path:
+    """Return the notebook, or for Windows a copy in `folder` whose worker is a thread."""
+    if os.name != "nt":
+        return NOTEBOOK
+    copy = folder / NOTEBOOK.name
+    copy.write_bytes(NOTEBOOK.read_bytes().replace(b"start gpu --process", b"start gpu"))
+    return copy
+
+
+def lab_command(home: Path, notebook: str) -> str:
+    """Return the command that opens a notebook with the demo's jobs. On Windows, it is for PowerShell."""
+    if os.name == "nt":
+        return f'$env:LAKESHORE_HOME = "{home}"; .venv\\Scripts\\jupyter lab "{notebook}"'
+    root = " --allow-root" if os.geteuid() == 0 else ""
+    return f"LAKESHORE_HOME={shlex.quote(str(home))} .venv/bin/jupyter lab{root} {shlex.quote(notebook)}"
+
+
 def main() -> int:
     """Run the demo and return its exit code."""
+    sys.stdout.reconfigure(errors="backslashreplace")  # a pipe on Windows cannot encode every path
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--home", type=Path, help="LAKESHORE_HOME to use (default: a temporary directory)")
     parser.add_argument("--out", type=Path, default=HERE.parent / "build" / "demo", help="where to save")
@@ -107,7 +125,7 @@ def main() -> int:
     follower = Follower(database, options.started)
     follower.start()
     say(f"running {NOTEBOOK.relative_to(HERE.parent)} in a kernel")
-    execute(NOTEBOOK, saved, home)
+    execute(for_this_system(home), saved, home)
     follower.stop()
     follower.join(60)
     if follower.error is not None:
@@ -115,10 +133,9 @@ def main() -> int:
     if follower.id is None:
         say(f"the notebook ran, but submitted no job to queue {QUEUE!r}")
         return 1
-    root = " --allow-root" if hasattr(os, "geteuid") and os.geteuid() == 0 else ""
     where = os.path.relpath(saved)
     say(f"the executed notebook is {where}; open it in JupyterLab with")
-    print(f"\n    LAKESHORE_HOME={shlex.quote(str(home))} .venv/bin/jupyter lab{root} {shlex.quote(where)}\n")
+    print(f"\n    {lab_command(home, where)}\n")
     say("to run the tutorial yourself, with your own ~/.lakeshore, use: python3 tasks.py lab")
     return 0
 

@@ -24,6 +24,7 @@ from lakeshore.notebook.submit.following import existing_key_note, follow, varia
 from lakeshore.notebook.submit.planner import Plan
 from lakeshore.notebook.submit.whole_compiler import variables_assigned_last
 from lakeshore.notebook.tables import say
+from lakeshore.notebook.windows import require_cell_worker
 from lakeshore.planes.contract import Plane
 from lakeshore.wire.parcel_records import label_of
 
@@ -39,6 +40,7 @@ def submit_cell(
 ) -> None:
     """Submit the cell as a new job, show its panel, and wait for it if `--wait` was given."""
     __tracebackhide__ = True
+    require_cell_worker(plane, options.queue, "a job with magics or shell commands", "use only plain Python")
     run = Run(shell, _run_options(options), plane)
     cell = run.prepare(header, body, number, loads=False)
     assert cell is not None  # the planner rejects an empty cell

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import re
 import sys
 from collections.abc import Callable
@@ -16,7 +17,7 @@ from lakeshore.cli import connect, jobs, notebook, queues, space, store, submit
 from lakeshore.cli.demo import demo
 from lakeshore.cli.kernel import kernel_app
 from lakeshore.cli.open import open_page
-from lakeshore.cli.output import FAILED, INTERRUPTED, UNREACHABLE, USAGE, explain, to_json
+from lakeshore.cli.output import FAILED, INTERRUPTED, UNREACHABLE, USAGE, explain, has_unicode, to_json
 from lakeshore.cli.server import serve, token_app
 from lakeshore.cli.worker import worker_app
 from lakeshore.errors import (
@@ -127,6 +128,8 @@ _EXIT_CODES: tuple[tuple[type[Exception] | tuple[type[Exception], ...], int], ..
 def run(argv: list[str]) -> int:
     """Run one command line and return the exit code."""
     json = "--json" in argv
+    if isinstance(sys.stdout, io.TextIOWrapper) and not has_unicode():
+        sys.stdout.reconfigure(errors="backslashreplace")  # as Python does for stderr
     try:
         code = typer.main.get_command(app).main(argv, prog_name="lakeshore", standalone_mode=False)
     except _ClickError as exc:

@@ -1,4 +1,4 @@
-"""``lakeshore demo``: runs a small job end to end in a temporary directory, with a worker subprocess."""
+"""``lakeshore demo``: runs a small job end to end in a temporary directory, with a worker of its own."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import os
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -45,13 +45,26 @@ def demo(json: Json = False) -> None:
 def _run(home: Path, report: Callable[[str], object]) -> dict[str, Any]:
     from lakeshore.functions.thunk import thunk  # imported here to save other commands 10 ms
 
-    log_path = home / "worker.log"
-    with closing(Dispatch(home / "dispatch.sqlite")) as plane, log_path.open("w+", encoding="utf-8") as log:
+    with closing(Dispatch(home / "dispatch.sqlite")) as plane:
         q = SyncQueue(QUEUE, dispatch=plane)
         id = q.submit(thunk(_training(), STEPS))
         report(f"submitted  {id}; the function is sent by value, so the worker does not import it")
-        daemon = Daemon(queue=QUEUE, once=True, isolation="inline", root=home)
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("LAKESHORE_")}
+        with _worker_process(home, report) if hasattr(os, "fork") else q.worker(root=home):
+            frames = []
+            for frame in q.stream(id, timeout=_TIMEOUT):
+                frames.append(frame)
+                report(f"frame      {frame}")
+            result = q.result(id, timeout=_TIMEOUT)
+    report(f"result     {result}")
+    return {"id": id, "frames": frames, "result": result}
+
+
+@contextmanager
+def _worker_process(home: Path, report: Callable[[str], object]) -> Iterator[None]:
+    """Run a worker for one job during the block, and add its output to the block's error."""
+    daemon = Daemon(queue=QUEUE, once=True, isolation="inline", root=home)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("LAKESHORE_")}
+    with (home / "worker.log").open("w+", encoding="utf-8") as log:
         worker = subprocess.Popen(  # noqa: S603 - our own interpreter and module
             daemon.command(),
             env={**environment, "LAKESHORE_HOME": str(home)},
@@ -60,11 +73,7 @@ def _run(home: Path, report: Callable[[str], object]) -> dict[str, Any]:
         )
         report(f"worker     process {worker.pid}: python -m lakeshore.daemon --queue {QUEUE} --once")
         try:
-            frames = []
-            for frame in q.stream(id, timeout=_TIMEOUT):
-                frames.append(frame)
-                report(f"frame      {frame}")
-            result = q.result(id, timeout=_TIMEOUT)
+            yield
             worker.wait(_TIMEOUT)
         except (LakeshoreError, subprocess.TimeoutExpired) as exc:
             log.seek(0)
@@ -72,8 +81,6 @@ def _run(home: Path, report: Callable[[str], object]) -> dict[str, Any]:
         finally:
             worker.kill()
             worker.wait()
-    report(f"result     {result}")
-    return {"id": id, "frames": frames, "result": result}
 
 
 def _training() -> Callable[[int], Any]:

@@ -15,6 +15,7 @@ import typer
 from typer import Argument, Option
 
 from lakeshore import settings
+from lakeshore.base import posix
 from lakeshore.base.retry import Backoff
 from lakeshore.base.text import visible
 from lakeshore.cli import output
@@ -78,6 +79,8 @@ def run(
     if not detach:
         writable(target, file)  # likewise if the output file cannot be written
     with options.opened(make=True) as plane:
+        if capabilities(plane).path is not None:
+            posix.require("running a whole notebook as a job")
         q = SyncQueue(queue or settings.read().queue or QUEUE, dispatch=plane)
         id = q.submit(call)
         with contextlib.closing(_OwnWorker(q)) as worker:

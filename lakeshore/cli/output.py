@@ -241,10 +241,15 @@ def print_line(value: Any, *, json: bool) -> None:
     print(text, flush=True)  # noqa: T201 - as above
 
 
+def has_unicode() -> bool:
+    """Return whether the output can encode all characters. On Windows, a pipe or a file usually cannot."""
+    return str(getattr(sys.stdout, "encoding", None) or "utf").lower().startswith("utf")
+
+
 def to_json(value: Any, indent: int | None = None) -> str:
     """Return a value as JSON, escaping the characters that a terminal would interpret or cannot encode."""
     try:
-        text = jsonlib.dumps(_plain(value), indent=indent, ensure_ascii=False)
+        text = jsonlib.dumps(_plain(value), indent=indent, ensure_ascii=not has_unicode())
     except RecursionError:
         raise ValueError(
             "--json: cannot convert the value to JSON, because it contains itself or is nested too deeply."

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from importlib import import_module
-
-from lakeshore.base import posix
 
 _ROLES = {
     "relay": "client.main",
@@ -18,5 +17,5 @@ _ROLES = {
 }
 
 if __name__ == "__main__":
-    posix.require("the lakeshore kernel")
-    import_module(f"lakeshore.kernel.{_ROLES[sys.argv[1]]}").main(*sys.argv[2:])
+    role = _ROLES[sys.argv[1]] if hasattr(os, "fork") else "refusal"
+    import_module(f"lakeshore.kernel.{role}").main(*sys.argv[2:])

@@ -66,6 +66,7 @@ class LineCommands:
 
     def _auto(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
         from lakeshore.cell_jobs.variables import require_consent
+        from lakeshore.notebook.windows import require_cell_worker
 
         auto = auto_of(self.shell)
         if options.queue == "on" or (options.queue == "off" and len(options.words) > 1):
@@ -82,6 +83,8 @@ class LineCommands:
             if options.queue is not None:
                 check_name(options.queue, "queue")
             check_tags(options.tags)
+            queue = options.queue or settings.read().queue or "default"
+            require_cell_worker(plane_of(options), queue, "%lakeshore auto", "use %%lakeshore submit")
             require_consent(self.shell, plane_of(options), is_given=options.allow_pickled)
             options.allow_pickled = False  # the consent is for this plane, not for one that is chosen later
             auto.switch_on(options)

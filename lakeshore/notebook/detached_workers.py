@@ -57,7 +57,7 @@ def ensure(plane: Plane, queue: str) -> bool:
     now = time.time()
     if any(share_of(row["worker_id"]) is None and is_present(row, now) for row in plane.workers(queue)):
         return False
-    posix.require("the automatic worker of %%lakeshore run", f"Or use %%lakeshore submit. {THREAD_INSTEAD}")
+    posix.require("the automatic worker of %%lakeshore run")
     return _start(plane, launch.automatic_record(queue, environment_id()))
 
 

@@ -105,7 +105,7 @@ def _jupyter_path() -> str | None:
 
     try:
         file = Path(jupyter_runtime_dir(), f"jpserver-{os.environ.get('JPY_PARENT_PID')}.json")
-        return str(json.loads(file.read_text())["base_url"])
+        return str(json.loads(file.read_bytes())["base_url"])
     except (OSError, ValueError, KeyError):
         return None
 

@@ -18,6 +18,7 @@ from nbclient import NotebookClient
 from nbclient.exceptions import CellExecutionError, DeadKernelError
 
 from lakeshore import settings, wire
+from lakeshore.base import posix
 from lakeshore.base.text import first_line, size
 from lakeshore.metrics.memory import MemoryKills
 from lakeshore.metrics.meter import Meter
@@ -61,6 +62,7 @@ async def run_notebook(notebook: Notebook, parameters: Mapping[str, Any]) -> Doc
     Reported
         If a cell raises an error or the kernel dies.
     """
+    posix.require("running a whole notebook as a job")
     with tempfile.TemporaryDirectory(prefix="lakeshore-", ignore_cleanup_errors=True) as scratch:
         content = nbformat.v4.upgrade(nbformat.from_dict(notebook.content))
         _note_doubts(content, parameters)

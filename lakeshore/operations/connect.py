@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import sys
 from collections.abc import Iterable
 from pathlib import Path
@@ -129,6 +130,8 @@ def connect(
 
 def block_local_plane() -> None:
     """Make the default plane unusable until a connection succeeds, so that no job runs here by accident."""
+    if not hasattr(os, "fork"):  # on Windows, no connection can succeed
+        return
     default.block_default_plane(
         "the last attempt to connect to another machine has not succeeded, so there is nowhere to send "
         "jobs. Connect again, or run `%lakeshore disconnect` (in Python: `lakeshore.disconnect()`) to use "

@@ -54,6 +54,7 @@ from lakeshore.notebook.notes import Remark, listed
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.space import warn_if_low
 from lakeshore.notebook.submit.source import FUTURES
+from lakeshore.notebook.windows import require_cell_worker
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import JobRow, Plane, check_name
 from lakeshore.planes.hosted import host_of
@@ -87,6 +88,7 @@ class Run:
     def run(self, header: str | None, body: str, number: str) -> BaseException | None:
         """Run the cell. Return the error that it raised, or None. `header` is None under ``auto``."""
         __tracebackhide__ = True
+        require_cell_worker(self._plane, self._queue, "%%lakeshore run", "use %%lakeshore submit")
         cell = self.prepare(header, body, number)
         if cell is None:
             return None

@@ -96,7 +96,10 @@ class Guesses:
         for file in found.files.union(found.absolute, *found.files_by_group().values()) - self._files:
             self._files.add(file)
             if file.endswith(".sql"):
-                with contextlib.suppress(OSError), Path(file).open(errors="replace") as opened:
+                with (
+                    contextlib.suppress(OSError),
+                    Path(file).open(encoding="utf-8", errors="replace") as opened,
+                ):
                     self.texts.add(opened.read(_MOST_CHARACTERS))
 
     def evaluated(self) -> set[str]:

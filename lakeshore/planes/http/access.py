@@ -363,7 +363,7 @@ def keep_token(home: Path, url: str, token: str) -> Path:
         if hasattr(os, "fchmod"):
             os.fchmod(fd, 0o600)  # regardless of the umask
         file.write(f"{token}\n")
-    new.rename(path)
+    new.replace(path)
     return path
 
 
