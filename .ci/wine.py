@@ -1,12 +1,13 @@
 """Install a Windows build of Python under Wine, for tests/platforms/windows/.
 
-    python3 .ci/wine.py FOLDER [PACKAGE ...]
+    python3 .ci/wine.py FOLDER [--long]
     WINDOWS_PYTHON=FOLDER/python pytest tests/platforms/windows
 
 It needs x86-64 Linux, micromamba, uv and binutils. If Wine is missing, it also needs root on Debian.
-The Python imports lakeshore from this checkout, and has its dependencies, NumPy, and the given packages.
+The Python imports lakeshore from this checkout, and has its dependencies and NumPy. With --long, it also
+has the packages for LONG_TESTS=1.
 It sees the temporary directory as the drive T:, the checkout as R:, and no other files of this system.
-Wine's server exits by itself a few seconds after the last Windows program.
+Wine's server exits a few seconds after the last Windows program. FOLDER/stop ends all of them at once.
 """
 
 import os
@@ -21,6 +22,7 @@ ROOT = Path(__file__).resolve().parents[1]
 VERSION = "3.12"
 WINE = Path("/usr/lib/wine/wine64")
 SERVER = Path("/usr/lib/wine/wineserver64")
+FOR_LONG_TESTS = "hypothesis matplotlib nbclient pandas pyarrow pytest pytest-timeout scikit-learn .[server]"
 # Leave out .NET, the browser, the debugger and the drivers. NumPy needs Microsoft's own C library.
 OVERRIDES = "mscoree,mshtml,winedbg.exe,winemenubuilder.exe,mountmgr.sys=;ucrtbase=n,b"
 
@@ -71,13 +73,13 @@ def install_python(home: Path, packages: list[str]) -> None:
         (site / source.name).symlink_to(source)
 
 
-def write_wrapper(wrapper: Path, prefix: Path) -> None:
-    """Write the program that starts the Python."""
+def write_wrapper(wrapper: Path, prefix: Path, command: str) -> None:
+    """Write a program that runs a command with Wine's settings."""
     wrapper.write_text(
         "#!/bin/sh\n"
         f"export WINEPREFIX={shlex.quote(str(prefix))} WINEDEBUG=-all WINEDLLOVERRIDES='{OVERRIDES}'\n"
         f"export WINESERVER={SERVER} WINEPATH='C:\\py' LC_ALL=C.UTF-8\n"
-        f'exec {WINE} C:/py/python.exe "$@"\n'
+        f"{command}\n"
     )
     wrapper.chmod(0o755)
 
@@ -87,5 +89,6 @@ if __name__ == "__main__":
     folder.mkdir(parents=True, exist_ok=True)
     install_wine()
     create_windows(folder / "wine")
-    install_python(folder / "wine/drive_c/py", sys.argv[2:])
-    write_wrapper(folder / "python", folder / "wine")
+    install_python(folder / "wine/drive_c/py", FOR_LONG_TESTS.split() if "--long" in sys.argv else [])
+    write_wrapper(folder / "python", folder / "wine", f'exec {WINE} C:/py/python.exe "$@"')
+    write_wrapper(folder / "stop", folder / "wine", f"{SERVER} --kill; {SERVER} --wait")
