@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[2]
 LAYERS = {
     -1: "errors shipping.credentials shipping.exclusions base.text base.prefixes",
     0: "base states settings version shipping.hidden",
-    1: "analysis ids inventory wire context keys metrics patching",
+    1: "analysis ids inventory wire context keys metrics patching base.same_files",
     2: "tracking charts shipping.git_trees",
     3: "planes",
     4: "operations",
@@ -33,8 +33,8 @@ LAYERS = {
 }
 """The packages and modules of each level. A dotted name differs from the rest of its package."""
 LEVELS = {package: level for level, packages in LAYERS.items() for package in packages.split()}
-# `context` uses the rules of `keys`.
-SAME_LEVEL = {("context", "keys")}
+# `context` uses the rules of `keys`, and `wire` compares the machines of two jobs.
+SAME_LEVEL = {("context", "keys"), ("wire", "base.same_files")}
 IN_IPYTHON = ("lakeshore/notebook/", "lakeshore/cell_jobs/", "lakeshore/magics/")
 IMPORTED_IN = {
     "IPython": (*IN_IPYTHON, "lakeshore/kernel/", "lakeshore/cells/shell.py"),
