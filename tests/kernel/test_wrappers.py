@@ -78,7 +78,7 @@ def test_a_kernel_and_its_jobs_stay_in_a_container(lab, folder, home):
 def test_a_kernel_on_this_machine_stays_in_a_module(folder, home, tmp_path, request):
     request.addfinalizer(lambda: app.run(["disconnect", "localhost", "--stop"]))
     (tmp_path / "of_site.py").write_text("NAME = 'site'")
-    text = f'export INSIDE=yes PYTHONPATH={tmp_path}\nexec {sys.executable} "$@"'
+    text = f'export INSIDE=yes PYTHONHOME={sys.base_prefix} PYTHONPATH={tmp_path}\nexec {sys.executable} "$@"'
     check_kernel(folder, home, "localhost", "--python", write(tmp_path / "my python", text))
 
 
@@ -99,6 +99,8 @@ def test_only_the_jobs_of_the_wrapper_run_inside_it(lab):
 
     try:
         assert inside(module(lab, "loaded")) == "yes"
+        assert inside(container(lab, "python3").name) == "yes"
+        (lab.bin / "python3").unlink()
         assert inside(SYSTEM_PYTHON) is None
         assert inside(f"env 'INSIDE=a command' {SYSTEM_PYTHON}") == "a command"
         (lab.folder / "hidden").mkdir()
