@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from lakeshore.base.quiet import Quiet
 from lakeshore.base.text import duration, timestamp, visible, zoned_timestamp
 from lakeshore.cell_jobs.client.reopened_view import HIDING, ReopenedView, supports_reopening
 from lakeshore.cell_jobs.client.session import session_of
@@ -29,6 +30,7 @@ from lakeshore.states import TERMINAL, State
 SHORT_SECONDS: Final = 2.0
 """Under ``%lakeshore auto``, a job that succeeds within this time has no status line."""
 STARTING: Final = "starting a worker"
+_OUTAGE: Final = "waiting for the plane"
 
 
 def show_remark(shell: Any, text: str) -> None:
@@ -85,6 +87,8 @@ class Status:
         self._created_at = time.monotonic()
         self._is_detached = False
         self._is_followed = True
+        self._quiet = Quiet()
+        self._is_quiet = False
 
     def show(self, row: Mapping[str, Any] | None = None, detail: str = "", *, last: bool = False) -> None:
         """Display a row's state, or refresh the last one. Without a kernel, print only the `last` line."""
@@ -95,6 +99,13 @@ class Status:
             return
         if not self._is_live:
             self._print_saving_notes()
+        was_quiet = self._is_quiet
+        is_timed = run_time(self._row, time.time()) is not None and not self._detail.startswith(_OUTAGE)
+        self._is_quiet = self._quiet.has_begun(
+            self._row["state"], self._detail, self.notes, is_active=last or is_timed
+        )
+        if was_quiet and self._is_quiet and self._display is not None:
+            return
         bundle = self._bundle()
         if not self._is_live:
             if last or (self._detail and bundle != self._shown):
@@ -159,7 +170,7 @@ class Status:
 
     def note_outage(self, error: Exception) -> None:
         """Show that the cell is waiting for an unavailable plane."""
-        self.show(self._row, f"waiting for the plane: {error}")
+        self.show(self._row, f"{_OUTAGE}: {error}")
 
     def cleared(self) -> None:
         """Display the line again after the cell has cleared its output."""
@@ -191,7 +202,9 @@ class Status:
         if self.is_attached:
             job = f"attached to {job} from {timestamp(self._row['submitted_at'])}"
         peak = usage_text(panel) if panel.ended else ""
-        saved = self.saving.text(self._row, is_lasting=self._is_detached or not self._is_live)
+        saved = self.saving.text(
+            self._row, is_lasting=self._is_detached or self._is_quiet or not self._is_live
+        )
         may_age = self._is_live and self._row["state"] not in TERMINAL
         updated = f"updated {zoned_timestamp(time.time())}" if may_age else ""
         line = " · ".join(filter(None, (self._state_text(), saved, job, peak, self._detail, updated)))
@@ -200,7 +213,7 @@ class Status:
         content = line_html(self._row["state"], line, notes)
         if self.metrics is not None and self.metrics.hint:
             content += note_html(Remark(self.metrics.hint))
-        if may_age and self._is_followed:
+        if may_age and self._is_followed and not self._is_quiet:
             content += stale_html(self._how_to_refresh())
         return {
             "text/html": block_html(content) + curves,

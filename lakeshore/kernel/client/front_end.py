@@ -17,6 +17,7 @@ from typing import Final
 import zmq
 import zmq.asyncio
 
+from lakeshore.base.quiet import Quiet
 from lakeshore.kernel.messages import Exchange, Message, Signer
 from lakeshore.kernel.packets import Request
 
@@ -94,6 +95,7 @@ class FrontEnd:
         self._has_subscriber = asyncio.Event()
         self._count = 1
         self._progress: Message | None = None
+        self._quiet = Quiet()
         self._answer: asyncio.Future[str] | None = None
         self._is_prompt_shown = False
         self.prompt: Message | None = None
@@ -226,6 +228,8 @@ class FrontEnd:
         """Show a line in the first cell that replaces the previous one. None removes it."""
         shown = self._progress
         cell = self.first_cell() if text else None
+        if self._quiet.has_begun(text, cell and cell.request.id, is_active=shown is None):
+            return
         data = {"text/plain": f"lakeshore: {text}"}
         if shown is not None:
             stays = cell is not None and cell.request.id == shown.parent_id

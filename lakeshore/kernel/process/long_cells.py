@@ -126,6 +126,7 @@ class LongCells:
             cell.has_own_status |= frame.f_globals.get("__name__") in _WITH_OWN_STATUS
             if frame.f_code.co_name == "_input_request":
                 cell.area.postpone()
+                return  # updates would keep a hub from stopping a server with a forgotten prompt
         if cell.has_own_status:
             with self._drawing:  # the cell may be ending, and reading them
                 cell.events.clear()

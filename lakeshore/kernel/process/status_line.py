@@ -27,7 +27,8 @@ _PAUSE_SECONDS: Final = (0.9, 5.0)
 """The time between two updates: at first, and in a long cell."""
 _UPDATES_PER_AGE: Final = 100
 _STALE: Final = (
-    "this line is out of date, and the cell may have ended. To see its output, run `%lakeshore kernel output`"
+    "this line is out of date, and the cell may have ended or be waiting for input. To see its output, run "
+    "`%lakeshore kernel output`"
 )
 
 

@@ -129,6 +129,8 @@ class JobFeed:
     ----------
     has_variables : bool
         Whether the job has variables to load: its final ones, or those of a snapshot.
+    news : object
+        Changes with each poll that finds a change, or finds that a worker is running the job.
     """
 
     gestures = ("cancel", "requeue", "detach", "freeze", "load")
@@ -153,6 +155,7 @@ class JobFeed:
         self.panel = PanelState(id, name)
         self.ended = False
         self.has_variables = False
+        self.news: object = None
         self._offers_load = offers_load
         self._variables: KeptVariables | None = None
         self._since = since
@@ -242,6 +245,8 @@ class JobFeed:
             notes += self._delay_notes(row)
             notes += self._take_saving(row)
         self.panel.notes = notes
+        is_due = (self.panel.not_before or 0.0) <= self._clock()
+        self.news = self._summary(), is_due, self._values.seq, self.panel.run_time(self._clock())
         return changed or self.ended or before != self._summary()
 
     def _delay_notes(self, row: Mapping[str, Any]) -> list[str]:
@@ -277,7 +282,7 @@ class JobFeed:
             self._saving.read(self._facts)
         if self._facts.hardware is not None and self.panel.worker is not None:
             self.panel.place = place_text(self._facts.hardware, agent_url(self.plane))
-        self.panel.saved = self._saving.text(row)
+        self.panel.saved = self._saving.text(row, is_lasting=self.panel.run_time(self._clock()) is None)
         if self.panel.saved:
             self.has_variables = True
         return self._saving.notes()
@@ -645,6 +650,7 @@ class GroupFeed:
         self._wait_notes = WaitNotes(plane)
         self.panel = SweepState(name, rank=rank)
         self.ended = not ids
+        self.news: object = None
         self._is_polled = True
 
     @property
@@ -680,6 +686,7 @@ class GroupFeed:
         notes = self._notes()
         changed = changed or notes != self.panel.notes
         self.panel.notes = notes
+        self.news = hash(tuple((job.state, job.cursor, job.seconds(time.time())) for job in self.panel.jobs))
         return changed or self.ended
 
     @property

@@ -20,7 +20,9 @@ from IPython.core.getipython import get_ipython
 
 from lakeshore.base import hooks
 from lakeshore.base.locks import Lock
+from lakeshore.base.quiet import Quiet
 from lakeshore.errors import Detached, DispatchError, PlaneUnavailable, WaitTimeout
+from lakeshore.notebook.panels.busy_kernel import clicks_wait
 from lakeshore.notebook.panels.job_feeds import Feed, GroupFeed, JobFeed, queue_state
 from lakeshore.notebook.panels.reader import recover, thread_of
 from lakeshore.notebook.panels.surface import (
@@ -39,7 +41,7 @@ from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL
 
 REDRAW_SECONDS = 1.0
-"""Maximum interval between redraws, since a panel shows the elapsed time."""
+"""Maximum interval between redraws, since a panel shows the elapsed time, until it becomes `Quiet`."""
 LOOK_SECONDS = 0.1
 """Polling interval of `Panel.wait`."""
 CATCH_UP_SECONDS = 0.3
@@ -100,6 +102,7 @@ class Panel:
         self._next_draw = 0.0
         self._drawn_at = 0.0
         self._changed = True
+        self._quiet = Quiet()
         self._clicked: _Click | None = None
         self._repeat_until = 0.0
         self._settled_in: dict[str, Any] | None = None
@@ -316,6 +319,7 @@ class Panel:
             else:
                 self._ask_or_command(gesture, now, is_confirmed=is_confirmed)
             self._changed = True
+            self._quiet = Quiet()
             self._next_draw = 0.0
 
     def _ask_or_command(self, gesture: str, now: float, *, is_confirmed: bool) -> None:
@@ -394,9 +398,12 @@ class Panel:
             if now < self._next_draw or (not self._changed and now - self._drawn_at < REDRAW_SECONDS):
                 return 0
             used = time.thread_time()  # CPU time, since waiting for a busy cell costs nothing
-            n_messages = self._surface.update(self._feed)
+            is_quiet = self._quiet.has_begun(
+                self._feed.news, self._feed.panel.notes, clicks_wait(get_ipython())
+            )
+            n_messages = 0 if is_quiet else self._surface.update(self._feed)
             self._next_draw = now + self._feed.pause * (time.thread_time() - used)
-            if n_messages or not self._changed:
+            if n_messages or is_quiet or not self._changed:
                 self._changed = False
                 self._drawn_at = now
             return n_messages

@@ -14,13 +14,13 @@ from functools import partial
 from typing import Any, Final
 
 from lakeshore.base import hooks
+from lakeshore.base.quiet import Quiet
 from lakeshore.base.text import plural
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.panels.live_panel import CONFIRM_SECONDS
 from lakeshore.notebook.panels.reader import thread_of
 from lakeshore.notebook.panels.surface import (
-    STAND_IN_SECONDS,
     UI_THREAD,
     WidgetSurface,
     publish,
@@ -58,7 +58,8 @@ class Screen:
         self._cancels: deque[Submission] = deque()
         """The submissions to cancel before the next poll."""
         self._is_polling = self._is_polled = self.over = False
-        self._next_poll = self._clicked_at = self._changed_at = time.monotonic()
+        self._next_poll = self._clicked_at = time.monotonic()
+        self._quiet = Quiet()
         self._shown: list[Any] = []
 
     def show(self) -> None:
@@ -113,10 +114,10 @@ class Screen:
         self._is_polled = False
         for key in [key for key in feed.opened if feed.find(key) is None]:
             self._close_panel(key)
-        if (shown := [make() for make in feed.parts().values()]) != self._shown:
-            self._shown, self._changed_at = shown, now
+        before, self._shown = self._shown, feed.parts()["rows"]()
         # The saved record lags behind. Once it has caught up, an idle list must leave the notebook unchanged.
-        return self._surface.update(feed) if now - self._changed_at < 2 * STAND_IN_SECONDS else 0
+        is_quiet = self._quiet.has_begun(feed.notes, is_active=self._shown != before)
+        return 0 if is_quiet else self._surface.update(feed)
 
     def _poll(self) -> None:
         """Cancel the jobs that the user chose, then read the plane."""

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from lakeshore import settings
-from lakeshore.base.text import plural, precise_duration, timestamp, visible
+from lakeshore.base.text import plural, precise_duration, timestamp, visible, zoned_timestamp
 from lakeshore.charts.numbers import number
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.state import PanelState
@@ -28,6 +28,8 @@ METRICS_SHOWN = 8
 TRACEBACK_LINES = 30
 TEXT_BUDGET = 4500
 """Bytes of HTML allowed for the values. The log and the traceback each get half as much."""
+_COUNTED_SECONDS = 30.0
+"""A longer wait is described by its start, which stays true when the panel has become `Quiet`."""
 _SAME = 400
 """The number of characters that neither a result's text nor a display's text abbreviates."""
 _DEFAULT_REPR = re.compile(r"<(IPython\.[\w.]+|[\w.]+\.Styler) object( at 0x\w+)?>")
@@ -120,7 +122,9 @@ def facts(state: PanelState, now: float) -> list[str]:
         if seconds is not None:
             words.append(precise_duration(seconds))
     elif state.not_before and state.not_before > now:
-        words.append(f"due in {precise_duration(state.not_before - now)}")
+        words.append(f"due at {zoned_timestamp(state.not_before)}")
+    elif state.submitted_at and now - state.submitted_at > _COUNTED_SECONDS:
+        words.append(f"queued since {zoned_timestamp(state.submitted_at)}")
     elif state.submitted_at:
         words.append(f"waiting {precise_duration(now - state.submitted_at)}")
     if state.saved and state.following == "live":  # a panel that is no longer updated would be wrong

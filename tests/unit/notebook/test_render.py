@@ -14,7 +14,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lakeshore.base.text import precise_duration
+from lakeshore.base.quiet import QUIET_SECONDS
+from lakeshore.base.text import precise_duration, zoned_timestamp
 from lakeshore.charts.numbers import column_texts
 from lakeshore.charts.picture import sparkline
 from lakeshore.metrics.numbers import MAX_POINTS, Metric, Progress
@@ -342,7 +343,8 @@ def test_a_queued_job_says_how_long_and_what_is_missing() -> None:
     )
     html = render.panel_html(state, NOW)
     assert "waiting 12 s" in html and "<code>%lakeshore worker start gpu</code>" in html
-    assert "due in 30 s" in render.panel_html(replace(state, not_before=1030.0), NOW)
+    assert f"due at {zoned_timestamp(1030)}" in render.panel_html(replace(state, not_before=1030.0), NOW)
+    assert f"queued since {zoned_timestamp(988)}" in render.panel_html(state, 988 + QUIET_SECONDS)
 
 
 def test_a_failure_shows_the_users_lines_and_the_next_command() -> None:
