@@ -9,6 +9,7 @@ from typing import Final
 
 import typer
 
+from lakeshore.base.hub import hub_path
 from lakeshore.base.install import requiring
 from lakeshore.cli import output
 from lakeshore.cli.options import Json, with_plane
@@ -37,7 +38,7 @@ def open_page(plane: Plane, json: Json = False) -> None:
     output.answer({"url": link, "opened": is_open}, link, json=json)
     sys.stdout.flush()  # a program may read it from a pipe
     if is_local:
-        if base := browser.hub_path():
+        if base := hub_path():
             proxied = browser.through_jupyter(link, base)
             typer.echo(
                 f"If jupyter-server-proxy is installed on this JupyterHub, you can open: {proxied}", err=True

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import ipywidgets
 from IPython.core.getipython import get_ipython
 
+from lakeshore.base.hub import hub_path
 from lakeshore.base.install import requiring
 from lakeshore.notebook.panels.surface import Display, is_colab, widget_bundle
 from lakeshore.planes.base import capabilities
@@ -61,7 +62,7 @@ def open_page(plane: Plane) -> None:
 
 def _local_paragraphs(client: RemotePlane, link: str, words: str, *, is_open: bool) -> list[str]:
     """Return HTML with the link to a page that this kernel serves, and the ways to reach that page."""
-    base = browser.hub_path()
+    base = hub_path()
     if base:
         return [
             _anchor(browser.through_jupyter(link, base), words) + _NEEDS_PROXY,

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import html
 import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from importlib.util import find_spec
 from typing import Any, Final, NoReturn
 
+from lakeshore.base.hub import address_of, hub_path
 from lakeshore.kernel.client.binding import Binding
 from lakeshore.kernel.client.errands import errand
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
@@ -17,6 +20,7 @@ from lakeshore.kernel.messages import Message
 from lakeshore.kernel.undo.command import command_in
 
 _COMMAND: Final = re.compile(r"%lakeshore\s+(kernel\b.*)")
+_PROXIED: Final = re.compile(r"\S*/proxy/\d+/")
 _IGNORED: Final = re.compile(r"|#.*|%load_ext\s+lakeshore")
 
 
@@ -71,7 +75,7 @@ class OwnCells:
             await binding.files.fetch(cell, options.paths)
             return []
         if options.action == "forward":
-            return [printed(f"lakeshore: {text}") for text in _forward(binding, options)]
+            return [_with_link(text) for text in _forward(binding, options)]
         if options.action == "stop" and options.kernel is None:  # it may be the last cell of a Run All
             binding.line.order("close")
             return [printed("lakeshore: the kernel will be saved and stopped, unless another cell follows")]
@@ -79,13 +83,32 @@ class OwnCells:
 
 
 def _forward(binding: Binding, options: argparse.Namespace) -> list[str]:
-    if binding.ports is None:
+    if binding.ports is None and not hub_path():
         return ["this kernel's ports are already on this machine"]
+    if binding.ports is None:
+        port = options.port or "PORT"
+        return [f"port {port} of the kernel needs no forwarding, and is at {address_of(port)}"]
     if options.stop:
         binding.ports.stop(options.port)
     elif options.port is not None:
         binding.ports.forward(options.port)
     return binding.ports.describe() or ["no port is forwarded"]
+
+
+def _with_link(text: str) -> dict[str, Any]:
+    """Return a sentence as an output. JupyterLab would not make a link of a path on the hub."""
+    from lakeshore.kernel.client.magic import printed
+
+    if not _PROXIED.search(text):
+        return printed(f"lakeshore: {text}")
+    if find_spec("jupyter_server_proxy") is None:  # the server may have another environment
+        text += (
+            ". The link needs jupyter-server-proxy, which is missing from this Python environment. If the "
+            "link does not work, ask the hub's administrator to install that package for Jupyter"
+        )
+    markup = _PROXIED.sub(r'<a href="\g<0>" target="_blank" rel="noopener">\g<0></a>', html.escape(text))
+    data = {"text/plain": f"lakeshore: {text}", "text/html": f"lakeshore: {markup}"}
+    return {"output_type": "display_data", "data": data, "metadata": {}}
 
 
 def _parse(line: str) -> argparse.Namespace | str:

@@ -9,6 +9,7 @@ import re
 import socket
 from typing import Final
 
+from lakeshore.base.hub import address_of
 from lakeshore.base.integrations import registry
 from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.host.address import Streams
@@ -61,7 +62,7 @@ class Ports:
         """Return a sentence for each port."""
         when = "" if self._line.has_keeper else " once the kernel is running and can be reached"
         return [
-            f"port {port} of the kernel is at http://localhost:{local}{when}"
+            f"port {port} of the kernel is at {address_of(local)}{when}"
             for port, local in self._local.items()
         ]
 

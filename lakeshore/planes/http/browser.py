@@ -12,6 +12,7 @@ import webbrowser
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from lakeshore.base.hub import hub_path
 from lakeshore.errors import NotSupported
 from lakeshore.planes.remote import RemotePlane
 
@@ -30,15 +31,6 @@ def tunnel_to(client: RemotePlane) -> str:
     """Return the ssh command that forwards the page's port from this machine to the user's machine."""
     port = urlsplit(client.url).port
     return f"ssh -N -L {port}:127.0.0.1:{port} {socket.gethostname()}"
-
-
-def hub_path() -> str | None:
-    """Return the address of this user's server on JupyterHub or Binder, or None elsewhere.
-
-    If the hub does not provide its public address, only the path is returned.
-    """
-    path = os.environ.get("JUPYTERHUB_PUBLIC_URL") or os.environ.get("JUPYTERHUB_SERVICE_PREFIX")
-    return f"{path.rstrip('/')}/" if path else None
 
 
 def through_jupyter(link: str, base: str) -> str:

@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Any, Final
 
+from lakeshore.base.hub import hub_path
 from lakeshore.kernel.client.binding import Binding
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.pages.history import MOST_CELLS, History
@@ -101,6 +102,7 @@ class Extension:
         return {
             "kernel": binding.record.id,
             "host": binding.record.host,
+            "is_on_hub": hub_path() is not None,
             "is_connected": status is not None,
             "is_running": line.has_keeper,
             "has_job": binding.waker.has_job,

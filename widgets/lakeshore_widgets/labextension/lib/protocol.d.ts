@@ -71,6 +71,8 @@ export interface Message {
 export interface State {
   kernel: string;
   host: string | null;
+  /** Whether Jupyter runs on a JupyterHub. The relay of an earlier release does not say. */
+  is_on_hub?: boolean;
   is_connected: boolean;
   is_running: boolean;
   has_job: boolean;

@@ -83,8 +83,8 @@ export function showState(panel, relay, onSwitch) {
 }
 
 /** @type {(state: State) => Part} */
-function hostPart({ host, is_connected, is_running, n_cells }) {
-  const name = host ?? "this machine";
+function hostPart({ host, is_on_hub, is_connected, is_running, n_cells }) {
+  const name = host ?? (is_on_hub ? "your hub server" : "this machine");
   if (!is_connected) return { text: name, details: [] };
   const stopped = n_cells
     ? `The kernel is waiting to start on ${name}.`
@@ -126,6 +126,7 @@ function closingPart(state) {
   }
   if (state.is_asking)
     return warning("waiting for input", "A cell cannot continue until you answer its prompt.");
+  if (state.host === null && state.is_on_hub) return closingOnHub(state);
   if (state.host === null && (state.n_cells || state.is_sending)) {
     return {
       text: "keep awake",
@@ -139,5 +140,19 @@ function closingPart(state) {
   const details = ["You can close this page and the laptop."];
   if (state.n_cells)
     details.push("The cells continue. One that needs a file which was not sent waits for your return.");
+  return { text: "safe to close", details };
+}
+
+/**
+ * The laptop does not matter to a kernel on a hub, but the hub may stop the server once that is idle.
+ * @type {(state: State) => Part}
+ */
+function closingOnHub({ saving }) {
+  const details = ["You can close this page and the laptop. Cells continue while your server runs."];
+  if (saving && (saving.failure || Object.keys(saving.missing).length)) {
+    details.push("If the hub stops your server, as it may when that is idle, what is not saved is lost.");
+    return { text: "not all saved", details, isWarning: true };
+  }
+  details.push("If the hub stops your server, the kernel returns from its last save when you come back.");
   return { text: "safe to close", details };
 }
