@@ -49,7 +49,10 @@ DESCRIPTIONS: Final = {
     _TOKEN: "The token for the control plane. If LAKESHORE_URL is set, it is sent only to that host.",
     "LAKESHORE_NAMESPACE": "The namespace. The default is `default`.",
     "LAKESHORE_INSECURE": "Set to `1`, `true`, `yes` or `on` to allow plain HTTP to another machine.",
-    "LAKESHORE_ALLOW_NETWORK_FS": "Set to `1` to allow a SQLite file on a network file system.",
+    "LAKESHORE_ALLOW_NETWORK_FS": (
+        "Set to `1` to allow a SQLite file on a network file system, for "
+        "[one machine at a time](jupyterhub.md#network-homes)."
+    ),
     "LAKESHORE_QUEUE": "The queue of a worker, a command or a `%%lakeshore run` cell that names none.",
     "LAKESHORE_ROOT": "The default of --root, the directory for the files that jobs write.",
     "LAKESHORE_RUNTIME_POLICY": "The default of a worker's --runtime-policy: `minor`, `strict` or `off`.",

@@ -32,7 +32,7 @@ from lakeshore.agent.workers import Demand, Workers
 from lakeshore.base.locks import Lock
 from lakeshore.errors import LakeshoreError
 from lakeshore.planes.contract import check_name
-from lakeshore.planes.sqlite import Dispatch
+from lakeshore.planes.sqlite import Dispatch, one_machine
 from lakeshore.planes.ssh import protocol
 from lakeshore.planes.ssh.login import Login
 from lakeshore.planes.ssh.protocol import Choices, SlurmOptions, Status, known_fields
@@ -62,11 +62,11 @@ def serve(layout: Layout, *, depose: int | None) -> int:
     owner = ownership.acquire(layout, depose=depose)
     if owner is None:
         return LOST_RACE
-    os.environ["LAKESHORE_ALLOW_NETWORK_FS"] = "1"  # no other process opens the store
     with contextlib.ExitStack() as stack:
         stack.callback(owner.release)
-        store = stack.enter_context(Dispatch(ownership.database_of(layout, owner)))
-        del os.environ["LAKESHORE_ALLOW_NETWORK_FS"]
+        database = ownership.database_of(layout, owner)
+        one_machine.owned.add(database)
+        store = stack.enter_context(Dispatch(database))
         Agent(layout, owner, store).run()
     return 0
 

@@ -18,7 +18,8 @@ from typing import Any, Final, NamedTuple, cast
 
 import apsw
 
-from lakeshore.base.file_systems import file_system
+from lakeshore.base.file_systems import file_system, is_network
+from lakeshore.base.hub import hub_path
 from lakeshore.errors import LakeshoreError, PlaneUnavailable
 from lakeshore.planes.blobs import file_bytes, sync
 from lakeshore.planes.health import Finding, Measure
@@ -289,6 +290,8 @@ def _file_system(path: Path) -> Finding:
     try:
         refuse_network(path.parent)
     except PlaneUnavailable:
+        if is_network(kind) and hub_path():
+            return Finding("file system", "ok", f"{kind}, for one machine at a time")
         found = f"{kind} is not a local file system (allowed by LAKESHORE_ALLOW_NETWORK_FS=1)"
         fix = (
             "unreliable file locks can corrupt the database: set LAKESHORE_HOME to a local directory, or use "

@@ -18,6 +18,7 @@ from pathlib import Path
 from lakeshore import settings
 from lakeshore.base import posix
 from lakeshore.base.file_systems import file_system, is_network
+from lakeshore.base.hub import hub_path
 from lakeshore.base.locks import Lock
 from lakeshore.errors import PlaneUnavailable
 
@@ -138,6 +139,13 @@ def refuse_network(path: Path) -> None:
             "directory that is not shared, such as a Docker volume, or use a control plane (LAKESHORE_URL). "
             "To skip this check at your own risk, set LAKESHORE_ALLOW_NETWORK_FS=1."
         )
+    if is_network(kind) and hub_path():  # a container loses its local disk when it stops
+        raise PlaneUnavailable(
+            f"{str(path)!r} is on a network file system ({kind}), where only one machine at a time may use a "
+            "SQLite database. A JupyterHub runs your server on one machine at a time, so run `%env "
+            "LAKESHORE_ALLOW_NETWORK_FS=1` at the top of the notebook, or ask the hub's administrator to set "
+            "that variable for all users. lakeshore then refuses a second machine while the first is active."
+        )
     if is_network(kind):
         local = _local_home()
         raise PlaneUnavailable(
@@ -146,7 +154,7 @@ def refuse_network(path: Path) -> None:
             "before you submit jobs. If you are not, use a directory on a local disk: run `export "
             f"LAKESHORE_HOME={local}` in a shell, or `%env LAKESHORE_HOME={local}` in a notebook. To share "
             "that local database with other machines, run `lakeshore serve` and set LAKESHORE_URL on those "
-            "machines. If only one machine uses the database, you can skip this check with "
+            "machines. If only one machine at a time uses the database, you can allow it with "
             "LAKESHORE_ALLOW_NETWORK_FS=1."
         )
 

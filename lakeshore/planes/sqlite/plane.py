@@ -24,13 +24,14 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import apsw
 
 from lakeshore import settings
+from lakeshore.base.file_systems import file_system, is_network
 from lakeshore.base.retry import Backoff, retry
 from lakeshore.errors import CaptureError, DispatchError, PlaneUnavailable
 from lakeshore.planes import notifier
 from lakeshore.planes.blobs import free_bytes
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.hosted import HostedPlane
-from lakeshore.planes.sqlite import locking, schema
+from lakeshore.planes.sqlite import locking, one_machine, schema
 from lakeshore.planes.sqlite.connection import (
     BUSY_SECONDS,
     OVERDUE_PAGES,
@@ -445,6 +446,9 @@ class Dispatch(Store, HostedPlane):
         refuse_foreign(self._path)
         tx = Connection(self._path, self._sql, synchronous)
         try:
+            if isinstance(self._identity, one_machine.ClaimedIdentity):
+                # A connection may be closed after its machine's turn, and must not write then.
+                tx.raw.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
             tx.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall()  # this opens -wal and -shm
             refuse_foreign(self._path)
             if self._identity is not None:
@@ -478,13 +482,16 @@ class Dispatch(Store, HostedPlane):
                 )
             if (path.exists() or path.is_symlink()) and not path.is_file():
                 raise PlaneUnavailable(f"{str(path)!r} is not a file. Use the path of a database file.")
-            if not settings.read().allow_network_fs:
+            is_owned = path in one_machine.owned
+            if not (is_owned or settings.read().allow_network_fs):
                 refuse_network(path.parent)
+            needs_claim = not is_owned and is_network(file_system(path.parent))
+            make_private(path)
+            # This may wait, so it must not hold the lock, which a fork needs.
+            self._identity = one_machine.ClaimedIdentity(path) if needs_claim else FileIdentity(path)
             self._write_lock = locking.write_lock_for(path)
             with self._write_lock.mutex:
                 locking.register(self)
-                make_private(path)
-                self._identity = FileIdentity(path)
                 self._notifier = notifier.notifier_for(pipes_folder(path))
                 try:
                     self._write_lock.acquire()
