@@ -48,6 +48,8 @@ class KernelOptions:
         The names of ``--env``.
     saves : str or None
         The directory of ``--saves``.
+    ignores_case : bool
+        Whether the kernel is on a host, and the notebook's directory finds a file under any spelling.
     """
 
     id: str
@@ -61,6 +63,7 @@ class KernelOptions:
     generation: int = 0
     variables: Sequence[str] = ()
     saves: str | None = None
+    ignores_case: bool = False
 
 
 def origin_of(saves: Path) -> str:

@@ -7,11 +7,12 @@ import functools
 import json
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePath
 from typing import Final, Self
 
+from lakeshore.base.file_names import ignores_case
 from lakeshore.shipping import configurations
 from lakeshore.shipping.absolute_paths import AbsolutePaths
 from lakeshore.shipping.credentials import is_credential, may_be_credential
@@ -19,6 +20,7 @@ from lakeshore.shipping.manifest import MODEST_FILES, modules_in
 from lakeshore.shipping.mentions import Mentions
 from lakeshore.shipping.named_paths import PathSearch
 from lakeshore.shipping.project import Wanted
+from lakeshore.shipping.spellings import by_folded_name, spellings_of
 from lakeshore.shipping.written_paths import Strings, WrittenPaths, looks_like_path
 
 _GOES_UP: Final = re.compile(rb"""parent\b.*\.parent|parents\[|dirname\(.*dirname\(|pardir|["'/]\.\.["'/]""")
@@ -86,7 +88,7 @@ class FileChooser:
     def choose(self, mentions: Mentions) -> Choice:
         """Return the job's files, including those in the scripts and configuration files among them."""
         absolute = AbsolutePaths(self.search.folder)
-        made_relative = functools.cache(absolute.made_relative if self.is_uploaded else str)
+        made_relative = functools.cache(self._on_host(absolute) if self.is_uploaded else str)
         examined: set[str] = set()
         while True:
             mentions.add_variables_named()
@@ -109,6 +111,14 @@ class FileChooser:
             examined |= new
             for name in sorted(new):
                 self._examine(name, mentions)
+
+    def _on_host(self, absolute: AbsolutePaths) -> Callable[[str], str]:
+        """Return a function that makes a path relative, and gives it the spelling that listings have."""
+        top = self.search.folder
+        if not ignores_case(top):
+            return absolute.made_relative
+        names_in = functools.cache(lambda start: {} if start[:1] == "/" else by_folded_name(top / start))
+        return lambda text: spellings_of(absolute.made_relative(text), names_in)[0]
 
     def _divide(self, written: WrittenPaths) -> Choice:
         found = self.search.found

@@ -13,9 +13,11 @@ import fnmatch
 import functools
 import os
 import posixpath
+from collections.abc import Callable
 from pathlib import Path, PurePath
 from typing import Final
 
+from lakeshore.base.file_names import folded, ignores_case
 from lakeshore.base.prefixes import shared_length
 from lakeshore.base.text import some
 from lakeshore.shipping.exclusions import Exclusions
@@ -89,7 +91,7 @@ class HiddenFiles:
             return False
         is_folder = os.path.isdir(f"{self._folder}/{name}")  # noqa: PTH112 - it raises no error
         spellings = {posixpath.normpath(name), "/".join(self._target_of(name))}
-        return any(exclusions.match(each, is_folder=is_folder) for each in spellings)
+        return any(exclusions.match(self._fold(each), is_folder=is_folder) for each in spellings)
 
     def leads_to_hidden(self, name: str) -> bool:
         """Return whether a path is hidden once all links are followed. The path may be absolute."""
@@ -101,6 +103,11 @@ class HiddenFiles:
         n_shared = shared_length(target, self._real_parts)
         n_upward = len(self._real_parts) - n_shared
         return [".."] * n_upward + list(target[n_shared:])
+
+    @functools.cached_property
+    def _fold(self) -> Callable[[str], str]:
+        """On a Mac, an exclusion covers all spellings of a name, as it does in git."""
+        return folded if ignores_case(self._folder) else str
 
     @functools.cached_property
     def _real_parts(self) -> tuple[str, ...]:
@@ -121,7 +128,7 @@ class HiddenFiles:
     @functools.cached_property
     def _exclusions(self) -> Exclusions | None:
         patterns = [line[1:].lstrip() for line in self._lines if line.startswith("!")]
-        return Exclusions(patterns) if patterns else None
+        return Exclusions(map(self._fold, patterns)) if patterns else None
 
     @functools.cached_property
     def _patterns(self) -> list[list[str]]:

@@ -58,6 +58,7 @@ _NEEDS: Final[dict[str, Need]] = {
     "os.rename": "tree",
     "os.link": "read",
 }
+_open = os.open
 _stat = os.stat
 _scandir = os.scandir
 
@@ -214,7 +215,7 @@ class FileGuard:
             elif is_inner and self._lacks(path, is_deep=need != "list"):
                 self._ask(need, path, waits=need == "tree")
             elif need == "tree" and path == self._index.folder and self._lacks(path, is_deep=True):
-                self._say(
+                self.say(
                     "some files of the notebook's directory have not been sent, so this command sees them as "
                     "broken links. To send them, name them or their directories in the command."
                 )
@@ -277,7 +278,8 @@ class FileGuard:
             with keeper.makefile("rb", buffering=0) as replies:
                 return next(msgpack.Unpacker(replies), None)
 
-    def _say(self, text: str) -> None:
+    def say(self, text: str) -> None:
+        """Show a note, once for each cell."""
         if text not in self._said and not self._is_exempt():
             self._said.add(text)
             with contextlib.suppress(OSError):
@@ -294,14 +296,14 @@ class FileGuard:
         name = self._name_of(path)
         question = json.dumps([need, name]).encode()
         while (problem := self._call("ask_relay", question)) is None and waits:
-            self._say(
+            self.say(
                 f"waiting for {name} from your own machine, which is not connected. The cell continues when "
                 "the notebook is open and connected again. A path that is written in a cell is sent ahead."
             )
             time.sleep(_RETRY_SECONDS)
         self._refresh()
         if problem:
-            self._say(problem.decode())  # `os.path.exists` hides the error
+            self.say(problem.decode())  # `os.path.exists` hides the error
             raise OSError(errno.EIO, problem.decode())
         if path in self._index.withheld:
             self._explain_withheld(need, path, self._index.withheld[path])
@@ -312,9 +314,9 @@ class FileGuard:
         text = f"{self._name_of(path)} was not sent, because {reason}."
         if is_placeholder(path):
             if need in ("read", "tree", "import"):
-                self._say(text)
+                self.say(text)
         elif not os.access(path, os.F_OK):
-            self._say(text)
+            self.say(text)
 
     def _explain_unsent(self, folder: str) -> None:
         """Say that a listing has placeholders, at most once for each directory and for each cell."""
@@ -323,7 +325,7 @@ class FileGuard:
         if example := self._lacks(folder, is_deep=False):
             self._explained.add(folder)
             self._said.add(UNSENT)
-            self._say(UNSENT.format(self._name_of(example)))
+            self.say(UNSENT.format(self._name_of(example)))
 
     def _explain_outside(self, path: str) -> None:
         """Name a new file in a directory in which the depot does not look for changes."""
@@ -332,7 +334,7 @@ class FileGuard:
         if is_within(folder, index.folder) or "__pycache__" in folder or os.access(path, os.F_OK):
             return
         if is_within(index.folder, folder) or not index.known.get(folder):
-            self._say(
+            self.say(
                 f"the new files in {self._name_of(folder)}/ stay on the host, because they are outside the "
                 "notebook's directory. To download: %lakeshore kernel fetch PATH"
             )
@@ -341,7 +343,7 @@ class FileGuard:
         for folder in self._index.local:
             is_data = is_within(path, folder) and not path.endswith(".ipynb")
             if is_data and not os.access(folder, os.F_OK):
-                self._say(
+                self.say(
                     f"{folder} is a directory on your own machine, but this kernel runs on a host. Write "
                     "paths relative to the notebook's directory instead."
                 )
@@ -374,7 +376,7 @@ class FileGuard:
             if frame is not None and frame.f_code.co_name in ("_lacks", "revalidate"):
                 return
             need = _NEEDS[event]
-            if need == "list" and frame is not None and _IMPORTERS.search(frame.f_code.co_filename):
+            if need == "list" and frame and _IMPORTERS.search(str(frame.f_globals.get("__name__"))):
                 return
             path = _path_of(arguments[0])
             if event == "open" and arguments[2] & (os.O_TRUNC | os.O_EXCL):
@@ -441,7 +443,7 @@ class FileGuard:
 def revalidate(folder: str) -> None:
     """Make NFS look for the changes of other nodes to a directory. See "Close-to-open" in nfs(5)."""
     with contextlib.suppress(OSError):
-        os.close(os.open(folder, os.O_RDONLY | os.O_DIRECTORY))
+        os.close(_open(folder, os.O_RDONLY | os.O_DIRECTORY))
 
 
 def _replace(owner: Any, name: str, call: Callable[..., Any]) -> None:

@@ -155,6 +155,8 @@ class Manifest:
         The top of the project, within which absolute paths are moved to the host.
     tables : list of str
         The content names of packed manifests that have further `files`. `read` adds those.
+    ignores_case : bool
+        Whether the submitter's directory finds a file under any spelling, as that of a Mac does.
     """
 
     files: dict[str, SentFile] = field(default_factory=dict)
@@ -169,6 +171,7 @@ class Manifest:
     absent: list[str] = field(default_factory=list)
     root: str = "."
     tables: list[str] = field(default_factory=list)
+    ignores_case: bool = False
 
     @classmethod
     def read(cls, option: Option, open_content: OpenContent) -> Self:
@@ -191,6 +194,7 @@ class Manifest:
             hidden=stored.get("hidden", []),
             absent=stored.get("absent", []),
             root=stored.get("root", "."),
+            ignores_case=stored.get("ignores_case", False),
         )
 
     def packed(self) -> bytes:
@@ -210,6 +214,7 @@ class Manifest:
             "absent": self.absent,
             "root": self.root,
             "tables": self.tables,
+            "ignores_case": self.ignores_case,
         }
         stored |= {key: value for key, value in optional.items() if value and value != "."}
         return wire.pack(stored, limit=2 * JOB_BYTES)
@@ -236,6 +241,7 @@ class Manifest:
             hidden=self.hidden,
             absent=self.absent,
             root=max(self.root, later.root, key=len),
+            ignores_case=self.ignores_case,
         )
 
 

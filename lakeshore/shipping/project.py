@@ -52,12 +52,13 @@ def is_project(folder: Path) -> bool:
     """Return whether the files in a directory belong together, unlike those of a home or a cloud drive."""
     real = Path(os.path.realpath(folder))
     home = Path(os.path.realpath(os.path.expanduser("~")))  # noqa: PTH111 - it raises no error
-    if home.is_relative_to(real) or _SHARED.fullmatch(real.as_posix()):
-        return False
-    if real.name in _PERSONAL and not is_project(real.parent):
-        return False
     names = [*_PERSONAL, *filter(_DRIVES.fullmatch, Listings(home).entries("."))]
-    return all(Path(os.path.realpath(home / name)) != real for name in names)
+    return not (
+        home.is_relative_to(real)
+        or _SHARED.fullmatch(real.as_posix())
+        or (real.name in _PERSONAL and not is_project(real.parent))
+        or any(Path(os.path.realpath(home / name)) == real for name in names)
+    )
 
 
 def without_private(folder: Path, names: list[str]) -> list[str]:

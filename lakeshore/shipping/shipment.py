@@ -16,6 +16,7 @@ from itertools import filterfalse
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, NotRequired, Self, TypedDict
 
+from lakeshore.base.file_names import ignores_case
 from lakeshore.base.text import size
 from lakeshore.planes.content.progress import Bar
 from lakeshore.planes.contract import Plane
@@ -154,7 +155,7 @@ class Shipment:
         return more
 
     def _collect(self, mentions: Mentions, *, has_project: bool) -> None:
-        self.manifest = Manifest()
+        self.manifest = Manifest(ignores_case=self._is_uploaded and ignores_case(self._folder))
         self._sizes: dict[str, int] = {}
         self._files: dict[str, LocalFile] = {}
         self._upload: Upload | None = None

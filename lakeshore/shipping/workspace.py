@@ -39,6 +39,7 @@ from lakeshore.shipping.outside_lookups import OutsideLookups
 from lakeshore.shipping.own_folders.layout import JobFolder
 from lakeshore.shipping.own_folders.paths import shared_path
 from lakeshore.shipping.own_folders.running import SweptJob, own_folder, tree_for
+from lakeshore.shipping.respelled_calls import Spellings, respell
 from lakeshore.shipping.traces import JobPaths, Tracer
 from lakeshore.shipping.unsent_files import Stopped, UnsentFiles
 from lakeshore.shipping.written_files import Snapshot, is_reported, store_all
@@ -137,6 +138,8 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
             tracer = Tracer(Snapshot(folder), near, copies, accesses.paths, job.remember)
         traces.current.set(tracer if own is None else None)  # its own files outlast an attempt
         try:
+            top = folder if job.is_in_users_folder else job.notebook_folders.resolve()
+            respell(Spellings(str(top), job.note) if manifest.ignores_case else None)
             with (
                 in_own_folder,
                 reporting_looks(),
@@ -165,6 +168,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
             if unsent.error() is None:
                 raise
         finally:
+            respell(None)
             if not job.is_forked():
                 copies.adopt_written()
                 accesses.explain(job.note, is_in_place=job.submitted_from == str(folder))

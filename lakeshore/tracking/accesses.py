@@ -67,10 +67,6 @@ _REDIRECTION: Final = re.compile(
 _PATH_MAX: Final = 4096
 _NAME_MAX: Final = 255
 _SHARED_MEMORY: Final = "/dev/shm/"  # noqa: S108 - people keep data sets there
-_NO_FILES: Final = ("/proc/", "/sys/", "/dev/")
-_OF_TOOLS: Final = r".*/(?:site-packages|ipykernel_\d+)/"
-_MACOS_CACHES: Final = ("Caches", "Fonts", "Jupyter", "Keychains", "Logs", "Preferences", "Python")
-"""The rest of ``~/Library`` may have the user's data, such as the folders of Dropbox, OneDrive and iCloud."""
 _OUTSIDE: Final = frozenset({"socket.connect", "builtins.input", NEW_ID_EVENT})
 COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0, "os.exec": 1, "os.posix_spawn": 1}
 """The events that start a program, each with the index of the command among its arguments."""
@@ -398,15 +394,16 @@ def is_importing() -> bool:
 @functools.cache
 def _not_the_users() -> re.Pattern[str]:
     """Return the pattern of the directories of the system, of packages and of caches. The innermost wins."""
-    home = Path.home()
-    caches = [home / name for name in (".cache", ".config", ".ipython", ".matplotlib")]
-    caches += [home / "Library" / name for name in _MACOS_CACHES]
+    # The rest of ~/Library may have the user's data, such as the folders of Dropbox, OneDrive and iCloud.
+    of_macos = ("Caches", "Fonts", "Jupyter", "Keychains", "Logs", "Preferences", "Python")
+    caches = (".cache", ".config", ".ipython", ".matplotlib", *(f"Library/{name}" for name in of_macos))
     libraries = (Path(os.__file__).parent, *site.getsitepackages(), site.getusersitepackages())
     configured = filter(None, map(os.getenv, ("IPYTHONDIR", "MPLCONFIGDIR")))
     own = (Path(__file__).parents[1], settings.read().home, *configured)
     system = ("/etc", "/usr/share", "/usr/lib", "/System")
-    folders = [f"{folder}".rstrip(os.sep) + os.sep for folder in (*caches, *libraries, *own, *system)]
-    return re.compile("|".join([_OF_TOOLS, *map(re.escape, sorted(folders, reverse=True))]), re.DOTALL)
+    folders = (*map(Path.home().joinpath, caches), *libraries, *own, *system)
+    prefixes = sorted((re.escape(f"{each}".rstrip(os.sep) + os.sep) for each in folders), reverse=True)
+    return re.compile("|".join([r".*/(?:site-packages|ipykernel_\d+)/", *prefixes]), re.DOTALL)
 
 
 def _working_folder() -> str:
@@ -427,9 +424,7 @@ def _is_of_project(path: str, excluded: str) -> bool:
     """
     top = excluded + path.removeprefix(excluded).partition(os.sep)[0]
     working = _working_folder()
-    if working == excluded:
-        return Path(excluded) != settings.home()
-    return working.startswith(_real_folder(top))
+    return working.startswith(_real_folder(top)) or (working == excluded and Path(working) != settings.home())
 
 
 def _can_be_path(text: str) -> bool:
@@ -446,9 +441,7 @@ def is_in_packages(given: object) -> bool:
     """
     if type(given) is not str or "/site-packages/" not in given:
         return False
-    if "/site-packages/" in _working_folder():
-        return False
-    return ".." not in given and not given.startswith(_SHARED_MEMORY)
+    return not (".." in given or given.startswith(_SHARED_MEMORY) or "/site-packages/" in _working_folder())
 
 
 def is_users_file(path: str) -> bool:
@@ -457,10 +450,9 @@ def is_users_file(path: str) -> bool:
         return False
     if path.startswith(_SHARED_MEMORY):
         return True
-    if "/lakeshore-attempts-" in path:  # a fork adds itself to the record of its job's programs
-        return False
     path = path.rpartition(OWN_TREE)[2] + os.sep
-    if path.startswith(_NO_FILES):
+    # A fork adds itself to the record of its job's programs.
+    if path.startswith(("/proc/", "/sys/", "/dev/")) or "/lakeshore-attempts-" in path:
         return False
     excluded = _not_the_users().match(path)
     return excluded is None or _is_of_project(path, excluded[0])

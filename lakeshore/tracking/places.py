@@ -1,11 +1,10 @@
 """Find the places where C code and other programs may use files: the project, and what a cell names."""
 
-# ruff: noqa: PTH100, PTH111, PTH112, PTH113, PTH116, PTH118, PTH120 - `os.path` accepts any string
+# ruff: noqa: PTH100, PTH111, PTH112, PTH113, PTH116, PTH120 - unlike `pathlib`, `os.path` accepts any string
 
 from __future__ import annotations
 
 import contextlib
-import glob
 import os
 import re
 import tempfile
@@ -89,8 +88,7 @@ class Places:
             if _FILE_NAME.fullmatch(word):
                 self.missing.add(path)
             elif _PATTERN.fullmatch(word) and any(map(str.isalpha, word)):
-                working = glob.escape(os.path.abspath("."))  # its name may have brackets
-                self.patterns.add(os.path.abspath(os.path.join(working, os.path.expanduser(word))))
+                self.patterns.add(path.replace("[", "[[]"))  # the project's name may have a bracket
             # The rest of the path may be computed, or the job may create it.
             start = _COMPUTED.split(word)[0]
             if os.sep in start:

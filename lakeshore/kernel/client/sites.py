@@ -113,7 +113,9 @@ class Site(ABC):
             "machine": machine_id(),
             "environment": environment_id(),
         }
-        call = thunk(keep_kernel, **asdict(options)).with_options(
+        # A local worker of the previous release would reject this field.
+        fields = {name: value for name, value in asdict(options).items() if value or name != "ignores_case"}
+        call = thunk(keep_kernel, **fields).with_options(
             name=f"kernel {Path(options.notebook or options.id).name}"[:60], retries=3, transport="ref"
         )
         envelope = call.with_cfg(logging=None, shown=[wire.pack([]), wire.pack({})]).__envelope__(

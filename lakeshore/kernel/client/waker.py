@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.file_names import ignores_case
 from lakeshore.errors import LakeshoreError, PlaneUnavailable
 from lakeshore.ids import new_id
 from lakeshore.kernel.client.errands import errand
@@ -141,6 +142,7 @@ class Waker:
             generation=self._line.generation_of_run,
             variables=list(self._site.spec.env),
             saves=self._site.spec.saves,
+            ignores_case=record.host is not None and ignores_case(Path.cwd()),
         )
 
     def _report(self, error: Exception) -> None:

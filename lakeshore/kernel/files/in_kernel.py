@@ -16,7 +16,9 @@ from lakeshore.kernel.files.writers import leave_mark
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.shipping import kernel_guard
+from lakeshore.shipping.configurations import paths_among_words
 from lakeshore.shipping.kernel_guard import INDEX, KEEPER, VARIABLE, FileGuard
+from lakeshore.shipping.respelled_calls import Spellings, respell
 from lakeshore.tracking import accesses
 from lakeshore.tracking.startup import sitecustomize
 
@@ -43,6 +45,12 @@ def guard_files(kernel: Any, options: KernelOptions, keeper: KeeperLink) -> None
                 if "No such file" in text and (names := guard.provide_named(text)):
                     keeper.note(f"{some(names)} has only now been sent to the host. Run the cell again.")
 
+    def renew_spellings(code: str) -> None:
+        respell(Spellings(top, guard.say))
+        for word in paths_among_words(code):  # this shows a note even if only a C library uses the path
+            os.access(word, os.F_OK)
+
+    top = str(Path.cwd()).removesuffix("" if options.directory else options.started_in)
     spawn = pexpect.spawn.__init__
 
     @functools.wraps(spawn)
@@ -59,6 +67,9 @@ def guard_files(kernel: Any, options: KernelOptions, keeper: KeeperLink) -> None
     os.environ[VARIABLE] = str(folder)
     leave_mark(folder, is_running=False)
     guard = FileGuard(str(folder), is_exempt)
+    if options.ignores_case:
+        renew_spellings("")  # first, so that the guard wraps the replaced functions
+        kernel.shell.events.register("pre_run_cell", lambda info: renew_spellings(info.raw_cell))
     guard.install()
     pexpect.spawn.__init__ = spawn_with_files  # IPython's `!command` raises no audit event
     kernel.shell.events.register("pre_execute", guard.begin_cell)
