@@ -2,7 +2,7 @@
 
     python3 tasks.py demo        run the tutorial's training job and watch it stream
     python3 tasks.py test        run the quick tests, which cover every feature; `test all` runs all tests
-    python3 tasks.py test SUITE  run the slower tests of cells, libraries, hosts, browser, versions or queue
+    python3 tasks.py test SUITE  run the slower tests of one suite, such as cells, hosts or browser
     python3 tasks.py lint        run ruff and mypy --strict
     python3 tasks.py extension   check the types and the format of the JupyterLab extension; this needs npm
     python3 tasks.py docs        build the guide into build/docs
@@ -57,7 +57,8 @@ PROGRAMS = {  # each program that some tests use, with its Debian packages
     "/usr/sbin/slurmctld": ["slurm-wlm", "munge"],
     "ip": ["iproute2"],
 }
-SUITES = ("cells", "libraries", "hosts", "browser", "versions", "queue", "core")  # see tests/suites.py
+# See tests/suites.py.
+SUITES = ("cells", "libraries", "hosts", "browser", "versions", "macos", "windows", "hub", "queue", "core")
 NO_TESTS = 5  # the exit code of pytest if it has selected nothing
 TORCH = "2.13.0"
 TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"

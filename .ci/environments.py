@@ -17,6 +17,7 @@ ROOT = Path(__file__).resolve().parents[1]
 VERSIONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 OLDEST, NEWEST = VERSIONS[0], VERSIONS[-1]
 WITH_OLD_LIBRARIES = "3.12"
+WITH_HUB = "3.12"  # not the Python of the browser's tests, whose servers would load jupyter-server-proxy
 INSTALLERS = ("micromamba", "mamba", "conda")
 
 
@@ -66,7 +67,8 @@ def create(folder: Path, version: str) -> None:
     uv = shutil.which("uv") or ROOT / ".venv" / "bin" / "uv"
     pins = ["--requirement", "tests/oldest.txt"] if version == WITH_OLD_LIBRARIES else []
     install = [uv, "pip", "install", "--quiet", "--compile-bytecode", "--python", python]
-    subprocess.run([*install, "--editable", ".[dev]", *pins], cwd=ROOT, check=True)
+    extras = ".[dev,test-hub]" if version == WITH_HUB else ".[dev]"
+    subprocess.run([*install, "--editable", extras, *pins], cwd=ROOT, check=True)
 
 
 if __name__ == "__main__":

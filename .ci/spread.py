@@ -3,9 +3,11 @@
     python3 .ci/spread.py FOLDER            all suites
     python3 .ci/spread.py FOLDER hosts      only these suites
 
-FOLDER keeps the environments, the logs and the outcomes. A failed test is never rerun. A skipped test runs on
-another Python instead: on the oldest, which has PyTorch and made the released stores, or on the newest, which
-has all syntax. The run fails if a whole suite was skipped.
+FOLDER keeps the environments, the logs and the outcomes, and in FOLDER/windows the result of .ci/wine.py.
+
+A failed test is never rerun. A skipped test runs on another Python instead: on the oldest, which has PyTorch
+and made the released stores, or on the newest, which has all syntax. The run fails if a whole suite was
+skipped.
 """
 
 from __future__ import annotations
@@ -23,7 +25,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import environments
-from environments import NEWEST, OLDEST, ROOT, VERSIONS, WITH_OLD_LIBRARIES
+import wine
+from environments import NEWEST, OLDEST, ROOT, VERSIONS, WITH_HUB, WITH_OLD_LIBRARIES
 
 sys.path.append(str(ROOT))
 import tasks
@@ -72,6 +75,9 @@ PLAN = (  # the longest come first, so that the short ones fill the gaps at the 
     Run("queue", NEWEST, processes=HALF),
     Run("libraries", OLDEST),
     Run("browser", "3.13"),
+    Run("hub", WITH_HUB, ALL),
+    Run("windows", wine.VERSION, ALL),
+    Run("macos", "3.14", ALL),
     Run("tables", WITH_OLD_LIBRARIES, ALL),
     *(Run("versions", version) for version in (NEWEST, "3.14", WITH_OLD_LIBRARIES)),
     *(Run("language", version, "quick") for version in reversed(VERSIONS[1:])),
@@ -117,6 +123,8 @@ def execute(run: Run, folder: Path) -> Outcome:
     with tasks.isolated() as env, log.open("wb") as output:
         env["TEST_OUTCOMES"] = str(record)
         env["TEST_PYTHONS"] = os.pathsep.join(str(python) for python in pythons if python.exists())
+        if (windows := folder / "windows" / "python").exists():
+            env["WINDOWS_PYTHON"] = str(windows)
         tasks.run(command, env=env, stdout=output, stderr=subprocess.STDOUT)
     print(f"--- {run.suite} on Python {run.python}\n{log.read_text('utf-8', 'replace')}", flush=True)
     return read_outcome(folder, run.suite, run.python)

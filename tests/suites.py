@@ -9,6 +9,9 @@ PATHS = {  # the first match counts
     "hosts": ("tests/kernel/", "tests/integration/connect/", "tests/unit/kernel/"),
     "browser": ("tests/browser/",),
     "versions": ("tests/versions/",),
+    "macos": ("tests/platforms/macos/",),
+    "windows": ("tests/platforms/windows/",),
+    "hub": ("tests/platforms/hub/",),
     "queue": ("tests/", "notebooks/"),
 }
 SELECTIONS = {
