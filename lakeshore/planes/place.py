@@ -36,7 +36,7 @@ def machine_id() -> str:
     if name not in known and not name.startswith("localhost"):  # the name of all nodes that have none yet
         _record(name)
     id = _id_by_name(known[0] if known else name)
-    same_files.add(id, only_on_local_disk=True)
+    same_files.add(id, unless_shared=True)
     return id
 
 

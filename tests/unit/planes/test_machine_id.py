@@ -88,6 +88,17 @@ def test_a_network_home_counts_only_for_the_machines_that_open_its_store(start, 
     assert (paths.has_files_of(first), paths.has_files_of(node)) == (True, False)
 
 
+def test_the_servers_of_a_hub_have_the_same_files_but_their_batch_jobs_do_not(start, monkeypatch):
+    monkeypatch.setattr(same_files, "file_system", lambda path: "nfs4")
+    monkeypatch.setenv("JUPYTERHUB_SERVICE_PREFIX", "/user/ada/")
+    first = start(None, "first")
+    start(None, "second")
+    assert paths.has_files_of(first)
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    start(None, "node")
+    assert not paths.has_files_of(first)
+
+
 @pytest.mark.parametrize("was_served", [False, True])
 def test_the_jobs_of_an_earlier_release_are_local_unless_a_server_had_the_store(start, home, was_served):
     stored = "0123456789abcdef"
