@@ -86,6 +86,7 @@ class Page:
 
 def _note(seen, message):
     kind, content = message["msg_type"], message["content"]
+    assert kind != "input_request", seen.text + content["prompt"]
     seen.messages.append(message)
     seen.is_idle = seen.is_idle or content.get("execution_state") == "idle"
     if kind == "execute_reply":

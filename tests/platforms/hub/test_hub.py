@@ -25,7 +25,7 @@ HOST = "__import__('socket').gethostname()"
 WAITING = "%%lakeshore submit gpu\ndef f():\n    return 1\n\ninv = f()"
 LOOP = """%%lakeshore run
 for n in range(6):
-    if n == 3 and not os.path.exists("go"):
+    if n == 3 and socket.gethostname() == first_host:
         open("reached", "w").close()
         time.sleep(600)
     with open("rows.txt", "a") as file:
@@ -80,16 +80,17 @@ def test_a_job_and_a_durable_kernel_outlast_their_server(hub):
 
 
 @long
+@pytest.mark.skipif(not has_namespaces(), reason="needs namespaces")
 @pytest.mark.parametrize("is_network", [False, pytest.param(True, marks=network)])
 def test_a_run_cell_resumes_in_the_next_server(hub, is_network):
     hub = hub(config=SETTING, is_network=is_network)
-    first = "%load_ext lakeshore\n%env LAKESHORE_SNAPSHOT_EVERY=0\nimport os, time"
     page = hub.open()
+    first = "%load_ext lakeshore\n%env LAKESHORE_SNAPSHOT_EVERY=0\nimport socket, time"
+    first += f"\nfirst_host = {page.ok(HOST).value}"
     page.ok(first)
     page.send(LOOP)
     wait_until((hub.files / "reached").exists, SECONDS)
     hub.stop()
-    (hub.files / "go").touch()
     hub.open().ok(first, LOOP)
     assert (hub.files / "rows.txt").read_text() == "012345"
 
