@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import subprocess
-import sys
 import time
 from dataclasses import dataclass, field
 
+import psutil
 from jupyter_client import KernelManager
+from kernel_front import processes_of
+from waiting import wait_until
+
+from lakeshore.worker.launch import is_stoppable
 
 RUN = "%%lakeshore run q\n"
 COUNT = "open('runs', 'a').write('x')\n"
@@ -103,6 +108,29 @@ class Kernel:
             self.manager.shutdown_kernel(now=True)
 
 
+def stop_workers(home):
+    """End the workers of a LAKESHORE_HOME as `lakeshore worker stop --now` does, without a new Python."""
+    asked = set()
+    deadline = time.monotonic() + 45
+
+    def have_ended():
+        workers = []
+        for process in processes_of(home):
+            with contextlib.suppress(psutil.Error):
+                if not is_stoppable(process.cmdline()):
+                    continue
+                workers.append(process)
+                if time.monotonic() > deadline:
+                    process.kill()
+                elif process not in asked:
+                    process.send_signal(signal.SIGTERM)
+                    process.send_signal(signal.SIGINT)
+        asked.update(workers)
+        return not workers
+
+    wait_until(have_ended, 120)
+
+
 @contextlib.contextmanager
 def project(root):
     """Give a function that starts kernels, which share the folder ``root/project`` and a store."""
@@ -118,5 +146,4 @@ def project(root):
     finally:
         for kernel in started:
             kernel.close()
-        command = [sys.executable, "-m", "lakeshore.cli", "worker", "stop", "--now"]
-        subprocess.run(command, env={**os.environ, "LAKESHORE_HOME": str(root / "home")}, capture_output=True)
+        stop_workers(root / "home")

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
+from running import stop_workers
 
 from tests.browser.conftest import Front
 
@@ -29,8 +28,7 @@ EDIT = """([index, source]) => {
 def setup(home: Path) -> Iterator[str]:
     """A first cell that selects a store of the test's own. Its automatic worker is stopped afterwards."""
     yield f"%env LAKESHORE_HOME={home}\n%load_ext lakeshore"
-    stop = [sys.executable, "-m", "lakeshore.cli", "worker", "stop", "--now"]
-    subprocess.run(stop, check=True, capture_output=True, timeout=60)
+    stop_workers(home)
 
 
 def test_the_runs_of_a_cell_are_compared(lab: Front, setup: str) -> None:

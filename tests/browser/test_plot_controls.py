@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -13,6 +11,7 @@ from xml.etree import ElementTree
 
 import pytest
 from playwright.sync_api import expect
+from running import stop_workers
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk
 from lakeshore.server import Options, create_app
@@ -91,8 +90,7 @@ class Plot:
 def store(home: Path) -> Iterator[Path]:
     """A home for the kernel, whose automatic worker is stopped afterwards."""
     yield home
-    stop = [sys.executable, "-m", "lakeshore.cli", "worker", "stop", "--now"]
-    subprocess.run(stop, check=True, capture_output=True, timeout=120)
+    stop_workers(home)
 
 
 def test_a_running_cell_keeps_the_choices_and_a_saved_one_offers_them(lab: Front, store: Path) -> None:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import re
 import signal
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from importlib.util import find_spec
@@ -15,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from playwright.sync_api import expect
+from running import stop_workers
 
 from tests.browser.conftest import KERNEL_READY, under_load, wait_for_text
 
@@ -123,8 +122,7 @@ def project(lab: Front, tmp_path: Path, home: Path) -> Iterator[Project]:
         yield Project(lab, tmp_path, home)
         lab.page.evaluate("() => window.jupyterapp.shell.currentWidget.sessionContext.shutdown()")
     finally:
-        stop = [sys.executable, "-m", "lakeshore.cli", "worker", "stop", "--now"]
-        subprocess.run(stop, check=True, capture_output=True, timeout=60)
+        stop_workers(home)
 
 
 def job_in(output: Any) -> str:

@@ -26,6 +26,7 @@ import typer
 from guide import guide_page
 from jupyter_client.manager import KernelManager
 from kernel_front import notebooks
+from running import stop_workers
 
 from lakeshore import daemon
 from lakeshore.cli import app as cli
@@ -82,10 +83,7 @@ def kernel(tmp_path, home):
     finally:
         client.stop_channels()
         manager.shutdown_kernel(now=True)
-        if any(home.glob("*-workers")):  # a page has started a worker that outlives the kernel
-            subprocess.run(
-                [sys.executable, "-m", "lakeshore.cli", "worker", "stop", "--now"], capture_output=True
-            )
+        stop_workers(home)  # a page may have started a worker that outlives the kernel
 
 
 def with_cells():
