@@ -22,6 +22,12 @@ def since(minor):
     return pytest.mark.skipif(sys.version_info < (3, minor), reason=f"new in Python 3.{minor}")
 
 
+def mainly_on(*minors):
+    """Skip a test that is the same on every Python, except on the oldest, on these, and with LONG_TESTS."""
+    is_repeated = sys.version_info.minor not in (MINORS[0], *minors) and not os.environ.get("LONG_TESTS")
+    return pytest.mark.skipif(is_repeated, reason="it is the same on every version; set LONG_TESTS=1")
+
+
 def _candidates(minor):
     yield from filter(None, os.environ.get("TEST_PYTHONS", "").split(os.pathsep))
     yield from filter(None, [shutil.which(f"python3.{minor}")])

@@ -14,6 +14,7 @@ from collections import Counter
 
 import pytest
 from kernel_front import SECONDS
+from pythons import mainly_on
 from waiting import wait_until
 from writer_kinds import UNSAVABLE
 
@@ -138,6 +139,7 @@ class Session:
                 assert file in str(notes), f"{word} of {file} is doubled without a note"
 
 
+@mainly_on(14)  # the other test of this file also runs with old table libraries, which this one does not use
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_is_lost_or_silently_doubled(notebook, folder, home, seed):
     rng = random.Random(seed)

@@ -10,7 +10,7 @@ from fractions import Fraction
 
 import pytest
 from kernel_front import GATE
-from pythons import OTHERS, interpreter
+from pythons import MINORS, OTHERS, interpreter, mainly_on
 from released.stores import FIFTH, SIXTH
 from waiting import wait_until
 
@@ -20,6 +20,7 @@ from lakeshore.errors import RuntimeMismatch
 pytestmark = pytest.mark.slow
 HERE = sys.version_info.minor
 THERE = OTHERS[0]
+on_the_newest = mainly_on(MINORS[-1])
 VARIABLES = """
 scores = [1, 2, 3]
 def total(): return sum(scores)
@@ -65,6 +66,7 @@ def refused(seen, saved, running):
     return re.findall(r"%lakeshore kernel restore kept-\d+", seen.text)
 
 
+@on_the_newest
 def test_the_variables_of_each_python_outlast_work_with_the_other(open_with):
     nb = open_with(HERE)
     nb.ok(VARIABLES)
@@ -90,6 +92,7 @@ def test_the_variables_of_each_python_outlast_work_with_the_other(open_with):
     assert open_with(THERE).ok(others, "answer()") == "42"
 
 
+@on_the_newest
 def test_a_running_cell_does_not_go_on_with_another_python(open_with, folder):
     nb = open_with(HERE)
     nb.ok(VARIABLES)
@@ -143,6 +146,7 @@ def test_a_result_of_another_python_is_only_refused_if_it_has_code(home):
                 q.result(id)
 
 
+@on_the_newest
 def test_a_cell_of_another_python_runs_again_and_its_variables_are_refused(specs, kernel):
     cell = "%%lakeshore run\ndef answer(): return [n for n in (6, 7)]"
     specs("python3", THERE, "ipykernel_launcher")

@@ -7,9 +7,9 @@ from importlib import metadata
 from pathlib import Path
 
 import pytest
-from pythons import OTHERS, interpreter, since
-from resuming import ALWAYS, CRASH, RETRIED, n_crashes, times_run
-from running import RUN
+from pythons import MINORS, OTHERS, interpreter, mainly_on, since
+from resuming import ALWAYS, CRASH, RETRIED, forget_steps, n_crashes, times_run
+from running import RUN, project
 from waiting import wait_until
 
 JSON = "type Json = dict[str, Json] | list[Json] | int"
@@ -27,6 +27,20 @@ def step(n):
 needs_pandas_2 = pytest.mark.skipif(not metadata.version("pandas").startswith("2."), reason="needs pandas 2")
 
 
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with project(tmp_path_factory.mktemp("versions")) as start:
+        yield start(**ALWAYS)
+
+
+@pytest.fixture
+def k(shared):
+    """A plain kernel without variables. Its jobs are saved at every iteration."""
+    shared.ok("%reset -f")
+    forget_steps(shared)
+    return shared
+
+
 def stop(nb):
     process = nb.process()
     nb.ok("%lakeshore kernel stop")
@@ -39,9 +53,8 @@ def recover(nb):
     return nb.run("pass").text
 
 
-def resumed(kernel, cell):
+def resumed(k, cell):
     """Run a job that calls `step` with 0 to 5 and crashes at 3. Return `out`, unless it started again."""
-    k = kernel(**ALWAYS)
     k.ok(CRASH, STEP)
     seen = k.run(RETRIED + cell)
     assert (seen.error, n_crashes(k), times_run(k, 0)) == (None, 1, 1), seen.text
@@ -67,13 +80,13 @@ def test_a_recursive_alias_does_not_cost_the_other_variables(notebook):
     assert nb.ok("scores") == "[1, 2, 3]"
 
 
-def test_a_cell_with_an_annotated_variable_resumes(kernel):
-    assert resumed(kernel, "out = 0\nfor n in range(6):\n    loss: float = step(n)\n    out += loss") == "15"
+def test_a_cell_with_an_annotated_variable_resumes(k):
+    assert resumed(k, "out = 0\nfor n in range(6):\n    loss: float = step(n)\n    out += loss") == "15"
 
 
 @since(14)
-def test_a_dataclass_that_names_itself_reaches_a_job(kernel):
-    assert kernel().ok(NODE, "head = Node(1, Node(2))", RUN + "last = head.next.value", "last") == "2"
+def test_a_dataclass_that_names_itself_reaches_a_job(k):
+    assert k.ok(NODE, "head = Node(1, Node(2))", RUN + "last = head.next.value", "last") == "2"
 
 
 @since(14)
@@ -94,23 +107,23 @@ def test_a_set_keeps_its_order_or_is_named(notebook):
     assert nb.ok("list(remaining) == order") == "True" or "remaining" in note
 
 
-def test_a_loop_over_a_generator_resumes(kernel):
+def test_a_loop_over_a_generator_resumes(k):
     cell = (
         "def rows():\n    for n in range(6):\n        yield n\nout = 0\nfor n in rows():\n    out += step(n)"
     )
-    assert resumed(kernel, cell) == "15"
+    assert resumed(k, cell) == "15"
 
 
-def test_a_loop_over_zip_longest_resumes(kernel):
+def test_a_loop_over_zip_longest_resumes(k):
     cell = "import itertools\nout = 0\nfor n, _ in itertools.zip_longest(range(6), 'ab'):\n    out += step(n)"
-    assert resumed(kernel, cell) == "15"
+    assert resumed(k, cell) == "15"
 
 
-def test_a_vocabulary_with_a_counter_reaches_a_job(kernel):
+def test_a_vocabulary_with_a_counter_reaches_a_job(k):
     vocabulary = (
         "import collections, itertools\nids = collections.defaultdict(itertools.count().__next__)\nids['a']"
     )
-    assert kernel().ok(vocabulary, RUN + "number = ids['b']", "number") == "1"
+    assert k.ok(vocabulary, RUN + "number = ids['b']", "number") == "1"
 
 
 @since(15)
@@ -159,19 +172,19 @@ def test_a_column_of_objects_in_polars_does_not_cost_the_other_variables(noteboo
 
 
 @since(12)
-def test_a_generic_decorator_reaches_a_job(kernel):
+def test_a_generic_decorator_reaches_a_job(k):
     twice = "def twice[**P](f: Callable[P, int]) -> Callable[P, int]:\n    return lambda *a: 2 * f(*a)"
-    assert kernel().ok("from typing import Callable", twice, RUN + "value = twice(abs)(-2)", "value") == "4"
+    assert k.ok("from typing import Callable", twice, RUN + "value = twice(abs)(-2)", "value") == "4"
 
 
 @since(12)
-def test_a_function_with_a_recursive_alias_reaches_a_job(kernel):
+def test_a_function_with_a_recursive_alias_reaches_a_job(k):
     assert (
-        kernel().ok(f"{JSON}\ndef size(value: Json):\n    return len(value)", RUN + "n = size([1, 2])", "n")
-        == "2"
+        k.ok(f"{JSON}\ndef size(value: Json):\n    return len(value)", RUN + "n = size([1, 2])", "n") == "2"
     )
 
 
+@mainly_on(MINORS[-1])
 def test_a_save_of_another_python_is_explained(notebook, monkeypatch):
     other = interpreter(OTHERS[0], has_lakeshore=True)
     nb = notebook()
@@ -190,14 +203,14 @@ def test_a_save_of_another_python_is_explained(notebook, monkeypatch):
 
 
 @since(14)
-def test_the_parts_of_a_template_string_reach_a_job(kernel):
+def test_the_parts_of_a_template_string_reach_a_job(k):
     cell = RUN + "more = [*parts, *t'{2}']"
-    assert kernel().ok("parts = list(t'{1}')", cell, "[part.value for part in more]") == "[1, 2]"
+    assert k.ok("parts = list(t'{1}')", cell, "[part.value for part in more]") == "[1, 2]"
 
 
 @since(15)
-def test_a_frozendict_keeps_its_finished_items(kernel):
-    assert resumed(kernel, "out = len(frozendict((n, step(n)) for n in range(6)))") == "6"
+def test_a_frozendict_keeps_its_finished_items(k):
+    assert resumed(k, "out = len(frozendict((n, step(n)) for n in range(6)))") == "6"
 
 
 @since(14)

@@ -12,6 +12,7 @@ from lakeshore import Dispatch, InvocationFailed, SyncQueue
 
 ROOT = Path(__file__).parents[3]
 HERE = sys.version_info.minor
+SOME_OTHERS = OTHERS if os.environ.get("LONG_TESTS") else OTHERS[:1]
 
 SUBMIT = """
 import pathlib, sys
@@ -61,8 +62,9 @@ def place(tmp_path):
     return home, tmp_path / "mark"
 
 
-@pytest.mark.parametrize("policy", ["minor", "strict"])
-@pytest.mark.parametrize("other", OTHERS, ids=lambda minor: f"3.{minor}")
+@pytest.mark.parametrize(
+    ("other", "policy"), [*((each, "minor") for each in OTHERS), *((each, "strict") for each in SOME_OTHERS)]
+)
 @pytest.mark.parametrize("way", ["to", "from"])
 def test_a_pickle_of_another_minor_version_is_not_loaded(place, other, way, policy):
     home, mark = place
@@ -94,7 +96,7 @@ def test_the_same_python_runs_the_job_under_the_strict_policy(place):
     assert mark.read_text() == "opened"
 
 
-@pytest.mark.parametrize("other", OTHERS, ids=lambda minor: f"3.{minor}")
+@pytest.mark.parametrize("other", SOME_OTHERS, ids=lambda minor: f"3.{minor}")
 @pytest.mark.parametrize("way", ["to", "from"])
 def test_the_policy_off_runs_jobs_without_bytecode(place, other, way):
     home, _ = place

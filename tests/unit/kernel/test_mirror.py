@@ -10,6 +10,7 @@ import sys
 from collections import Counter
 
 import pytest
+from pythons import MINORS, mainly_on
 from unusual_names import UNUSUAL
 
 from lakeshore.kernel.files import pruning
@@ -24,6 +25,8 @@ from lakeshore.shipping.host_copies import Copies
 from lakeshore.shipping.kernel_copies import UNLISTED, KernelCopies
 from lakeshore.shipping.shipment import Shipment
 from lakeshore.tracking import inotify
+
+pytestmark = mainly_on(MINORS[-1])
 
 
 def write(folder, files):
