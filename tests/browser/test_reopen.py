@@ -93,7 +93,11 @@ def watch_the_rest(tab, folder):
     return at_the_end(tab)
 
 
-@pytest.mark.parametrize("way", ["reload", "close", "second-tab", "kill", "quit"])
+# Other tests of this file reload a page, open a second one, and kill Jupyter during a run.
+WAYS = ["close", "quit", *(["reload", "second-tab", "kill"] if LONG else [])]
+
+
+@pytest.mark.parametrize("way", WAYS)
 def test_a_page_that_returns_during_the_run(jupyter, uninterrupted, way):
     path = jupyter.write(way, *CELLS)
     tab = run_all_and_save(jupyter, path)

@@ -1,5 +1,6 @@
 """`%lakeshore undo`, and the history behind it."""
 
+import os
 import random
 import re
 import time
@@ -414,7 +415,7 @@ CELLS = (
 )
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(2 if os.environ.get("LONG_TESTS") else 1))
 def test_cells_undos_and_kills_give_the_results_of_a_plain_kernel_without_the_undone_cells(
     nb, notebook, seed
 ):

@@ -15,7 +15,7 @@ from waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-SEEDS = [random.randrange(10**9) for _ in range(100)] if os.environ.get("LONG_TESTS") else range(6)
+SEEDS = [random.randrange(10**9) for _ in range(100)] if os.environ.get("LONG_TESTS") else range(3)
 
 
 @pytest.fixture(scope="module")

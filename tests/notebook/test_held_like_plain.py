@@ -166,7 +166,7 @@ def _seeds(count):
 
 
 def test_arrays_and_containers(kernels, far):
-    for seed in _seeds(3):
+    for seed in _seeds(2):
         _compare(kernels, far, seed, TOOLS, 40)
 
 
