@@ -174,7 +174,7 @@ def processes_of(home):
     """Return the workers, keepers and kernels with this LAKESHORE_HOME."""
     found = []
     for process in psutil.process_iter():
-        with contextlib.suppress(psutil.Error):
+        with contextlib.suppress(psutil.Error, SystemError):  # macOS: psutil issue 2854
             if process.pid != os.getpid() and process.environ().get("LAKESHORE_HOME") == str(home):
                 if "lakeshore." in " ".join(process.cmdline()):
                     found.append(process)

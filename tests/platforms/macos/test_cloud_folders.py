@@ -75,7 +75,7 @@ def test_a_kernel_does_not_repeat_a_cell_that_has_written(user, tmp_path, home):
     "tests",
     [
         "integration/cli/test_cli_store.py::test_demo_needs_nothing_and_leaves_nothing",
-        "kernel/test_site.py::test_a_rented_host_with_a_module_from_its_first_cell_until_it_vanishes",
+        "kernel/test_far_link.py::test_an_idle_kernel_frees_its_gpu_unless_it_would_lose_variables",
         "notebook/test_kernel_worker.py",
         "notebook/test_submit_workers.py",
         "notebook/test_changed_data.py",
