@@ -5,6 +5,7 @@ A suggestion is data. Each front end renders it in its own syntax, with `Why.ren
 
 from __future__ import annotations
 
+import os
 import shlex
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -121,7 +122,8 @@ def command_for(plane: Plane, suggestion: Suggestion, flags: Sequence[str] = ())
     path = own.path
     has_default_name = path is None or path.name == database.name
     # A worker process finds its SQLite file by directory, so the file must have the default name.
-    if own.in_memory or (suggestion.action == "worker start" and not has_default_name):
+    needs_thread = not has_default_name or (path is not None and not hasattr(os, "fork"))
+    if own.in_memory or (suggestion.action == "worker start" and needs_thread):
         return suggestion.for_python()
     if path is not None and str(path) != str(database):
         flags = ["--plane", str(path.parent if has_default_name else path), *flags]

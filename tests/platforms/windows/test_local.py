@@ -137,6 +137,10 @@ def test_what_needs_posix_is_refused_and_changes_nothing(kernel, cell):
     assert kernel.ok("%lakeshore ls", count) == before
 
 
+def test_a_job_without_a_worker_recommends_a_thread(kernel):
+    assert kernel.ok("idle = SyncQueue('idle')\nidle.why(idle.submit(thunk(int))).command") == "q.worker()"
+
+
 def test_each_cell_of_the_durable_kernel_shows_the_refusal(tmp_path):
     with kernel_in(tmp_path / "project", ("lakeshore.kernel", "relay")) as kernel:
         seen = kernel.run("open('ran', 'w')")
