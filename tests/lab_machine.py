@@ -69,6 +69,10 @@ def missing() -> str | None:
 needs_sshd = pytest.mark.skipif(missing() is not None, reason=missing() or "")
 
 
+_machines: list[LabMachine] = []
+"""All machines of this process. The closed ones have no files."""
+
+
 class LabMachine:
     """The hosts of one user. `gpubox` exists from the start, and `add_host` adds others."""
 
@@ -93,6 +97,20 @@ class LabMachine:
         self.ssh = f"ssh -F {self.config}"
         self.agent = self.home / ".lakeshore" / "agent"
         self.add_host("gpubox", internet=internet)
+        _machines.append(self)
+
+    def reuse_packages(self) -> None:
+        """Copy uv and the compiled packages of other machines, for tests that are not about installing.
+
+        lakeshore names these directories by their content, and installs whatever is still missing.
+        """
+        self.run("umask 077; mkdir -p .lakeshore/agent/tools .lakeshore/agent/packages")
+        for other in _machines:
+            for source in (*other.agent.glob("tools/uv-*"), *other.agent.glob("packages/*")):
+                target = self.agent / source.relative_to(other.agent)
+                if not target.exists():
+                    subprocess.run(["cp", "-a", source, target], check=True)
+                    subprocess.run(["chown", "-hR", f"{self.uid}:{self.uid}", target], check=True)
 
     def add_host(
         self,

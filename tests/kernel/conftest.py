@@ -41,6 +41,7 @@ def lab_machine():
 @pytest.fixture(scope="module")
 def cluster(lab_machine):
     with contextlib.closing(Cluster()) as machines:
+        machines.reuse_packages()
         yield machines
 
 

@@ -69,22 +69,21 @@ def stop(nb):
     wait_until(lambda: not nb.survey().is_running)
 
 
-@pytest.mark.parametrize("fault", FAULTS)
-def test_a_failed_start_shows_its_output_and_keeps_the_variables(notebook, like_a_user, fault):
+def test_a_failed_start_shows_its_output_and_keeps_the_variables(notebook, like_a_user):
     like_a_user()
-    name, code, expected = FAULTS[fault]
     nb = notebook()
     nb.ok("scores = [1, 2, 3]")
-    stop(nb)
-    path = write(name, code)
-    seen = nb.run("scores")
-    assert seen.error == "KernelDied"
-    assert [each for each in expected if each not in seen.text] == [], seen.text
-    assert "swordfish" not in seen.text
-    path.unlink()
-    seen = nb.run("scores")
-    assert seen.value == "[1, 2, 3]", seen.text
-    assert "had been stopped" in seen.text
+    for fault, (name, code, expected) in FAULTS.items():
+        stop(nb)
+        path = write(name, code)
+        seen = nb.run("scores")
+        assert seen.error == "KernelDied", fault
+        assert [each for each in expected if each not in seen.text] == [], (fault, seen.text)
+        assert "swordfish" not in seen.text
+        path.unlink()
+        seen = nb.run("scores")
+        assert seen.value == "[1, 2, 3]", (fault, seen.text)
+        assert "had been stopped" in seen.text, fault
 
 
 def test_a_crash_during_a_load_shows_its_output(notebook, like_a_user, folder):

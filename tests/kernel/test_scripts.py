@@ -104,6 +104,7 @@ def test_slurms_reason_is_read_from_the_log(tmp_path, monkeypatch, ending, expec
 @pytest.fixture
 def lab(lab_machine, monkeypatch):
     with contextlib.closing(Cluster()) as cluster:
+        cluster.reuse_packages()
         monkeypatch.setenv("LAKESHORE_SSH", cluster.ssh)
         yield cluster
 

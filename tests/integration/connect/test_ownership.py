@@ -30,6 +30,7 @@ def shared(lab_machine):
     machine = LabMachine()
     mounts = []
     try:
+        machine.reuse_packages()
         machine.run("mkdir -p share/owners share/stores .lakeshore/agent/owners .lakeshore/agent/stores")
         for host in HOSTS:
             mount = machine.folder / f"mount-{host}"
