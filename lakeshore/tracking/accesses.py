@@ -64,6 +64,8 @@ _REDIRECTION: Final = re.compile(
     r"""(?P<operator>>>|>|\btee\s+(?:-a|--append)\s|\btee\s)\s*(?P<word>"[^"]+"|'[^']+'|[^\s;|&<>()'"]+)""",
     re.ASCII,
 )
+_OWN_RECORDS: Final = re.compile(r"/lakeshore-(attempts|copies)-")
+"""Matches the private directories that a job's process writes to: those of its programs and its copies."""
 _PATH_MAX: Final = 4096
 _NAME_MAX: Final = 255
 _SHARED_MEMORY: Final = "/dev/shm/"  # noqa: S108 - people keep data sets there
@@ -451,8 +453,7 @@ def is_users_file(path: str) -> bool:
     if path.startswith(_SHARED_MEMORY):
         return True
     path = path.rpartition(OWN_TREE)[2] + os.sep
-    # A fork adds itself to the record of its job's programs.
-    if path.startswith(("/proc/", "/sys/", "/dev/")) or "/lakeshore-attempts-" in path:
+    if path.startswith(("/proc/", "/sys/", "/dev/")) or _OWN_RECORDS.search(path):
         return False
     excluded = _not_the_users().match(path)
     return excluded is None or _is_of_project(path, excluded[0])

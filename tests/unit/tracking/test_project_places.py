@@ -87,6 +87,10 @@ def test_data_in_a_cloud_folder_is_observed_from_elsewhere(user):
     assert observed(*paths) == paths
 
 
+def test_lakeshores_own_records_are_not_observed(user):
+    assert observed("/tmp/lakeshore-attempts-0/a", "/tmp/lakeshore-copies-0123-0/a.use") == []
+
+
 def test_a_program_reports_the_files_of_a_project_among_packages(tmp_path):
     project = tmp_path / "site-packages/thesis"
     project.mkdir(parents=True)
