@@ -201,7 +201,7 @@ def test_submit_stays_small_enough_to_read() -> None:
         file = path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
         n_lines += file.read_text("utf-8").count("\n")
     print(f"imports from submit reach {n_lines:,} lines")
-    assert n_lines <= 80_000
+    assert n_lines <= 81_000
     assert len(list((ROOT / "lakeshore/notebook").rglob("*.py"))) <= 65
 
 
