@@ -36,7 +36,7 @@ ALL = "not timing"
 PROCESSES = min(2 * (os.cpu_count() or 1), 16)
 """The number of processes in all. There are two for each core, so that waiting overlaps computing."""
 HALF = PROCESSES // 2
-MISSING_SET_UP = re.compile(r"sshd|lab machine|slurm|chromium|history|other Python|torch", re.IGNORECASE)
+MISSING_SET_UP = re.compile(r"sshd|lab machine|slurm|chromium|history|other Python|torch|FUSE|WINDOWS_PYTHON", re.IGNORECASE)
 """Matches the reasons for a skip that a better prepared machine would remove."""
 
 

@@ -65,7 +65,8 @@ jobs:
         with:
           python-version: "3.12"
       - run: python tasks.py demo
-      - run: python tasks.py test tests/platforms/windows
+      - run: python -m pip install -e . pytest pytest-timeout hypothesis numpy
+      - run: python -m pytest tests/platforms/windows
   # Each suite on the Pythons that .ci/spread.py gives it. The tests of ssh and SLURM need root and namespaces.
   suite:
     runs-on: ubuntu-latest
