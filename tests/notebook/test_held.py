@@ -1,5 +1,7 @@
 """Variables stay with the worker: live objects, placeholders, and what remains when a worker dies."""
 
+import os
+
 import psutil
 import pytest
 import running
@@ -173,21 +175,6 @@ def test_assigning_or_deleting_a_name_needs_no_download_and_frees_the_worker(k, 
     assert far.n_bytes < LARGE / 4
 
 
-def test_tools_look_at_a_placeholder_without_fetching_it(k, far):
-    k.ok(FAR + f"big = {BIG}")
-    k.client.complete("bi", reply=True, timeout=60)
-    k.client.inspect("big", reply=True, timeout=60)
-    k.client.inspect("big.sum", reply=True, timeout=60)
-    k.client.complete("big.s", reply=True, timeout=60)
-    inspector = (
-        "shown = [repr(value) for name, value in globals().items() "
-        "if name == 'big' and not isinstance(value, type)]"
-    )
-    k.client.execute(inspector, store_history=False, reply=True, timeout=60)
-    assert "ndarray, shape (500000,): stays with the worker" in k.ok("shown")
-    assert far.n_bytes < LARGE / 4
-
-
 @pytest.mark.parametrize("in_thread", [False, True])
 def test_the_help_and_the_variable_view_of_vs_code_fetch_nothing(k, far, in_thread):
     """See `sendPythonInspectRequest` and vscodeGetVariableInfo.py in vscode-jupyter."""
@@ -352,7 +339,10 @@ def test_a_graph_lasts_from_one_cell_to_the_next(k):
     assert k.ok("w.grad.tolist(), int(wide.grad.sum())") == "([3.0, 3.0], 400000)"
 
 
-@pytest.mark.parametrize(("peeks_before", "peeks_after"), [(False, False), (True, False), (False, True)])
+PEEKS = [(True, False), (False, True), *([(False, False)] if os.environ.get("LONG_TESTS") else [])]
+
+
+@pytest.mark.parametrize(("peeks_before", "peeks_after"), PEEKS)
 def test_a_new_kernel_reuses_jobs_whether_or_not_it_has_fetched_their_inputs(
     k, start, far, peeks_before, peeks_after
 ):
@@ -464,3 +454,19 @@ def test_many_small_objects_keep_their_aliases_when_the_worker_dies(k, far):
 def test_many_small_objects_of_an_earlier_job_are_of_the_notebooks_class(k):
     k.ok(ROW, FAR + ROWS, "job = _lakeshore", "del rows", "%lakeshore load {job} rows")
     assert k.ok("{type(row) for row in rows} == {Row}") == "True"
+
+
+def test_tools_look_at_a_placeholder_without_fetching_it(k, far):
+    """This test is the last, since completion fills the memory that the shared kernel has to search."""
+    k.ok(FAR + f"big = {BIG}")
+    k.client.complete("bi", reply=True, timeout=60)
+    k.client.inspect("big", reply=True, timeout=60)
+    k.client.inspect("big.sum", reply=True, timeout=60)
+    k.client.complete("big.s", reply=True, timeout=60)
+    inspector = (
+        "shown = [repr(value) for name, value in globals().items() "
+        "if name == 'big' and not isinstance(value, type)]"
+    )
+    k.client.execute(inspector, store_history=False, reply=True, timeout=60)
+    assert "ndarray, shape (500000,): stays with the worker" in k.ok("shown")
+    assert far.n_bytes < LARGE / 4
