@@ -64,6 +64,13 @@ def long(tmp_path_factory):
         yield long
 
 
+@pytest.fixture(scope="module")
+def light(tmp_path_factory):
+    """A kernel with only sqlite3. After each crash, a job imports all libraries that its kernel has."""
+    with long_cells(tmp_path_factory.mktemp("databases")) as long:
+        yield long
+
+
 def files_with(kernel, text):
     files = (path for path in kernel.home.rglob("*") if path.is_file())
     return [path.name for path in files if text.encode() in path.read_bytes()]
@@ -94,17 +101,6 @@ ducks.close()
     assert "twice" not in outcome.text
 
 
-def test_a_writer_continues_in_its_default_directory(long):
-    long(
-        "from torch.utils.tensorboard import SummaryWriter\nwriter = SummaryWriter()\n"
-        "writer.add_scalar('loss', 9, -1)",
-        LOOP + "writer.add_scalar('loss', 6 - n, n)",
-        check="from tensorboard.backend.event_processing.event_accumulator import EventAccumulator\n"
-        "writer.add_scalar('loss', 0, 6); writer.close()\n"
-        "sorted(event.step for event in EventAccumulator(writer.log_dir).Reload().Scalars('loss'))",
-    )
-
-
 def test_the_notebooks_clients_are_updated_in_place(long):
     long(
         f"{TABLE}\nimport httpx\nclient = httpx.Client()\ncursor = db.cursor()\nids = id(db), id(cursor)",
@@ -116,61 +112,61 @@ def test_the_notebooks_clients_are_updated_in_place(long):
     )
 
 
-def test_rows_that_were_not_committed_are_inserted_once(long):
-    long(TABLE, LOOP + "db.execute('insert into t values (?)', [n])\ndb.commit()", check=ROWS, resumes=False)
+def test_rows_that_were_not_committed_are_inserted_once(light):
+    light(TABLE, LOOP + "db.execute('insert into t values (?)', [n])\ndb.commit()", check=ROWS, resumes=False)
 
 
 @pytest.mark.parametrize("mode", ["delete", "wal"])
-def test_commits_after_the_snapshot_are_undone(long, mode):
+def test_commits_after_the_snapshot_are_undone(light, mode):
     start = f"{TABLE}\ndb.execute('pragma journal_mode = {mode}').fetchall()"
-    outcome = long(start, INSERTING, check=ROWS, crash=[4, 8])
+    outcome = light(start, INSERTING, check=ROWS, crash=[4, 8])
     assert "restored" not in outcome.text
 
 
-def test_a_cell_that_connects_resumes_without_doubling_rows(long):
-    long(f"{TABLE}\n{INSERTING}", check=ROWS)
+def test_a_cell_that_connects_resumes_without_doubling_rows(light):
+    light(f"{TABLE}\n{INSERTING}", check=ROWS)
 
 
-def test_the_commits_of_short_connections_are_undone(long):
+def test_the_commits_of_short_connections_are_undone(light):
     add = (
         "def add(n):\n    with sqlite3.connect('rows.db') as own:\n"
         "        own.execute('insert into t values (?)', [n])\n    own.close()"
     )
-    long(TABLE, add, "for n in range(8):\n    add(n), work(n)", check=ROWS)
+    light(TABLE, add, "for n in range(8):\n    add(n), work(n)", check=ROWS)
 
 
-def test_commits_before_the_first_snapshot_are_undone(long):
-    long.kernel.ok("%env LAKESHORE_SNAPSHOT_EVERY=10m")
+def test_commits_before_the_first_snapshot_are_undone(light):
+    light.kernel.ok("%env LAKESHORE_SNAPSHOT_EVERY=10m")
     try:
-        long(TABLE, INSERTING, check=ROWS, resumes=False, victim="worker")
+        light(TABLE, INSERTING, check=ROWS, resumes=False, victim="worker")
     finally:
-        long.kernel.ok("%env LAKESHORE_SNAPSHOT_EVERY=0")
+        light.kernel.ok("%env LAKESHORE_SNAPSHOT_EVERY=0")
 
 
-def test_the_commits_of_others_are_never_undone(long):
+def test_the_commits_of_others_are_never_undone(light):
     other = "sqlite3.Connection('rows.db').executescript('insert into t values (-1)'); work(n)"
     cell = INSERTING.replace("work(n)", other)
-    assert "twice" in long(TABLE, cell, check="n").text
-    assert long.kernel.ok(f"{ROWS}.count((-1,))") == "9"
+    assert "twice" in light(TABLE, cell, check="n").text
+    assert light.kernel.ok(f"{ROWS}.count((-1,))") == "9"
     anew = TABLE.replace("create", "drop table if exists t; create")
-    assert "started again" in long(f"{anew}\n{cell}", check=ROWS, resumes=False).text
+    assert "started again" in light(f"{anew}\n{cell}", check=ROWS, resumes=False).text
 
 
-def test_a_transaction_that_a_job_leaves_open_is_named_and_can_be_committed(long):
-    long.prepare(TABLE, "cursor = db.cursor()")
-    seen = long.kernel.run(FRESH + "db.execute('insert into t values (9)');")
+def test_a_transaction_that_a_job_leaves_open_is_named_and_can_be_committed(light):
+    light.prepare(TABLE, "cursor = db.cursor()")
+    seen = light.kernel.run(FRESH + "db.execute('insert into t values (9)');")
     assert "transaction" in seen.text
-    assert long.kernel.ok(FRESH + "db.commit()", ROWS) == "[(7,), (8,), (9,)]"
-    assert long.kernel.ok("cursor.connection is db") == "True"
+    assert light.kernel.ok(FRESH + "db.commit()", ROWS) == "[(7,), (8,), (9,)]"
+    assert light.kernel.ok("cursor.connection is db") == "True"
 
 
 @pytest.mark.parametrize("mode", ["delete", "wal"])
-def test_a_job_is_reused_until_its_database_changes(long, mode):
-    long.prepare(TABLE, f"db.execute('pragma journal_mode = {mode}').fetchall(); db.close()")
-    folder = long.kernel.ok("os.getcwd()")
+def test_a_job_is_reused_until_its_database_changes(light, mode):
+    light.prepare(TABLE, f"db.execute('pragma journal_mode = {mode}').fetchall(); db.close()")
+    folder = light.kernel.ok("os.getcwd()")
 
     def run_all(change="pass"):
-        kernel = type(long.kernel)(long.kernel.folder, long.kernel.home)
+        kernel = type(light.kernel)(light.kernel.folder, light.kernel.home)
         try:
             kernel.ok(f"import os, sqlite3; os.chdir({folder})", "db = sqlite3.connect('rows.db')", change)
             return kernel.ok(RUN + f"result = os.getpid(), {ROWS}", "result")
@@ -204,15 +200,27 @@ def test_credentials_reach_the_job_but_not_the_store(long):
 
 
 @pytest.mark.parametrize("mode", ["delete", "wal"])
-def test_each_job_of_a_sweep_has_its_own_database(long, mode):
-    long.prepare(TABLE, f"db.execute('pragma journal_mode = {mode}').fetchall()", "added = 0")
+def test_each_job_of_a_sweep_has_its_own_database(light, mode):
+    light.prepare(TABLE, f"db.execute('pragma journal_mode = {mode}').fetchall()", "added = 0")
     cell = f"db.execute('insert into t values (?)', [added]); db.commit()\nrows = {ROWS}"
-    long.kernel.ok(RUN.replace("\n", " --grid added=1,2\n") + cell)
-    long.kernel.ok("jobs = list(_lakeshore)", "%lakeshore wait jobs")
-    assert long.kernel.ok(ROWS) == "[(7,), (8,)]"
+    light.kernel.ok(RUN.replace("\n", " --grid added=1,2\n") + cell)
+    light.kernel.ok("jobs = list(_lakeshore)", "%lakeshore wait jobs")
+    assert light.kernel.ok(ROWS) == "[(7,), (8,)]"
     for added in (2, 1):
-        long.kernel.ok(f"%lakeshore load {{jobs[{added - 1}]}}")
-        assert long.kernel.ok("rows") == long.kernel.ok(ROWS) == f"[(7,), (8,), ({added},)]"
+        light.kernel.ok(f"%lakeshore load {{jobs[{added - 1}]}}")
+        assert light.kernel.ok("rows") == light.kernel.ok(ROWS) == f"[(7,), (8,), ({added},)]"
+
+
+def test_a_writer_continues_in_its_default_directory(long):
+    """This is the last test with a crash, so that the others need not import PyTorch."""
+    long(
+        "from torch.utils.tensorboard import SummaryWriter\nwriter = SummaryWriter()\n"
+        "writer.add_scalar('loss', 9, -1)",
+        LOOP + "writer.add_scalar('loss', 6 - n, n)",
+        check="from tensorboard.backend.event_processing.event_accumulator import EventAccumulator\n"
+        "writer.add_scalar('loss', 0, 6); writer.close()\n"
+        "sorted(event.step for event in EventAccumulator(writer.log_dir).Reload().Scalars('loss'))",
+    )
 
 
 def test_an_own_module_keeps_its_clients(long):

@@ -63,7 +63,8 @@ def k(tmp_path_factory):
     if not all(map(importlib.util.find_spec, ("keras", "jax"))):
         pytest.skip("needs Keras and JAX")
     with project(tmp_path_factory.mktemp("keras")) as start:
-        yield start(KERAS_BACKEND=os.environ.get("KERAS_BACKEND", "jax"))
+        # Most of the time goes into compiling these tiny models.
+        yield start(KERAS_BACKEND=os.environ.get("KERAS_BACKEND", "jax"), JAX_DISABLE_MOST_OPTIMIZATIONS="1")
 
 
 @pytest.mark.parametrize("case", CASES)

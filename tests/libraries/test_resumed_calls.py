@@ -61,9 +61,18 @@ IN_DATABASE = "study = create(storage='sqlite:///study.db', study_name='s')\n"
 
 @pytest.fixture(scope="module")
 def long(tmp_path_factory):
-    if not all(map(importlib.util.find_spec, ("datasets", "optuna", "sklearn"))):
-        pytest.skip("needs Datasets, Optuna and scikit-learn")
+    if not all(map(importlib.util.find_spec, ("datasets", "sklearn"))):
+        pytest.skip("needs Datasets and scikit-learn")
     with long_cells(tmp_path_factory.mktemp("calls")) as compare:
+        yield compare
+
+
+@pytest.fixture(scope="module")
+def studies(tmp_path_factory):
+    """A kernel for Optuna alone. After each crash, a job imports all libraries that its kernel has."""
+    if importlib.util.find_spec("optuna") is None:
+        pytest.skip("needs Optuna")
+    with long_cells(tmp_path_factory.mktemp("studies")) as compare:
         yield compare
 
 
@@ -114,23 +123,23 @@ def test_searches_and_cross_validation(long):
     )
 
 
-def test_a_seeded_study_has_the_same_trials(long):
-    long(STUDY + "study = create()", OPTIMIZE, check=TRIALS)
+def test_a_seeded_study_has_the_same_trials(studies):
+    studies(STUDY + "study = create()", OPTIMIZE, check=TRIALS)
 
 
-def test_a_database_gets_no_extra_trials(long):
+def test_a_database_gets_no_extra_trials(studies):
     cell = IN_DATABASE + "study.enqueue_trial({'x': 1})\n" + OPTIMIZE
-    long(STUDY, cell, check=TRIALS, crash=[1, 16])
+    studies(STUDY, cell, check=TRIALS, crash=[1, 16])
 
 
-def test_a_storage_that_cannot_delete_runs_its_interrupted_trial_again(long):
+def test_a_storage_that_cannot_delete_runs_its_interrupted_trial_again(studies):
     start = STUDY + "from optuna.storages.journal import *"
     cell = "study = create(storage=JournalStorage(JournalFileBackend('trials.log')))\n" + OPTIMIZE
-    long(start, cell, check="[trial.state.is_finished() for trial in study.trials]")
+    studies(start, cell, check="[trial.state.is_finished() for trial in study.trials]")
 
 
 @pytest.mark.parametrize("create", ["study = create()\n", IN_DATABASE], ids=["memory", "database"])
-def test_trials_in_threads(long, create):
+def test_trials_in_threads(studies, create):
     cell = create + "study.optimize(objective, 20, n_jobs=2, catch=ValueError)"
     # The other thread may have been creating a trial. That one stays empty, since it could be anybody's.
-    long(STUDY, cell, check="[trial.state.is_finished() for trial in study.trials if trial.params]")
+    studies(STUDY, cell, check="[trial.state.is_finished() for trial in study.trials if trial.params]")
