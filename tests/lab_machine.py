@@ -108,8 +108,11 @@ class LabMachine:
         for other in _machines:
             for source in (*other.agent.glob("tools/uv-*"), *other.agent.glob("packages/*")):
                 target = self.agent / source.relative_to(other.agent)
-                if not target.exists():
-                    subprocess.run(["cp", "-a", source, target], check=True)
+                if target.exists():
+                    continue
+                if subprocess.run(["cp", "-a", source, target]).returncode:  # its machine has changed it
+                    shutil.rmtree(target, ignore_errors=True)
+                else:
                     subprocess.run(["chown", "-hR", f"{self.uid}:{self.uid}", target], check=True)
 
     def add_host(
