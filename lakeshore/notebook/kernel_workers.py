@@ -496,7 +496,8 @@ def table(workers: Iterable[KernelWorker], queue: str | None = None) -> Table:
     others = []
     if not rows:
         others = [_row(worker) for worker in workers_of(None) if worker.running]
-    advice = "Use %lakeshore worker start QUEUE, and add --detach for a worker that outlives the kernel"
+    detach = ", and add --detach for a worker that outlives the kernel" if hasattr(os, "fork") else ""
+    advice = f"Use %lakeshore worker start QUEUE{detach}"
     empty = none_for(queue, others) or f"no workers in this kernel. {advice}"
     return Table(rows, columns, empty=empty)
 
