@@ -36,7 +36,9 @@ ALL = "not timing"
 PROCESSES = min(2 * (os.cpu_count() or 1), 16)
 """The number of processes in all. There are two for each core, so that waiting overlaps computing."""
 HALF = PROCESSES // 2
-MISSING_SET_UP = re.compile(r"sshd|lab machine|slurm|chromium|history|other Python|torch|FUSE|WINDOWS_PYTHON", re.IGNORECASE)
+MISSING_SET_UP = re.compile(
+    r"sshd|lab machine|slurm|chromium|history|other Python|torch|FUSE|WINDOWS_PYTHON", re.IGNORECASE
+)
 """Matches the reasons for a skip that a better prepared machine would remove."""
 
 
@@ -151,8 +153,8 @@ def runs_of_skipped(outcomes: list[Outcome]) -> list[Run]:
     skipped = {test for outcome in outcomes for test in outcome.skipped if test.startswith("tests/")} - ran
     on_oldest = {test for outcome in outcomes if outcome.python == OLDEST for test in outcome.skipped}
     runs = [
-        Run("skipped", OLDEST, ALL, max(PROCESSES - 1, 1), tuple(sorted(skipped - on_oldest))),
-        Run("skipped", NEWEST, ALL, 1, tuple(sorted(skipped & on_oldest))),
+        Run("skipped", NEWEST, ALL, 1, tuple(sorted(skipped & on_oldest))),  # these take a few seconds
+        Run("skipped", OLDEST, ALL, PROCESSES, tuple(sorted(skipped - on_oldest))),
     ]
     return [run for run in runs if run.tests]
 

@@ -194,8 +194,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """Print the duration of each file of a suite, the slowest first."""
-    if config.getoption("suite") is None:
+    """Print the duration of each file of a suite or a listing, the slowest first."""
+    if config.getoption("suite") is None and config.getoption("only") is None:
         return
     seconds: Counter[str] = Counter()
     for reports in terminalreporter.stats.values():
