@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 import sys
 
@@ -173,7 +174,8 @@ def test_a_worker_whose_process_died_is_not_waited_for(tmp_path):
     code = "import sys; from lakeshore import *; from lakeshore.planes.workers import traceable_id as id; "
     code += "Dispatch(sys.argv[1]).claim('g p u', id())"
     subprocess.run([sys.executable, "-c", code, str(plane.path)], check=True)
-    with pytest.raises(WaitTimeout, match="is gone.* Run: lakeshore worker start"):
+    advice = "q.worker" if os.name == "nt" else "lakeshore worker start"
+    with pytest.raises(WaitTimeout, match=f"is gone.* Run: {advice}"):
         q.result(inv, timeout=0.03)
     assert run_worker(q, once=True) == 1
     assert (q.result(inv), q.status(inv)["losses"]) == (7, 1)

@@ -1,5 +1,7 @@
 """`why` identifies each cause that keeps a job from running, and suggests a command."""
 
+import os
+
 import pytest
 from waiting import wait_until
 
@@ -95,7 +97,7 @@ def test_a_job_that_idle_workers_do_not_take(q):
 def test_no_worker_and_no_job(q):
     why = q.why(q.submit({}))
     assert why.cause == "no_worker"
-    assert why.command == "lakeshore worker start --queue gpu"
+    assert why.command == ("q.worker()" if os.name == "nt" else "lakeshore worker start --queue gpu")
     with pytest.raises(UnknownInvocation, match="'nobody'"):
         q.why("nobody")
 
