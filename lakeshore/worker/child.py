@@ -544,8 +544,8 @@ class ChildMain:
         )
         try:
             job = wire.Envelope.from_bytes(envelope, copy=False)
-            if self._rules.job_folders and (folder := job_folder.folder_of(job.cfg)) is not None:
-                with contextlib.suppress(OSError):  # it has just been removed, which `perform` will note
+            with contextlib.suppress(OSError):  # `perform` then says where the job runs
+                if self._rules.job_folders and (folder := job_folder.folder_to_enter(job.cfg)) is not None:
                     os.chdir(folder)
                     self._last_directory = folder
             outcome = perform(job, claimed, self._rules, reports, cancel)

@@ -14,7 +14,7 @@ from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.execute import perform
 from lakeshore.worker.heartbeat import RunningJob
-from lakeshore.worker.job_folder import folder_of
+from lakeshore.worker.job_folder import folder_to_enter
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState, ProcessToken, owns_the_process, process_token
 from lakeshore.worker.outcome import Done, Outcome
@@ -92,7 +92,7 @@ class InlineRunner:
         try:
             if origin.get("folder") == os.getcwd():  # noqa: PTH109 - this runs for every job
                 return False
-            folder = folder_of(cfg)
+            folder = folder_to_enter(cfg)
             return folder is not None and not Path(folder).samefile(".")
         except OSError:  # the working directory was deleted
             return True

@@ -8,19 +8,36 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from lakeshore import settings
 from lakeshore.planes.paths import has_files_of
-from lakeshore.planes.place import working_folder
+from lakeshore.planes.place import short_id, working_folder
 from lakeshore.wire.envelope import Envelope
 from lakeshore.wire.origin import Origin
 
 
 def folder_of(cfg: Mapping[str, Any]) -> str | None:
     """Return the directory of a job's notebook, or None if this process cannot enter it."""
-    table = cfg.get("origin")
-    origin = Origin.of_table(table if isinstance(table, dict) else {})
+    origin = _origin_in(cfg)
     if not origin.folder or not has_files_of(origin.machine):
         return None
     return origin.folder if os.access(origin.folder, os.X_OK) and Path(origin.folder).is_dir() else None
+
+
+def folder_to_enter(cfg: Mapping[str, Any]) -> str | None:
+    """Return the directory in which a job must run, or None if the worker's own will do.
+
+    If the notebook's directory is gone, the worker's may be the same project under its new name. But if that
+    has only other notebooks, the job would read and overwrite their files, so it gets a directory of its own.
+    """
+    folder = folder_of(cfg)
+    origin = _origin_in(cfg)
+    if folder is not None or not (origin.notebook and origin.folder and has_files_of(origin.machine)):
+        return folder
+    if Path(origin.notebook).exists() or not any(Path().glob("*.ipynb")):
+        return None
+    substitute = settings.read().home / "displaced" / short_id(origin.folder)
+    substitute.mkdir(parents=True, exist_ok=True)
+    return str(substitute)
 
 
 def why_elsewhere(job: Envelope) -> str | None:
@@ -44,6 +61,11 @@ def on_other_machine() -> str:
         "the worker does not have the notebook's directory, so this job reads and writes its files in "
         f"{_here()} on {socket.gethostname()}"
     )
+
+
+def _origin_in(cfg: Mapping[str, Any]) -> Origin:
+    table = cfg.get("origin")
+    return Origin.of_table(table if isinstance(table, dict) else {})
 
 
 def _here() -> str:

@@ -72,14 +72,22 @@ def test_a_new_container_continues_where_the_old_one_stopped(tmp_path, release):
         assert third.ok("%lakeshore load", "n") == "5"
 
 
-def test_a_job_says_that_it_cannot_enter_its_notebooks_directory(tmp_path):
+def test_a_job_whose_directory_is_gone_says_so_and_leaves_other_projects_alone(tmp_path):
+    writes = WAITS.replace("'data.txt').read()", "'out.txt', 'w').close()")
+    for name in ("moved/train.ipynb", "other/report.ipynb"):
+        (tmp_path / name).parent.mkdir()
+        (tmp_path / name).touch()
     with project(tmp_path) as start:
-        k = start()
-        k.ok("!mkdir gone\n%cd gone", WAITS.replace("'data.txt').read()", "'out.txt', 'w').close()"))
+        k = start(JPY_SESSION_NAME=str(tmp_path / "project" / "gone" / "train.ipynb"))
+        k.ok("!mkdir gone\n%cd gone", *(writes.replace("waiting", name) for name in ("first", "second")))
         k.ok("%cd ..\n!rmdir gone")
-        command(tmp_path, {}, "worker", "start", "--queue", "later", "--once", cwd=tmp_path)
-        said = k.run("%lakeshore logs waiting").text
-        assert f"{k.folder / 'gone'} no longer exists, so this job runs in {tmp_path}" in said
+        for name in ("moved", "other"):
+            command(tmp_path, {}, "worker", "start", "--queue", "later", "--once", cwd=tmp_path / name)
+        (displaced,) = tmp_path.glob("home/displaced/*")
+        assert set(tmp_path.glob("**/out.txt")) == {tmp_path / "moved/out.txt", displaced / "out.txt"}
+        note = f"{k.folder / 'gone'} no longer exists, so this job runs in "
+        assert f"{note}{tmp_path / 'moved'}" in k.run("%lakeshore logs first").text
+        assert f"{note}{displaced}" in k.run("%lakeshore logs second").text
 
 
 def test_a_worker_with_other_files_says_where_a_job_writes(tmp_path):
