@@ -21,8 +21,9 @@ SQL = engine.load("verbs.sql", "sqlite.sql", "sqlite_lists.sql")
 ONE_WALK = {
     "claim_other_boots": "SCAN invocation USING INDEX leased",
     **dict.fromkeys(("spare", "spare_again", "active_queues"), "SCAN invocation USING COVERING INDEX leased"),
+    "direct_jobs": "SCAN invocation",
 }
-"""The statements that may walk: they see running rows only."""
+"""The statements that may walk: they see running rows only, or stop after a fixed number of the newest."""
 
 
 def plan(plane: Dispatch, name: str) -> list[str]:
