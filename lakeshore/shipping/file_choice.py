@@ -44,6 +44,7 @@ class Choice:
     folders, absolute : set of str
         See `NamedPaths`.
     root : str
+    links : dict
         See `AbsolutePaths`.
     """
 
@@ -55,6 +56,7 @@ class Choice:
     folders: set[str] = field(default_factory=set)
     absolute: set[str] = field(default_factory=set)
     root: str = "."
+    links: dict[str, str] = field(default_factory=dict)
 
     def has_part_of(self, folder: str) -> bool:
         """Return whether something within a directory was chosen by itself."""
@@ -106,8 +108,7 @@ class FileChooser:
             new = self._with_paths(choice) - examined
             if not new:
                 self._earlier = strings
-                choice.root = absolute.root
-                return choice
+                return replace(choice, root=absolute.root, links=absolute.links)
             examined |= new
             for name in sorted(new):
                 self._examine(name, mentions)

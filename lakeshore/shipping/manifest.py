@@ -153,6 +153,8 @@ class Manifest:
         The project's files that a function call does not get.
     root : str
         The top of the project, within which absolute paths are moved to the host.
+    links : dict
+        The relative paths for the absolute ones that lead into the project through a symbolic link.
     tables : list of str
         The content names of packed manifests that have further `files`. `read` adds those.
     ignores_case : bool
@@ -172,6 +174,7 @@ class Manifest:
     root: str = "."
     tables: list[str] = field(default_factory=list)
     ignores_case: bool = False
+    links: dict[str, str] = field(default_factory=dict)
 
     @classmethod
     def read(cls, option: Option, open_content: OpenContent) -> Self:
@@ -195,6 +198,7 @@ class Manifest:
             absent=stored.get("absent", []),
             root=stored.get("root", "."),
             ignores_case=stored.get("ignores_case", False),
+            links=stored.get("links", {}),
         )
 
     def packed(self) -> bytes:
@@ -215,6 +219,7 @@ class Manifest:
             "root": self.root,
             "tables": self.tables,
             "ignores_case": self.ignores_case,
+            "links": self.links,
         }
         stored |= {key: value for key, value in optional.items() if value and value != "."}
         return wire.pack(stored, limit=2 * JOB_BYTES)
@@ -222,7 +227,9 @@ class Manifest:
     @property
     def is_empty(self) -> bool:
         """Whether a worker would have nothing to provide or to report."""
-        return not (self.files or self.modules or self.left or self.listed) and set(self.folders) <= {"."}
+        return not any((self.files, self.modules, self.left, self.listed, self.links)) and set(
+            self.folders
+        ) <= {"."}
 
     def joined(self, later: Manifest) -> Manifest:
         """Return a manifest that also has the entries of one that was made later."""
@@ -242,6 +249,7 @@ class Manifest:
             absent=self.absent,
             root=max(self.root, later.root, key=len),
             ignores_case=self.ignores_case,
+            links=self.links | later.links,
         )
 
 

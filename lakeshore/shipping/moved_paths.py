@@ -6,10 +6,10 @@ import functools
 import os
 import re
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextvars import ContextVar
 from pathlib import PurePath
-from types import FunctionType, ModuleType
+from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, NamedTuple
 
 from lakeshore.analysis.modules import namespace_of
@@ -34,30 +34,34 @@ class Move(NamedTuple):
         The top of the project, relative to both.
     is_users : bool
         Whether `new` is the user's own directory, whose parents are no counterparts of anything.
+    links : mapping
+        See `AbsolutePaths`.
     """
 
     old: str
     new: str
     root: str = "."
     is_users: bool = False
+    links: Mapping[str, str] = MappingProxyType({})
 
     def to_host(self, text: str) -> str:
         """Return a string in which the project's paths are those on the host."""
         old_root = _top(self.old, self.root)
-        if old_root not in text or old_root == os.sep:
+        if old_root == os.sep or not (old_root in text or any(map(text.__contains__, self.links))):
             return text
         # The host's directory may be inside the submitter's, if both are in a home directory.
-        return pattern_of(self.new, self.old, old_root).sub(self._match_to_host, text)
+        return pattern_of(self.new, self.old, old_root, *self.links).sub(self._match_to_host, text)
 
     def _match_to_host(self, match: re.Match[str]) -> str:
         if match["folder"] == self.new:
             return match[0]
-        new = self.new if match["folder"] == self.old else _top(self.new, self.root)
+        relative = self.links.get(match["folder"], self.root)
+        new = self.new if match["folder"] == self.old else _top(self.new, relative)
         first = "/".join(match["rest"].split("/")[:2])
         if not os.path.lexists(new + first):  # the project has no such entry
-            is_only_on_host = os.path.lexists(match["folder"] + first)
+            is_only_on_host = os.path.lexists(os.path.expanduser(match["folder"] + first))  # noqa: PTH111 - it raises no error
             # Under a directory such as /content or /data, a string may well be part of a URL.
-            may_be_text = match["folder"].count(os.sep) < 2 and "." not in match["rest"]
+            may_be_text = match["folder"].rfind(os.sep) == 0 and "." not in match["rest"]
             if is_only_on_host or may_be_text:
                 return match[0]
         return new + match["rest"]

@@ -161,6 +161,7 @@ class Shipment:
         self._upload: Upload | None = None
         named = self._chooser.choose(mentions)
         self.manifest.root = named.root
+        self.manifest.links = named.links
         for name in sorted(named.files, key=lambda name: (self._size(name), name)):
             if not self._take([name], self._limits):
                 self._leave(name, self.too_large)

@@ -108,7 +108,7 @@ class UnsentFiles:
             if not os.path.lexists(path):
                 self._add(next(filter(path.startswith, self._unlisted)), "/")
                 self._add(path)
-        elif path.startswith(self._move.old) and not os.path.lexists(path):
+        elif path.startswith((self._move.old, *self._move.links)) and not os.path.lexists(path):
             counterpart = self._move.to_host(path)
             if counterpart != path and os.path.lexists(counterpart):
                 self._local_paths.add(path)

@@ -109,7 +109,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
     """
     folder = Path.cwd()
     manifest, owner = _read(job, folder)
-    move = Move(job.submitted_from, str(folder), manifest.root, job.is_in_users_folder)
+    move = Move(job.submitted_from, str(folder), manifest.root, job.is_in_users_folder, manifest.links)
     moved.set(move)  # each job has its own context
     state = job.root / STATE
     state.mkdir(exist_ok=True)

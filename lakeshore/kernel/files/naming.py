@@ -33,7 +33,7 @@ class Named:
     """The files to send, the directories to list, the hidden entries, and the groups that are too large.
 
     `data_sets` has the directories with very many of those files. `left` has the files that the cell may
-    use, but that are not sent ahead.
+    use, but that are not sent ahead. For `links`, see `AbsolutePaths`.
     """
 
     files: set[str] = field(default_factory=set)
@@ -42,6 +42,7 @@ class Named:
     data_sets: set[str] = field(default_factory=set)
     left: set[str] = field(default_factory=set)
     too_large: list[str] = field(default_factory=list)
+    links: Collection[str] = ()
 
 
 class Naming:
@@ -150,7 +151,7 @@ class Naming:
 
     def _within_limits(self, choice: Choice, most_bytes: int) -> Named:
         tree = self._tree
-        named = Named(set(choice.files), choice.folders - choice.in_data, choice.hidden)
+        named = Named(set(choice.files), choice.folders - choice.in_data, choice.hidden, links=choice.links)
         for group, names in choice.groups.items():
             n_bytes = sum(
                 size_in(tree.versions.get(name) or version_of(tree.folder / name)) for name in names
