@@ -35,6 +35,7 @@ Outcome = Literal[
     "outgrown",
     "renamed",
     "kept",
+    "respelled",
     "outside",
     "unlinked",
     "moved",

@@ -35,6 +35,7 @@ from lakeshore.shipping.kernel_guard import is_placeholder, revalidate
 from lakeshore.shipping.manifest import MODEST_FILES, ListedFile, Manifest, OpenContent
 from lakeshore.shipping.placed_files import PLACEHOLDER, Copy, Shelf
 from lakeshore.shipping.returned import free_name, state_of
+from lakeshore.shipping.spelling_links import remove_spelling_links
 from lakeshore.wire.content import size_of
 
 _LEDGER: Final = "copies.json"
@@ -302,6 +303,7 @@ class Copies:
         with self._locked():
             others = self._others()
             ledger = self._remove_unused(others)
+            remove_spelling_links(self.paths())  # the user has given an entry that very spelling
             paths = self._verdicts(ledger)
             conflicts = self._named(paths["conflict"])
             if conflicts:

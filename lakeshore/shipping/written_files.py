@@ -18,6 +18,7 @@ from lakeshore.base.file_version import FileVersion
 from lakeshore.operations.stored import WorkspaceReport, Written, key_of
 from lakeshore.shipping.hidden import is_hidden
 from lakeshore.shipping.manifest import content_name
+from lakeshore.shipping.spelling_links import has_spelling_link, is_spelling_link, remove_spelling_links
 
 STORED_FILES: Final = 200
 STORED_BYTES: Final = 1024 * 1024 * 1024
@@ -76,7 +77,9 @@ class Snapshot:
                 if stat.S_ISREG(found.st_mode):
                     files[path] = found
         return {
-            path: found for path, found in files.items() if path in known or self._is_changed(path, found)
+            path: found
+            for path, found in files.items()
+            if (path in known or self._is_changed(path, found)) and not has_spelling_link(path)
         }
 
     def report(
@@ -134,7 +137,10 @@ def _is_recent(found: os.stat_result, since: float) -> bool:
 
 
 def scan_folder(folder: Path, since: float = float("inf")) -> _Scan:
-    """List a directory up to the limits, and all of each subdirectory that has changed `since` a time."""
+    """List a directory up to the limits, and all of each subdirectory that has changed `since` a time.
+
+    Spelling links are left out. One that leads nowhere is removed, since ``mkdir`` would fail there.
+    """
     scan = _Scan(files={}, folders={str(folder)}, listed=set())
     waiting = deque([str(folder)])
     while waiting:
@@ -153,7 +159,9 @@ def scan_folder(folder: Path, since: float = float("inf")) -> _Scan:
             scan.listed.add(here)
         for entry in entries:
             with contextlib.suppress(OSError):  # it has just been removed
-                if entry.is_file():
+                if entry.is_symlink() and is_spelling_link(entry.path):
+                    remove_spelling_links([] if entry.is_file() or entry.is_dir() else [entry.path])
+                elif entry.is_file():
                     scan.files[entry.path] = entry.stat()
                 elif entry.is_dir() and not is_hidden(entry.name):
                     scan.folders.add(entry.path)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
@@ -28,6 +29,7 @@ from lakeshore.shipping.returned import (
     state_of,
     update_pending,
 )
+from lakeshore.shipping.spellings import by_folded_name, spellings_of
 from lakeshore.shipping.written_files import is_returnable
 from lakeshore.states import State
 
@@ -49,6 +51,10 @@ _WARNINGS: Final[dict[Outcome, str]] = {
     "kept": (
         "kept your version of {names}, which changed after the job was submitted. To replace it with the "
         "job's: %lakeshore fetch {id} --force"
+    ),
+    "respelled": (
+        "kept your version of {names}. A program or C library on the host distinguishes these spellings, and "
+        "wrote a new file. To replace yours with the job's: %lakeshore fetch {id} --force"
     ),
     "not removed": "the job removed {names} on the host. Your version differs, so it was kept",
     "outside": (
@@ -130,6 +136,7 @@ class Delivery:
         self._submitted_at = submitted_at
         self._update = LocalUpdate(job.returned.project, job.origin.job)
         self._problems: dict[str, str] = {}
+        self._names_in = functools.cache(lambda start: by_folded_name(job.returned.project / start))
 
     def run(self) -> list[str]:
         """Update the local files, and return the notes for the user."""
@@ -189,6 +196,9 @@ class Delivery:
         local = self._local(name, file)
         if local == "current":
             self._returned.note(name, self._job.origin)
+        if local == "unsent" and name not in (stored := spellings_of(name, self._names_in)):
+            self._update.names["respelled"].append(f"{stored[0]} (the job wrote {name})")
+            return False
         if not self._update.accepts(name, local):
             return False
         if back_up(path, local):

@@ -28,6 +28,7 @@ from lakeshore.shipping.kernel_guard import INDEX, Index, is_placeholder, is_wit
 from lakeshore.shipping.manifest import content_name
 from lakeshore.shipping.placed_files import Copy, adopt_written, create_placeholder
 from lakeshore.shipping.returned import ABSENT, free_name, state_of
+from lakeshore.shipping.spelling_links import remove_spelling_links
 from lakeshore.shipping.written_files import is_reported, scan_folder
 from lakeshore.worker.os_process import NOTEBOOK_FOLDERS
 
@@ -128,6 +129,7 @@ class Depot:
         listed = set(map(self._path_of, offer.listed))
         versions = {self._path_of(name): version for name, version in offer.versions.items()}
         withheld = {self._path_of(name): each for name, each in offer.withheld.items()}
+        remove_spelling_links(versions)  # the user has given an entry that very spelling
         self._remove_deleted(versions, listed, set(withheld), demand)
         known = dict.fromkeys(listed, True)
         pairs: dict[str, Pair | None] = {}

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
-from lakeshore.base.file_names import UNUSABLE
+from lakeshore.base.file_names import UNUSABLE, folded, ignores_case
 from lakeshore.base.locks import RLock
 from lakeshore.base.text import size, some
 from lakeshore.kernel.files.channel import Channel
@@ -94,6 +94,11 @@ class Sender:
             named = self._naming.of_cell(code, self._wanted)
             if named.too_large:
                 self._say(_TOO_LARGE.format(some(named.too_large)))
+            for link in named.links:  # the guard only knows the resolved path
+                self._say(
+                    f"{link} is a path on your own machine, but this kernel runs on a host. Write paths "
+                    "relative to the notebook's directory instead."
+                )
             problems = self._send(named, progress)
             if left := named.left - self._wanted - self._unnamed - self._left:
                 self._left |= left
@@ -114,6 +119,8 @@ class Sender:
             self._update()
             tree = self.tree
             name = tree.name_of(name)
+            if name not in tree.versions and ignores_case(tree.folder):  # it may lead through a spelling link
+                name = {folded(each): each for each in tree.versions}.get(folded(name), name)
             version = tree.mark(name)
             named = Named()
             if is_file(version) and (name in self._wanted or not self._is_private(name)):

@@ -19,6 +19,7 @@ from lakeshore.shipping.own_folders.layout import Change, JobFolder, discard
 from lakeshore.shipping.own_folders.paths import OwnMove
 from lakeshore.shipping.placed_files import adopt_written
 from lakeshore.shipping.returned import ABSENT, state_of
+from lakeshore.shipping.spelling_links import is_spelling_link
 from lakeshore.tracking.stamps import identity_of
 
 _UNKEPT: Final = (
@@ -210,7 +211,11 @@ class Tree:
         for name, entry in self.entries.items():
             if entry.kind == "symlink":
                 adopt_written(self._inside + name)
-        found = ((name, self.change_of(name)) for name in sorted({*self.entries, *self._names()}))
+        found = (
+            (name, self.change_of(name))
+            for name in sorted({*self.entries, *self._names()})
+            if not is_spelling_link(self._inside + name)
+        )
         job.record.changes = {name: change for name, change in found if change is not None}
         discard(job.kept)
         for name, change in job.record.changes.items():

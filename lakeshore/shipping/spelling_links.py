@@ -1,0 +1,40 @@
+"""Recognize the links on a host that lead from a typed spelling of a name to the stored one beside it.
+
+They serve programs and C libraries, and are neither listed by Python nor reported as a job's files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterable
+from itertools import accumulate
+from typing import Final
+
+from lakeshore.base.file_names import folded
+from lakeshore.tracking.accesses import unobserved
+
+PREFIX: Final = ".//././/"
+"""The start of such a link's target, which tells it from the user's links."""
+_unlink: Final = os.unlink  # its replacement would remove the stored file
+
+
+def is_spelling_link(path: str | bytes) -> bool:
+    """Return whether a path is such a link. One that a program has renamed counts as its work."""
+    try:
+        target = os.fsdecode(os.readlink(path))  # noqa: PTH115 - `pathlib` drops the prefix
+    except OSError:
+        return False
+    return folded(target) == PREFIX + folded(os.fsdecode(path).rpartition("/")[2])
+
+
+def has_spelling_link(path: str) -> bool:
+    """Return whether a path is such a link, or leads through one."""
+    return any(map(is_spelling_link, accumulate(path.split("/"), "{}/{}".format)))
+
+
+def remove_spelling_links(paths: Iterable[str]) -> None:
+    """Remove those of some paths that are such links."""
+    for path in filter(is_spelling_link, paths):
+        with contextlib.suppress(OSError), unobserved():  # another job has just done the same
+            _unlink(path)
