@@ -33,9 +33,7 @@ def is_hidden(name: str) -> bool:
 
 
 def _is_hidden_part(part: str) -> bool:
-    if part in (".", ".."):
-        return False
-    return part.startswith(".") or part == "__pycache__"
+    return (part.startswith(".") and part not in (".", "..")) or part == "__pycache__"
 
 
 def how_to_send(where: str) -> str:
