@@ -138,8 +138,10 @@ class _Entries(filterfalse, contextlib.AbstractContextManager):  # type: ignore[
 def _without_links(folder: Any, listing: Any) -> Any:
     """Return the result of `os.listdir` or `os.scandir` as it would be on the user's machine."""
     if isinstance(listing, list):
-        return [name for name in listing if not is_spelling_link(os.path.join(folder, name))]
-    entries: Any = _Entries(lambda entry: entry.is_symlink() and is_spelling_link(entry.path), listing)
+        return [name for name in listing if not is_spelling_link(os.fsdecode(os.path.join(folder, name)))]
+    entries: Any = _Entries(
+        lambda entry: entry.is_symlink() and is_spelling_link(os.fsdecode(entry)), listing
+    )
     entries.close = listing.close
     return entries
 

@@ -19,13 +19,13 @@ PREFIX: Final = ".//././/"
 _unlink: Final = os.unlink  # its replacement would remove the stored file
 
 
-def is_spelling_link(path: str | bytes) -> bool:
+def is_spelling_link(path: str) -> bool:
     """Return whether a path is such a link. One that a program has renamed counts as its work."""
     try:
-        target = os.fsdecode(os.readlink(path))  # noqa: PTH115 - `pathlib` drops the prefix
+        target = os.readlink(path)  # noqa: PTH115 - `pathlib` drops the prefix
     except OSError:
         return False
-    return folded(target) == PREFIX + folded(os.fsdecode(path).rpartition("/")[2])
+    return folded(target) == PREFIX + folded(path.rpartition("/")[2])
 
 
 def has_spelling_link(path: str) -> bool:
