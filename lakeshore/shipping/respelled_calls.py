@@ -162,8 +162,14 @@ class _Respelling(Wrapper):
         names = getattr(sys._getframe().f_back, "f_globals", {})
         is_known = is_standard_or_ours(str(names.get("__name__")))
         call = FunctionType(_call.__code__, names if is_known else globals())
-        # `shutil.rmtree` lists descriptors, and must remove the links too.
-        if _active and name in _LISTING and not isinstance(folder := next(iter(args), None) or ".", int):
+        # `shutil.rmtree` lists descriptors, and must remove the links too. From Python 3.14, `glob` has a
+        # `scandir` of its own, which calls that of `os`.
+        if (
+            _active
+            and name in _LISTING
+            and self.__wrapped__.__module__ != "glob"
+            and not isinstance(folder := next(iter(args), None) or ".", int)
+        ):
             return _without_links(folder, call(self.__wrapped__, args, kwargs))
         return call(self.__wrapped__, args, kwargs)
 
