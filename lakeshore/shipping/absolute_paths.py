@@ -46,8 +46,10 @@ class AbsolutePaths:
 
     @functools.cached_property
     def _marked_top(self) -> Path | None:
-        markers = (path / name for path in (self._folder, *self._parents) for name in _MARKERS)
-        return next((marker.parent for marker in markers if os.path.lexists(marker)), None)
+        for path in (self._folder, *self._parents):
+            if any(os.path.lexists(path / name) for name in _MARKERS):
+                return path
+        return None
 
     @functools.cached_property
     def _top(self) -> Path:

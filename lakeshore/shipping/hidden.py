@@ -33,7 +33,9 @@ def is_hidden(name: str) -> bool:
 
 
 def _is_hidden_part(part: str) -> bool:
-    return (part.startswith(".") and part not in (".", "..")) or part == "__pycache__"
+    if part in (".", ".."):
+        return False
+    return part.startswith(".") or part == "__pycache__"
 
 
 def how_to_send(where: str) -> str:

@@ -464,5 +464,7 @@ def paths_of_jobs(state: Path) -> Iterator[set[str]]:
 
 
 def _paths_in(uses: Uses, *, named_only: bool = False) -> set[str]:
-    skipped = {id: set(use.get("unnamed", ()) if named_only else ()) for id, use in uses.items()}
-    return {path for id, use in uses.items() for path in use["paths"] if path not in skipped[id]}
+    paths: set[str] = set()
+    for use in uses.values():
+        paths |= set(use["paths"]).difference(use.get("unnamed", ()) if named_only else ())
+    return paths

@@ -44,8 +44,11 @@ class JobPaths(NamedTuple):
 
 def changed_copies(remembered: Iterable[Any]) -> set[str]:
     """Return the sent files that earlier attempts had changed by their last snapshot."""
-    records = (value for value in remembered if type(value) is dict)
-    return {os.fsdecode(path) for record in records for path in record.get(_CHANGED_COPIES, ())}
+    paths: set[str] = set()
+    for value in remembered:
+        if type(value) is dict and _CHANGED_COPIES in value:
+            paths.update(map(os.fsdecode, value[_CHANGED_COPIES]))
+    return paths
 
 
 @dataclass(eq=False)
