@@ -18,7 +18,8 @@ from lakeshore import settings
 from lakeshore.base.file_systems import file_system, is_network
 from lakeshore.base.hub import hub_path
 
-_UNUSABLE_HOME: Final = (OSError, ValueError, RuntimeError)
+UNUSABLE_HOME: Final = (OSError, ValueError, RuntimeError)
+"""The errors of a LAKESHORE_HOME that is invalid, unknown or not writable."""
 _ID: Final = re.compile(r"[0-9a-f]{16}")
 
 
@@ -30,14 +31,14 @@ def _entry(id: object) -> Path:
 
 def is_listed(id: object) -> bool:
     """Return whether an id is in the list of this LAKESHORE_HOME."""
-    with contextlib.suppress(*_UNUSABLE_HOME):
+    with contextlib.suppress(*UNUSABLE_HOME):
         return _entry(id).exists()
     return False
 
 
 def add(id: object, *, unless_shared: bool = False) -> None:
     """Add an id to the list, if that is possible."""
-    with contextlib.suppress(*_UNUSABLE_HOME):
+    with contextlib.suppress(*UNUSABLE_HOME):
         entry = _entry(id)
         if entry.exists() or (unless_shared and _may_be_shared(entry.parents[2])):
             return

@@ -16,7 +16,6 @@ from lakeshore.base import same_files
 
 _HOSTS_NAMESPACE: Final = 0xEFFFFFFE
 """The inode of the UTS namespace outside all containers: ``PROC_UTS_INIT_INO`` in ``linux/proc_ns.h``."""
-_UNUSABLE_HOME: Final = (OSError, ValueError, RuntimeError)
 
 
 def short_id(*parts: str) -> str:
@@ -47,7 +46,7 @@ def is_this_machine(id: object) -> bool:
 
 def host_names(home: Path | None = None) -> list[str]:
     """Return the names of this machine that are recorded in `home` or LAKESHORE_HOME, oldest first."""
-    with contextlib.suppress(*_UNUSABLE_HOME):
+    with contextlib.suppress(*same_files.UNUSABLE_HOME):
         if file := _names_file(home):
             return file.read_text("utf-8").split("\n")[:-1]  # the last line may be incomplete
     return []
@@ -62,7 +61,7 @@ def share_machine_id(home: Path) -> None:
 
 
 def _record(name: str, home: Path | None = None) -> None:
-    with contextlib.suppress(*_UNUSABLE_HOME):
+    with contextlib.suppress(*same_files.UNUSABLE_HOME):
         if file := _names_file(home):
             for folder in file.parent.parent, file.parent:
                 folder.mkdir(mode=0o700, parents=True, exist_ok=True)

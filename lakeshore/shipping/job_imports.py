@@ -244,8 +244,7 @@ def describe_caller(pool: str) -> Caller:
 
 def importing_like(caller: Caller | None) -> contextlib.AbstractContextManager[None]:
     """Return the context in which a job imports like its caller, if that is another process nearby."""
-    if caller is None or not has_files_of(caller["machine"]):
-        return contextlib.nullcontext()
-    if (caller["machine"], caller["pid"]) == (machine_id(), os.getpid()):
+    is_this_process = caller is not None and (caller["machine"], caller["pid"]) == (machine_id(), os.getpid())
+    if caller is None or is_this_process or not has_files_of(caller["machine"]):
         return contextlib.nullcontext()
     return importing(list(map(os.fsdecode, caller["path"])), {}, owner=caller["pool"])

@@ -227,9 +227,8 @@ class Manifest:
     @property
     def is_empty(self) -> bool:
         """Whether a worker would have nothing to provide or to report."""
-        return not any((self.files, self.modules, self.left, self.listed, self.links)) and set(
-            self.folders
-        ) <= {"."}
+        has_entries = any((self.files, self.modules, self.left, self.listed, self.links))
+        return not has_entries and set(self.folders) <= {"."}
 
     def joined(self, later: Manifest) -> Manifest:
         """Return a manifest that also has the entries of one that was made later."""
