@@ -71,6 +71,8 @@ for _name, _folder in _FOLDERS.items():
 os.environ.update(_ENVIRONMENT)
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:  # as a shell has it for what runs in its background
     signal.signal(signal.SIGINT, signal.default_int_handler)
+if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:  # as under nohup
+    signal.signal(signal.SIGHUP, lambda *_: None)  # unlike SIG_IGN, a handler is not passed on to programs
 
 # Property tests draw the same examples in every run, and new ones in the long form. They have no speed limit.
 hypothesis.settings.register_profile(
