@@ -322,7 +322,8 @@ def test_disconnect_leaves_jobs_running_stops_them_or_removes_everything(lab, co
     assert json.loads(removed) == {"stopped": True, "removed": True}
     left = {path.name for path in lab.agent.iterdir()}
     assert left <= {"owners", "storage", "stores", "work"}
-    assert os.listdir(lab.home / ".lakeshore") == ["agent"] and not (lab.home / ".cache").exists()
+    assert set(os.listdir(lab.home / ".lakeshore")) - {"machines"} == {"agent"}  # that has only ids
+    assert not (lab.home / ".cache").exists()
     with (
         closing(SshDispatch("ssh://gpubox")) as absent,
         pytest.raises(PlaneUnavailable, match="connect gpubox"),
