@@ -58,7 +58,19 @@ PROGRAMS = {  # each program that some tests use, with its Debian packages
     "ip": ["iproute2"],
 }
 # See tests/suites.py.
-SUITES = ("cells", "libraries", "hosts", "browser", "versions", "macos", "windows", "hub", "queue", "core")
+SUITES = (
+    "cells",
+    "libraries",
+    "hosts",
+    "browser",
+    "versions",
+    "macos",
+    "windows",
+    "hub",
+    "stores",
+    "queue",
+    "core",
+)
 NO_TESTS = 5  # the exit code of pytest if it has selected nothing
 TORCH = "2.13.0"
 TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"

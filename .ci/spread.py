@@ -1,6 +1,6 @@
 """Run the test suites side by side, each on its own Python, and print a table of the results.
 
-    python3 .ci/spread.py FOLDER            all suites
+    python3 .ci/spread.py FOLDER            all suites, but `stores` only after a change (see stores.py)
     python3 .ci/spread.py FOLDER hosts      only these suites
 
 FOLDER keeps the environments, the logs and the outcomes, and in FOLDER/windows the result of .ci/wine.py.
@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import environments
+import stores
 import wine
 from environments import NEWEST, OLDEST, ROOT, VERSIONS, WITH_HUB, WITH_OLD_LIBRARIES
 
@@ -74,9 +75,10 @@ class Outcome:
 PLAN = (  # the longest come first, so that the short ones fill the gaps at the end
     Run("hosts", "3.14", processes=HALF),
     Run("cells", "3.14", processes=HALF),
-    Run("queue", NEWEST, processes=HALF),
     Run("libraries", OLDEST),
     Run("browser", "3.13"),
+    Run("queue", NEWEST, processes=HALF),
+    Run("stores", NEWEST, processes=HALF),
     Run("hub", WITH_HUB, ALL),
     Run("windows", wine.VERSION, ALL),
     Run("macos", "3.14", ALL),
@@ -205,6 +207,10 @@ def main() -> int:
     if unknown := set(options.suites) - {run.suite for run in plan}:
         parser.error(f"unknown suites: {', '.join(sorted(unknown))}")
     runs = [run for run in plan if run.suite in options.suites or not options.suites]
+    if not (options.suites or options.fast) and stores.has_passed():
+        print("--- stores has passed with these sources, and is left out. To run it anyway, name it.")
+        runs = [run for run in runs if run.suite != "stores"]
+    tested = stores.digest()
     for version in (OLDEST, NEWEST) if options.fast else VERSIONS:
         if not environments.python_of(options.folder, version).exists():
             parser.error(f"Python {version} is missing. Run .ci/environments.py first.")
@@ -218,6 +224,8 @@ def main() -> int:
     problems = problems_of(outcomes, is_strict=options.strict)
     for problem in problems:
         print(f"error: {problem}")
+    if not problems and "stores" in options.suites:
+        stores.record_pass(tested)
     return 1 if problems else 0
 
 

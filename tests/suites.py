@@ -12,6 +12,10 @@ PATHS = {  # the first match counts
     "macos": ("tests/platforms/macos/",),
     "windows": ("tests/platforms/windows/",),
     "hub": ("tests/platforms/hub/",),
+    "stores": (
+        *(f"tests/integration/{name}/" for name in ("content", "deploy", "postgres", "server", "sqlite")),
+        *(f"tests/unit/{name}/" for name in ("planes", "planes_http", "planes_postgres", "server")),
+    ),
     "queue": ("tests/", "notebooks/"),
 }
 SELECTIONS = {

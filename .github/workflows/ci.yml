@@ -77,7 +77,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suites: [hosts, browser, libraries, cells, queue, macos windows hub, tables versions language smoke timing]
+        suites: [hosts, browser, libraries, cells, queue, stores, macos windows hub, tables versions language smoke timing]
     steps:
       - uses: actions/checkout@v4
         with:

@@ -54,6 +54,23 @@ def test_ci_and_the_workflow_run_every_suite(spread):
     assert set(" ".join(JOBS["suite"]["strategy"]["matrix"]["suites"]).split()) == planned
 
 
+@pytest.mark.parametrize(
+    "changed",
+    ["lakeshore/planes/sql/verbs.sql", "lakeshore/wire/new.py", "tests/integration/server/test_new.py"],
+)
+def test_the_suite_of_stores_runs_again_after_a_change(spread, tmp_path, monkeypatch, changed):
+    monkeypatch.setattr(spread.stores, "ROOT", tmp_path)
+    monkeypatch.setattr(spread.stores, "RECORD", tmp_path / "record")
+    for name in ("pyproject.toml", "tests/suites.py", changed):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"PATHS = {suites.PATHS}")
+    assert not spread.stores.has_passed()
+    spread.stores.record_pass(spread.stores.digest())
+    assert spread.stores.has_passed()
+    (tmp_path / changed).write_text("edited")
+    assert not spread.stores.has_passed()
+
+
 def test_the_workflow_fetches_the_history():
     assert {job["steps"][0]["with"]["fetch-depth"] for job in JOBS.values()} == {0}
 
