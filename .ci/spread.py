@@ -83,7 +83,7 @@ PLAN = (  # the longest come first, so that the short ones fill the gaps at the 
     Run("windows", wine.VERSION, ALL),
     Run("macos", "3.14", ALL),
     Run("tables", WITH_OLD_LIBRARIES, ALL),
-    *(Run("versions", version) for version in (NEWEST, "3.14", WITH_OLD_LIBRARIES)),
+    *(Run("versions", version) for version in (NEWEST, WITH_OLD_LIBRARIES)),
     *(Run("language", version, "quick") for version in reversed(VERSIONS[1:])),
     *(Run("smoke", version, ALL) for version in reversed(VERSIONS)),
     Run("timing", OLDEST, "timing", PROCESSES, tuple(tasks.timing_files())),  # it has the machine to itself

@@ -54,11 +54,14 @@ _TOGETHER = {
 """The files that run in the same process, by the expensive fixture that they share."""
 _LONGEST = (
     "tests/browser/",
+    "tests/differential/",
     "tests/integration/connect/",
     "tests/kernel/",
     "tests/libraries/",
     "tests/notebook/test_connect.py",
     "tests/notebook/test_run",
+    "tests/released/test_program.py",
+    "tests/released/test_upgrade.py",
     "notebooks/",
 )
 """These files start first, so that their waits overlap other tests and no process works alone at the end."""

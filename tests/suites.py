@@ -13,8 +13,14 @@ PATHS = {  # the first match counts
     "windows": ("tests/platforms/windows/",),
     "hub": ("tests/platforms/hub/",),
     "stores": (
-        *(f"tests/integration/{name}/" for name in ("content", "deploy", "postgres", "server", "sqlite")),
-        *(f"tests/unit/{name}/" for name in ("planes", "planes_http", "planes_postgres", "server")),
+        *(
+            f"tests/integration/{name}/"
+            for name in ("content", "deploy", "postgres", "queues", "server", "sqlite")
+        ),
+        *(
+            f"tests/unit/{name}/"
+            for name in ("planes", "planes_http", "planes_postgres", "queues", "server", "wire")
+        ),
     ),
     "queue": ("tests/", "notebooks/"),
 }
