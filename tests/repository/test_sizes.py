@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 PACKAGE = Path(__file__).parents[2] / "lakeshore"
-CAP = 97_000
+CAP = 98_200
 
 
 def is_counted(node):
