@@ -31,7 +31,7 @@ from lakeshore.wire.parcel_records import label_of
 _SHARED_OPTIONS: Final = (
     "queue", "name", "tags", "priority", "retries", "timeout", "keep", "after", "after_any", "notify",
 )  # fmt: skip
-_UNSUPPORTED_OPTIONS: Final = ("cron", "dry_run", "max_size")
+_UNSUPPORTED_OPTIONS: Final = ("cron", "dry_run", "max_size", "ranks")
 _PLAIN_PYTHON: Final = "Use plain Python instead, such as subprocess.run([...], check=True)"
 
 

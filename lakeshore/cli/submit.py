@@ -41,6 +41,7 @@ from lakeshore.planes.contract import Plane
 from lakeshore.planes.schedules import MISSED
 from lakeshore.queues.stream import decode
 from lakeshore.queues.sync import SyncQueue
+from lakeshore.wire.ranks import check_ranks
 
 if TYPE_CHECKING:
     from lakeshore.functions.thunk import Thunk
@@ -139,6 +140,14 @@ def submit(
             metavar="S", help="Time limit for each attempt, in seconds or as a duration such as 5m or 2h."
         ),
     ] = None,
+    ranks: Annotated[
+        int | None,
+        Option(
+            metavar="N",
+            help="Run the function in N new processes on one worker, as torchrun does, such as one for each "
+            "GPU.",
+        ),
+    ] = None,
     after: After = None,
     after_any: AfterAny = None,
     notify: Annotated[
@@ -195,10 +204,15 @@ def submit(
         )
     if grid and (cron is not None or wait):
         raise typer.BadParameter("submit: --grid cannot be combined with --cron or --wait.")
+    if ranks is not None:
+        try:
+            check_ranks(ranks, "--ranks")
+        except ValueError as error:
+            raise typer.BadParameter(str(error)) from None
     seconds = None if timeout is None else read_value(parse_duration, timeout, "--timeout")
     later = 0.0 if delay is None else read_value(parse_duration, delay, "--delay")
     calls = [
-        call.with_options(name=name, tags=tag, retries=retries, timeout=seconds)
+        call.with_options(name=name, tags=tag, retries=retries, timeout=seconds, ranks=ranks)
         for call in make_calls(_load(function), arg, grid, is_local=options.environment.url is None)
     ]
     if function.endswith(".ipynb"):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import functools
 import os
 import signal
 import socket
@@ -57,11 +58,21 @@ def start(
             "UUIDs.",
         ),
     ] = None,
+    gpus_per_worker: Annotated[
+        int | None,
+        Option(
+            min=1,
+            metavar="N",
+            help="Give each worker N of the GPUs in --gpus, or N of all GPUs. A job with N ranks needs that "
+            "many.",
+        ),
+    ] = None,
 ) -> None:
     """Run workers until Ctrl-C, SIGTERM or `worker stop`."""
     environments: list[dict[str, str]] = [{}]
-    if gpus is not None:
-        environments = read_value(gpu_environments, gpus, "--gpus")
+    if gpus is not None or gpus_per_worker is not None:
+        in_groups = functools.partial(gpu_environments, group=gpus_per_worker or 1)
+        environments = read_value(in_groups, "all" if gpus is None else gpus, "--gpus")
     elif workers > 1 and (visible := visible_gpus()):
         shared = f"{len(visible)} {plural(len(visible), 'GPU')}"
         output.note(f"{workers} workers will share {shared}. To start one worker per GPU, use --gpus all")

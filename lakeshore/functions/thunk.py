@@ -8,7 +8,7 @@ import difflib
 import inspect
 import math
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
@@ -31,6 +31,7 @@ from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
 from lakeshore.wire import Envelope, ResultOf, pack, pack_apart
 from lakeshore.wire.content import Split
+from lakeshore.wire.ranks import check_ranks, on_ranks
 from lakeshore.wire.readers import ACCEPTS
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ def _is_int(value: object) -> bool:
     return isinstance(value, int) and not isinstance(value, bool)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Options:
     """Options that control how a call is sent and run. None means that the default applies.
 
@@ -66,6 +67,8 @@ class Options:
         reference if workers can import it and otherwise by value.
     capture_limit : int
         The maximum size in bytes of a function that is sent by value, including the data that it captures.
+    ranks : int
+        The number of new processes that run the function together, as under ``torchrun``.
     """
 
     retries: int | None = None
@@ -75,6 +78,7 @@ class Options:
     log: bool | None = None
     transport: str | None = None
     capture_limit: int | None = None
+    ranks: int | None = None
 
     def __post_init__(self) -> None:
         retries = self.retries
@@ -97,6 +101,16 @@ class Options:
             raise ValueError(f"capture_limit must be a number of bytes >= 1, got {limit!r}.")
         if self.name is not None:
             check_name(self.name, "name")
+        if self.ranks is not None:
+            check_ranks(self.ranks)
+
+    def __getstate__(self) -> list[Any]:
+        """Return the fields in order. Without ranks, the pickle is that of earlier releases."""
+        values = [getattr(self, each.name) for each in fields(self)]
+        return values if self.ranks else values[:-1]
+
+    def __setstate__(self, values: list[Any]) -> None:
+        vars(self).update(zip((each.name for each in fields(self)), values, strict=False))
 
     def updated(self, **options: Any) -> Options:
         """Return a copy with the given options replaced. Options that are None are left unchanged."""
@@ -105,7 +119,7 @@ class Options:
 
     def cfg(self) -> dict[str, Any]:
         """Return the options that a worker reads, as the envelope's `cfg`."""
-        names = ("retries", "backoff", "timeout", "name", "log")
+        names = ("retries", "backoff", "timeout", "name", "log", "ranks")
         return {name: value for name in names if (value := getattr(self, name)) is not None}
 
 
@@ -249,6 +263,7 @@ class Thunk:
         transport: str | None = None,
         capture_limit: int | None = None,
         tags: str | Iterable[str] | None = None,
+        ranks: int | None = None,
     ) -> Thunk:
         """Return a copy of this call with different options. Options that are None are left unchanged.
 
@@ -270,6 +285,9 @@ class Thunk:
             The maximum size in bytes of a function that is sent by value, including the data it captures.
         tags : str or iterable of str, optional
             Tags for the job; see `SyncQueue.submit`.
+        ranks : int, optional
+            Run the function in this many new processes on one worker, as under ``torchrun``. The job's values
+            and its result are those of rank 0.
 
         Raises
         ------
@@ -291,6 +309,7 @@ class Thunk:
             log=log,
             transport=transport,
             capture_limit=capture_limit,
+            ranks=ranks,
         )
         return call
 
@@ -460,6 +479,8 @@ class Thunk:
                 parts = split and {name: split.parts[name] for name in described.get("content", ())}
                 known.append((described, code, setup, parts))
         described = self._with_uses(described, has_code=code is not None)
+        if self.options.ranks:
+            described = on_ranks(described, self.options.ranks)
         if self.args and (signature := _signature(fn)) is not None:
             cfg["params"] = signature.names[: len(self.args)]
         if code is not None:
@@ -516,9 +537,9 @@ class Thunk:
         decoders = uses.codec_modules((*self.args, *self.kwargs.values()))
         if not (modules or decoders):
             return described
-        fields = {name: value for name, value in described.items() if name != "modules"}
+        rest = {name: value for name, value in described.items() if name != "modules"}
         packages = uses.packages_of(modules, decoders)
-        return {**fields, "uses": packages} if packages else fields
+        return {**rest, "uses": packages} if packages else rest
 
     def _label(self, origin: object) -> str:
         """Return the variable, argument or captured name that a large part of this call belongs to."""

@@ -40,7 +40,7 @@ class Parser(argparse.ArgumentParser):
     def refuse(self, flag: str, advice: str) -> None:
         """Answer a flag that users expect from other commands with advice, instead of a similar flag."""
         hidden = argparse.SUPPRESS
-        self.add_argument(flag, action=_Refusal, nargs=0, const=advice, default=hidden, help=hidden)
+        self.add_argument(flag, action=_Refusal, nargs="?", const=advice, default=hidden, help=hidden)
 
     def error(self, message: str) -> NoReturn:
         """Raise `UsageError` with the message and a short usage line that omits the flags."""

@@ -13,6 +13,7 @@ from typing import Any
 
 from lakeshore import settings
 from lakeshore.base.install import install_command
+from lakeshore.errors import TransportError
 from lakeshore.functions.thunk import Options, Thunk, thunk
 from lakeshore.notebook_jobs import parameters
 from lakeshore.notebook_jobs.carried import MACHINE_KEY, carried_files
@@ -54,6 +55,11 @@ class _NotebookCall(Thunk):
     def __envelope__(self, *, plane: Plane | None = None, **options: Any) -> Envelope:
         fn = self.fn
         assert isinstance(fn, Notebook)
+        if self.options.ranks:
+            raise TransportError(
+                f"{fn.__name__} is a whole notebook, which cannot run on several ranks. Submit one of its "
+                "functions instead, with `%%lakeshore submit --ranks N`."
+            )
         call = copy.copy(self)
         if plane is not None and host_of(plane).placement() is not None:
             hosted = copy.copy(fn)

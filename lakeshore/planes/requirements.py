@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.inventory import Inventory, canonical, is_plain_text, minor
 from lakeshore.wire.envelope import stored_envelope
+from lakeshore.wire.ranks import ranks_of
 
 PYTHON: Final = "Python"
 _EXACT: Final = frozenset({"scikit-learn"})
@@ -48,10 +49,11 @@ class Difference(NamedTuple):
 
 
 class Requirements(NamedTuple):
-    """The Python version ("" for any) and the packages that a job uses."""
+    """The Python version ("" for any) and the packages that a job uses, and its ranks (0 if it has none)."""
 
     python: str = ""
     packages: tuple[Package, ...] = ()
+    ranks: int = 0
 
     @classmethod
     def of(cls, fn: Mapping[str, Any]) -> Requirements:
@@ -63,7 +65,7 @@ class Requirements(NamedTuple):
             for entry in (uses if type(uses) is list else ())
             if type(entry) is list and len(entry) >= 4 and all(map(is_plain_text, entry[:3]))
         ]
-        return cls(str(python) if is_plain_text(python) else "", tuple(packages))
+        return cls(str(python) if is_plain_text(python) else "", tuple(packages), ranks_of(fn))
 
     @classmethod
     def in_envelope(cls, data: bytes | None) -> Requirements:
@@ -78,6 +80,10 @@ class Requirements(NamedTuple):
             each for each in inventory.packages.items() if each[0] != "uv"
         )  # only for `connect`
         return cls(inventory.python, tuple(Package("", name, version, True) for name, version in versions))
+
+    def lacks_gpus(self, inventory: Inventory) -> bool:
+        """Return whether an inventory has GPUs, but not one for each rank."""
+        return 0 < len(inventory.gpus) < self.ranks
 
     def unmet(self, inventory: Inventory) -> list[Difference]:
         """Return what an inventory lacks, or has in an incompatible version."""

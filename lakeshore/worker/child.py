@@ -320,6 +320,14 @@ class Reports:
             raise DispatchError(problem)
         return answer
 
+    def meet(self, meeting: str) -> bool:
+        """Wait for the job's other ranks. Return False, at most once, if they are late."""
+        return bool(self._ask("meet", meeting))
+
+    def note_failure(self) -> None:
+        """Tell the parent when this rank has failed. The outcome follows once its programs have ended."""
+        self._line.send("failing", *self._name, time.monotonic())
+
     def yielded_keys(self, n_frames: int) -> bytes | None:
         """Return the packed manifest of the keys yielded by all attempts, or None if a value is not a key."""
         packed: bytes | None = self._ask("yielded_keys", n_frames)
@@ -544,6 +552,10 @@ class ChildMain:
         )
         try:
             job = wire.Envelope.from_bytes(envelope, copy=False)
+            if self._rules.rank is not None:
+                from lakeshore.worker.ranks.member import become  # few jobs have ranks
+
+                job = become(self._rules.rank, job)
             with contextlib.suppress(OSError):  # `perform` then says where the job runs
                 if self._rules.job_folders and (folder := job_folder.folder_to_enter(job.cfg)) is not None:
                     os.chdir(folder)

@@ -165,6 +165,7 @@ class _Run:
         self.claim = _OwnClaim()
         self._names: dict[str, Any] = {}
         self._checkpoint_content: tuple[str, ...] = ()  # the content that the last stored checkpoint uses
+        self._resumed_content: tuple[str, ...] = ()  # that of the checkpoint that other ranks may still read
 
     def steps(self) -> Done | Failed:
         """Run the function. A process that the function forked exits here, as it would after a script."""
@@ -234,7 +235,8 @@ class _Run:
         )
 
     def _note(self, text: str) -> None:
-        self._sink.write("stderr", f"lakeshore: {text}\n")
+        if not self._rules.rank:  # rank 0 has the same note
+            self._sink.write("stderr", f"lakeshore: {text}\n")
 
     def _report(self, facts: WorkspaceReport) -> None:
         from lakeshore.operations.stored import workspace_frames
@@ -259,7 +261,7 @@ class _Run:
             )
 
         def store(path: Path, key: str) -> bool:
-            if self._cancel.stopping():
+            if self._cancel.stopping() or self._rules.rank:  # rank 0 stores the files of all ranks
                 return False
             try:
                 full = join(self._envelope.prefix, key, "key")
@@ -342,9 +344,14 @@ class _Run:
         if isinstance(pool := envelope.fn.get("pooled"), dict):
             fn, importing = _for_pool(fn, pool, rules)
         spares = copies.discarding_unchanged(loaded) if loaded else _NO_CONTEXT
+        call: Callable[..., Any] = run_body
+        if rules.rank is not None:
+            from lakeshore.worker.ranks.member import run_in_rank  # few jobs have ranks
+
+            call = run_in_rank
         with context as run, logs_as(setup) if isinstance(setup, dict) else nullcontext():
             with self._keeping_variables(), importing, spares:
-                value = run_body(
+                value = call(
                     fn,
                     args,
                     kwargs,
@@ -636,9 +643,12 @@ class _Run:
             is_stored = self._sink.checkpoint(batch, wait=self._pace.waits() or must_wait)
             if has_content:
                 self._checkpoint_content = names if is_stored else self._checkpoint_content
-                self._sink.content.keep("checkpoint", self._checkpoint_content)
+                self._release_earlier_checkpoints()
         if is_last and is_stored:
             self._cancel.end_saved()
+
+    def _release_earlier_checkpoints(self) -> None:
+        self._sink.content.keep("checkpoint", self._checkpoint_content + self._resumed_content)
 
     def _put_checkpoint(self, split: Split) -> bool:
         """Store the large parts of a checkpoint. On failure, the job continues with the previous one."""
@@ -647,7 +657,7 @@ class _Run:
         except ClaimLost:
             raise
         except DispatchError as exc:
-            self._sink.content.keep("checkpoint", self._checkpoint_content)
+            self._release_earlier_checkpoints()
             if not self._has_failed_to_save:
                 self._has_failed_to_save = True
                 note = f"could not store a checkpoint, so the previous one is kept: {exc}"
@@ -668,7 +678,7 @@ class _Run:
                 )
                 raise self.refused
             self._has_resumed = True
-            if self._claimed.fence == 1 and not self._has_saved:
+            if self._claimed.fence == 1 and not (self._has_saved or self._rules.rank):
                 return default
             names: list[str] = []
 
@@ -681,6 +691,8 @@ class _Run:
 
             saved = self._sink.resume(partial(checkpoints.read, opener=FillingOpener(opener, fill)))
             self._checkpoint_content = tuple(names)
+            if is_first and self._rules.rank == 0:
+                self._resumed_content = tuple(names)
         if saved is None:
             return default
         if is_first:

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 class InlineRunner:
     """Runs job functions in the slot's own thread.
 
-    Two kinds of job still get a child process: cells of ``%%lakeshore run``, and jobs from a notebook in
-    another directory, because other code may depend on this process's working directory.
+    Three kinds of job still get child processes: cells of ``%%lakeshore run``, jobs with ranks, and jobs from
+    a notebook in another directory, because other code may depend on this process's working directory.
     """
 
     def __init__(
@@ -84,7 +84,7 @@ class InlineRunner:
                 self._state.put_back()
 
     def _needs_child(self, cfg: Mapping[str, Any]) -> bool:
-        if "process" in cfg:
+        if "process" in cfg or "ranks" in cfg:
             return True
         origin = cfg.get("origin")
         if not self._rules.job_folders or not isinstance(origin, dict):

@@ -50,6 +50,8 @@ class Rules:
         Transfers the code and files of jobs. It is None unless the plane is a control plane.
     store : str
         The name of the store in the marks of programs. See `lakeshore.worker.programs`.
+    rank : int or None
+        The number of this process among the ranks of a job. See `lakeshore.worker.ranks`.
     """
 
     root: Path
@@ -64,6 +66,7 @@ class Rules:
     known: dict[tuple[str, str, str], tuple[ModuleType, Callable[..., Any]]] = field(default_factory=dict)
     remote: RemoteFiles | None = None
     store: str = ""
+    rank: int | None = None
 
 
 class Event(NamedTuple):

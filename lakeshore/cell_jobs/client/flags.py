@@ -77,6 +77,7 @@ def add_run(p: Parser) -> None:
     p.refuse("--detach", "To go on working while the cell runs, use --background")
     p.refuse("--wait", "The cell waits for its job, unless you add --background")
     p.refuse("--gpu", GPU_ADVICE)
+    p.refuse("--ranks", "To run a function on several ranks, use %%lakeshore submit --ranks N")
     add_waiting(p)
     _job_of_cell(p)
 

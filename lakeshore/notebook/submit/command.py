@@ -50,6 +50,7 @@ from lakeshore.queues.notice import NotifyWarning, common_name, submit_with_noti
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.shipping.shipment import Shipment
 from lakeshore.wire.content import Split, size_of
+from lakeshore.wire.ranks import check_ranks
 
 INTERRUPT_SECONDS = 0.2
 """Maximum time until Ctrl-C reaches code that is awaiting."""
@@ -220,6 +221,11 @@ def _check(shell: Any, options: argparse.Namespace, plane: Plane) -> None:
         raise UsageError("-r/--result requires -w/--wait. To get the result later, use %lakeshore result REF")
     if options.fn and options.cell:
         raise UsageError("--fn submits one function and --cell submits the whole cell. Use only one of them")
+    if options.ranks is not None:
+        try:
+            check_ranks(options.ranks, "--ranks")
+        except ValueError as error:
+            raise UsageError(str(error)) from None
     _check_schedule(options)
     for refs in (options.after, options.after_any):
         refs[:] = [id for ref in refs for id in job_refs.resolve(plane, ref, shell.user_ns, newest=True)]
@@ -417,6 +423,7 @@ def _thunk(call: Call, plan: planner.Plan, options: argparse.Namespace) -> Thunk
         log=True,
         capture_limit=min(filter(None, (options.max_size, settings.payload_limit())), default=None),
         tags=options.tags,
+        ranks=options.ranks,
     )
 
 
@@ -434,7 +441,7 @@ def _submissions(
         sweep = members.cfg()
         for call in calls:
             call.cfg["sweep"] = sweep
-    _record_fingerprints(calls)
+    _record_fingerprints(calls, options.ranks)
     order = {name: getattr(options, name) for name in ("priority", "delay", "after", "after_any")}
     return [
         submission(_thunk(call, plan, options), batch=batch, id=id, key=key, **order)
@@ -442,7 +449,7 @@ def _submissions(
     ]
 
 
-def _record_fingerprints(calls: list[Call]) -> None:
+def _record_fingerprints(calls: list[Call], ranks: int | None) -> None:
     """Give each call a fingerprint for detecting duplicates. Each function and argument is hashed once."""
     digests: dict[int, bytes | None] = {}
 
@@ -456,6 +463,8 @@ def _record_fingerprints(calls: list[Call]) -> None:
         parts = [digest(call.fn, call.content)]
         parts += [digest(value) for value in call.args]
         parts += [digest(call.kwargs[name]) for name in names]
+        if ranks:
+            parts.append(digest(ranks))
         if "files" in call.cfg:
             shipment = call.cfg["files"]
             parts.append(digest(shipment, shipment.identity()["files"]))
@@ -597,7 +606,7 @@ def _content(plan: planner.Plan, envelope: wire.Envelope) -> tuple[Any, ...]:
     text = str(fn.get("source") or "")
     if plan.shape == "cell":  # skip the magic line, which contains the cell number
         text = text.partition("\n")[2]
-    return fn.get("kind"), fn.get("module"), text, envelope.args, envelope.kwargs
+    return fn.get("kind"), fn.get("ranks"), fn.get("module"), text, envelope.args, envelope.kwargs
 
 
 def _show_dry_run(plan: planner.Plan, calls: list[Call], options: argparse.Namespace, plane: Plane) -> None:

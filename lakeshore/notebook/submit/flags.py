@@ -85,6 +85,12 @@ def add_submit(p: Parser) -> None:
         help="submit one job per value in a list, such as lr=[0.1, 0.2]. Repeat this option to submit all "
         "combinations, up to 2,000,000.",
     )
+    add(
+        "--ranks",
+        type=int,
+        metavar="N",
+        help="run the call in N new processes on one worker, as torchrun does, such as one for each GPU",
+    )
     add("--fn", metavar="NAME", help="run the cell in the kernel, then submit the function called NAME")
     add("--cell", action="store_true", help="submit the whole cell as one job")
     add(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
 from lakeshore.base.caching import remember
@@ -31,10 +31,22 @@ def _link_prefix(ns: str) -> str:
 
 
 class _Fleet(NamedTuple):
-    """The workers of a queue by id, or none if all have the same software. Valid until `until`."""
+    """The workers of a queue by id, or none if all are alike. Valid until `until`."""
 
     mixed: dict[str, DescribedWorker]
     until: float
+
+
+def _better_than(
+    own: DescribedWorker, workers: Iterable[DescribedWorker], needed: Requirements
+) -> list[DescribedWorker]:
+    """Return the workers that have what `own` lacks for a job."""
+    if needed.lacks_gpus(own.inventory):
+        return [other for other in workers if len(other.inventory.gpus) >= needed.ranks]
+    if not needed.unmet(own.inventory):
+        return []
+    able = (other for other in workers if not needed.lacks_gpus(other.inventory))
+    return [other for other in able if not needed.unmet(other.inventory)]
 
 
 class Inventories:
@@ -89,12 +101,13 @@ class Inventories:
         return inventory
 
     def mixed(self, tx: Transaction, params: dict[str, Any]) -> dict[str, DescribedWorker]:
-        """Return the `present` workers by id, or nothing if they all have the same software."""
+        """Return the `present` workers by id, or nothing if all have the same software and size."""
         key, now = (params["ns"], params["queue"]), time.monotonic()
         fleet = self._fleets.get(key)
         if fleet is None or now >= fleet.until:
             workers = self.present(tx, params)
-            is_mixed = len({worker.inventory.software for worker in workers}) > 1
+            gpu_counts = {len(worker.inventory.gpus) for worker in workers} - {0}
+            is_mixed = len({worker.inventory.software for worker in workers}) > 1 or len(gpu_counts) > 1
             fleet = _Fleet(
                 {worker.worker_id: worker for worker in workers if is_mixed},
                 now + FLEET_SECONDS * max(1, len(workers) / _WORKERS_PER_SECOND),
@@ -128,8 +141,7 @@ class Inventories:
         def leaves(seq: int) -> bool:
             needed, has_parent = self._job(tx, seq)
             if needed not in better:
-                others = workers.values() if needed.unmet(own.inventory) else ()
-                better[needed] = [other for other in others if not needed.unmet(other.inventory)]
+                better[needed] = _better_than(own, workers.values(), needed)
             # A busy worker may be running a job that waits for this child.
             return any(
                 not (has_parent and other.is_busy) and accepts(other.worker_id, seq)

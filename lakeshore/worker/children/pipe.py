@@ -14,6 +14,7 @@ import socket
 import struct
 import subprocess
 import sys
+from collections.abc import Mapping
 from typing import Any, Final
 
 from lakeshore import settings, wire
@@ -164,6 +165,8 @@ class Spawned:
         The number of child processes that share this machine's cores.
     hash_seed : str, optional
         The child's PYTHONHASHSEED, which overrides the worker's.
+    variables : mapping, optional
+        More environment variables, which override the worker's too.
 
     Raises
     ------
@@ -171,8 +174,11 @@ class Spawned:
         If the process cannot be started.
     """
 
-    def __init__(self, concurrency: int = 1, hash_seed: str | None = None) -> None:
+    def __init__(
+        self, concurrency: int = 1, hash_seed: str | None = None, variables: Mapping[str, str] | None = None
+    ) -> None:
         environment = _SAME_HASHES | settings.without_token() | thread_limits(concurrency)
+        environment.update(variables or {})
         if hash_seed is not None:
             environment["PYTHONHASHSEED"] = hash_seed
         self.hash_seed = environment["PYTHONHASHSEED"]

@@ -384,7 +384,7 @@ class Journals:
         with self._shield():
             is_first, self._has_begun = not self._has_begun, True
             self.flush_values()
-            position, frames = positions.split(self._stored())
+            position, frames = positions.split(self.stored_frames())
             if position is not None:
                 return read(())
             head = list(islice(frames, 1))
@@ -405,7 +405,7 @@ class Journals:
 
         If there is one, output is held back until `rewind` or `start_over`.
         """
-        position, frames = positions.split(self._stored())
+        position, frames = positions.split(self.stored_frames())
         if position is None:
             self.has_own_checkpoints = next(frames, None) is not None
             return read(())
@@ -518,7 +518,7 @@ class Journals:
             text = self._retrying(read, "preparing a notification")
             return notice.send(text, fn.get("address"), has_page=bool(fn.get("page")))
 
-    def _stored(self) -> Iterator[bytes]:
+    def stored_frames(self) -> Iterator[bytes]:
         """Yield the frames of the latest checkpoint, and continue after any outage of the plane."""
         id, seq = self._job.claimed.id, -1
         frames = checkpoints.stored(self._plane, id)
@@ -542,7 +542,7 @@ class Journals:
             return
         self._has_begun = True
         claimed = self._job.claimed
-        if claimed.fence > 1 and next(self._stored(), None) is not None:
+        if claimed.fence > 1 and next(self.stored_frames(), None) is not None:
             begin = partial(capabilities(self._plane).checkpoint, claimed.id, self._job.worker_id, frame=None)
             self._retrying(partial(begin, fence=claimed.fence), f"starting job {claimed.id}")
             self._job.has_checkpoint = False
@@ -610,6 +610,12 @@ class Journals:
         if not self._closed and self._job.log:
             (self._recorder or self._reports).text(stream, text)
             self._print(stream, text)
+
+    def write_unread(self, stream: str, text: str) -> None:
+        """Like `write`, but do not read metrics or progress from the text."""
+        if self._tee is not None:
+            self._tee(text)
+        self._print(stream, text)
 
     def _print(self, stream: str, text: str) -> None:
         self._change_log(lambda output: output.add(stream, text))

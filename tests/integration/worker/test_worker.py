@@ -21,8 +21,8 @@ from lakeshore.worker.reporting.log_buffer import LOG_LIMIT, LOG_TAIL
 
 IMPATIENT = """
 from lakeshore.worker import heartbeat
-from lakeshore.worker.children import process
-heartbeat.RELEASE_AFTER = heartbeat.STOP_AGAIN_AFTER = process.KILL_AFTER = 0.2
+from lakeshore.worker.children import conversation
+heartbeat.RELEASE_AFTER = heartbeat.STOP_AGAIN_AFTER = conversation.KILL_AFTER = 0.2
 """
 """Setup code that shortens a worker's waits for a job that does not stop."""
 

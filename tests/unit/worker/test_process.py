@@ -17,9 +17,9 @@ from lakeshore.operations.metrics import status_of
 from lakeshore.planes.contract import Claimed
 from lakeshore.worker import inline
 from lakeshore.worker.children import process
-from lakeshore.worker.children.process import ChildCancelHandle, _Conversation
+from lakeshore.worker.children.conversation import ChildCancelHandle, Conversation
 from lakeshore.worker.heartbeat import RunningJob
-from lakeshore.worker.outcome import Done, Failed, Stopped
+from lakeshore.worker.outcome import KILL_AFTER, Done, Failed, Stopped
 from lakeshore.worker.reporting.journals import Flusher, Journals
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
@@ -59,7 +59,7 @@ def talk(plane):
         if reason is not None:
             cancel.stop(reason)
         assert claimed == Claimed("j", b"x", 1, "gpu", 1, claimed.lease_expires_at)
-        outcome = _Conversation(child, cancel, journals, claimed).follow()
+        outcome = Conversation(child, cancel, journals, claimed).follow()
         journals.close()
         return outcome, plane.journal_extend("j", [b"end"])
 
@@ -113,10 +113,10 @@ def test_a_child_is_killed_only_after_its_time_to_clean_up(monkeypatch):
     child, now = Script(), [0.0]
     monkeypatch.setattr(time, "monotonic", lambda: now[0])
     cancel = ChildCancelHandle(child)
-    for now[0] in (0.0, process.KILL_AFTER - 0.1):
+    for now[0] in (0.0, KILL_AFTER - 0.1):
         cancel.stop("timeout")
     assert child.stopped == ["terminate"]
-    now[0] = process.KILL_AFTER
+    now[0] = KILL_AFTER
     cancel.stop("timeout")
     assert child.stopped == ["terminate", "kill"]
 

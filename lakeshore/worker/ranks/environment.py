@@ -1,0 +1,79 @@
+"""The environment variables of a job's ranks, and the port at which they find each other.
+
+See "Environment Variables" in https://docs.pytorch.org/docs/stable/elastic/run.html
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+import socket
+import sys
+from collections.abc import Iterator
+from typing import Final
+
+from lakeshore.planes.contract import Claimed
+from lakeshore.worker.cores import thread_limits
+
+ADDRESS: Final = "127.0.0.1"
+_PORTS: Final = range(20_000, 29_000)
+"""These are below the ports that Linux and macOS give to other sockets, and below PyTorch's default."""
+_MOST_TRIES: Final = 100
+_LOOPBACK: Final = "lo" if sys.platform == "linux" else "lo0"
+_DEFAULTS: Final = {
+    "GLOO_SOCKET_IFNAME": _LOOPBACK,
+    "NCCL_SOCKET_IFNAME": _LOOPBACK,
+    "TP_SOCKET_IFNAME": _LOOPBACK,
+    "TORCH_NCCL_ASYNC_ERROR_HANDLING": "1",
+}
+"""The worker's own values of these variables take precedence."""
+
+
+@contextlib.contextmanager
+def reserved_port() -> Iterator[int]:
+    """Yield a free TCP port that no other job on this machine chooses during the block.
+
+    Rank 0 may bind the port only minutes later, and must find it free. The UDP port of the same number
+    therefore serves as the lock.
+    """
+    for _ in range(_MOST_TRIES):
+        port = secrets.choice(_PORTS)
+        with socket.socket(type=socket.SOCK_DGRAM) as lock:
+            try:
+                lock.bind((ADDRESS, port))
+                with socket.socket() as trial:
+                    trial.bind((ADDRESS, port))
+            except OSError:
+                continue
+            yield port
+            return
+    raise OSError(f"the ranks need a free port from {_PORTS[0]} to {_PORTS[-1]} on {ADDRESS}, but found none")
+
+
+def variables_of(rank: int, n_ranks: int, claimed: Claimed, port: int) -> dict[str, str]:
+    """Return the variables with which torchrun describes one of the processes of a single node."""
+    return {
+        **{name: os.environ.get(name, value) for name, value in _DEFAULTS.items()},
+        **dict.fromkeys(("RANK", "LOCAL_RANK", "ROLE_RANK"), str(rank)),
+        **dict.fromkeys(("WORLD_SIZE", "LOCAL_WORLD_SIZE", "ROLE_WORLD_SIZE"), str(n_ranks)),
+        "GROUP_RANK": "0",
+        "GROUP_WORLD_SIZE": "1",
+        "ROLE_NAME": "default",
+        "MASTER_ADDR": ADDRESS,
+        "MASTER_PORT": str(port),
+        "TORCHELASTIC_RUN_ID": claimed.id,  # Lightning starts no processes of its own if this is set
+        "TORCHELASTIC_RESTART_COUNT": str(claimed.fence - 1),
+        "TORCHELASTIC_MAX_RESTARTS": "0",
+        "TORCHELASTIC_USE_AGENT_STORE": "False",  # rank 0 listens on the port
+    }
+
+
+def threads_of_rank(n_ranks: int, concurrency: int) -> dict[str, str]:
+    """Return the variables that divide a job's share of the cores among its ranks."""
+    names = thread_limits(2, {})
+    first, *others = (os.environ.get(name, "") for name in names)
+    # Only lakeshore sets all of them, when it starts several workers. A user's limit is for each process.
+    if first.isdecimal() and set(others) == {first}:
+        return dict.fromkeys(names, str(max(1, int(first) // n_ranks)))
+    return thread_limits(n_ranks * concurrency)

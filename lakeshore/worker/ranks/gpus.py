@@ -1,0 +1,36 @@
+"""Keep a job from a worker that has fewer GPUs than the job has ranks."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from lakeshore.base.gpus import visible_gpus
+from lakeshore.base.text import plural
+from lakeshore.operations.mismatch import described_workers
+from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.worker.outcome import Failed, Outcome, Stopped
+
+_PAUSE_SECONDS: Final = 1.0
+"""How long a worker keeps a job that it leaves to another, so that it does not claim the job in a loop."""
+
+
+def refusal(plane: Plane, claimed: Claimed, n_ranks: int) -> Outcome | None:
+    """Return the outcome of a job that this worker must not run. A worker without GPUs runs any job.
+
+    A job that no worker can run fails, because on a cluster it would otherwise keep an allocation idle.
+    """
+    n_gpus = len(visible_gpus())
+    if not 0 < n_gpus < n_ranks:
+        return None
+    workers = described_workers(plane, claimed.queue)
+    if any(len(worker.inventory.gpus) >= n_ranks for worker in workers):
+        time.sleep(_PAUSE_SECONDS)
+        return Stopped("release")
+    return Failed(
+        "TooFewGPUs",
+        f"the job has {n_ranks} ranks, but its worker has only {n_gpus} {plural(n_gpus, 'GPU')}. Pass "
+        f"--gpus-per-worker {n_ranks} to `connect` or to `lakeshore worker start`, and requeue the job. To "
+        "run the ranks on the CPU instead, start a worker with an empty CUDA_VISIBLE_DEVICES",
+        refused=True,
+    )

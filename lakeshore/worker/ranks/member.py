@@ -1,0 +1,104 @@
+"""Call a job function within one of its ranks."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
+from dataclasses import replace
+from typing import Any, Final, Literal, Protocol, cast
+
+from lakeshore import context
+from lakeshore.base.integrations.features import Feature
+from lakeshore.base.integrations.imports import Patch, patched
+from lakeshore.base.patching import Assigned, tolerating
+from lakeshore.errors import ClaimLost, JobCancelled
+from lakeshore.functions.body import run_body
+from lakeshore.wire import Envelope
+from lakeshore.wire.ranks import in_one_rank
+from lakeshore.worker import output
+
+Meeting = Literal["start", "end"]
+
+PATCHES: Final = Feature[Patch]("ranks")
+"""The patches of users' libraries while the function of a rank runs."""
+DISCONNECTS: Final = Feature[Callable[[], None]]("ranks")
+"""For each library, a function that closes this rank's connections to the other ranks."""
+resuming_rank: Final[ContextVar[int]] = ContextVar("lakeshore_resuming_rank", default=0)
+"""The rank that is loading a checkpoint, which rank 0 has saved."""
+own_rank: int | None = None
+"""The number of this process among the ranks of a job. A program that a rank starts has none."""
+
+
+class _RankSink(Protocol):
+    """What the sink of a child process offers to a rank."""
+
+    def meet(self, meeting: Meeting) -> bool: ...
+
+    def note_failure(self) -> None: ...
+
+
+def become(rank: int, envelope: Envelope) -> Envelope:
+    """Make this process a rank, and return the job that it runs. Only rank 0 stores a cell's variables."""
+    global own_rank
+    own_rank = rank
+    cfg = {name: value for name, value in envelope.cfg.items() if rank == 0 or name != "keep"}
+    return replace(envelope, fn=in_one_rank(envelope.fn), cfg=cfg)
+
+
+def run_in_rank(
+    fn: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], **options: Any
+) -> Any:
+    """Act like `run_body`, once all ranks are ready."""
+    sink = cast(_RankSink, output.sink())
+    sink.meet("start")
+    try:
+        with patched(PATCHES):
+            if own_rank == 0:
+                return _lead(fn, args, kwargs, **options)
+            _follow(fn, args, kwargs, forked=options["forked"])
+            return None
+    except BaseException as error:
+        if not isinstance(error, JobCancelled):
+            with contextlib.suppress(ClaimLost):  # this is a process that the rank has forked
+                sink.note_failure()
+        raise
+
+
+def _lead(*call: Any, check: Callable[[Any, list[str]], None], **options: Any) -> Any:
+    def check_after_the_others(result: Any, yielded: list[str]) -> None:
+        _wait_for_the_others()
+        check(result, yielded)
+
+    return run_body(*call, check=check_after_the_others, **options)
+
+
+def _wait_for_the_others() -> None:
+    sink = cast("_RankSink | None", output.sink())
+    if sink is None or sink.meet("end"):
+        return
+    # A rank that has more batches than rank 0 would wait for it until PyTorch's timeout.
+    for disconnect in DISCONNECTS.active():
+        with tolerating("disconnect from the other ranks"):
+            disconnect()
+    sink.meet("end")
+
+
+def _follow(*call: Any, forked: Any) -> None:
+    """Run the function, and discard what it yields, saves, returns and passes to `run.write`."""
+    job = context.current()
+
+    def resume(default: Any) -> Any:
+        with Assigned(resuming_rank, own_rank or 0):
+            return job.resume(default)
+
+    with context.child(), context.redirected_checkpoints(_discard, resume):
+        try:
+            run_body(*call, emit=_discard, check=_discard, forked=forked)
+        except SystemExit as error:  # scripts end the other ranks in this way before rank 0 evaluates
+            if error.code not in (None, 0):
+                raise
+
+
+def _discard(*values: object) -> None:
+    """Do nothing."""
