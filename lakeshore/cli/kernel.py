@@ -1,4 +1,4 @@
-"""``lakeshore kernel``: add, list, stop and remove durable kernels, and read their output.
+"""``lakeshore kernel``: add, list, stop and remove durable kernels, run code in them, and read their output.
 
 The commands import their implementation when they are called, because it loads ZeroMQ.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from dataclasses import asdict
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -98,6 +99,60 @@ def _list(json: Json = False) -> None:
         typer.echo(commands.footer(rows))
 
     output.answer([asdict(row) for row in rows], show, json=json)
+
+
+@kernel_app.command("run")
+def _run(
+    kernel: Kernel,
+    file: Annotated[
+        str | None, Argument(metavar="FILE", help="A script to run as one cell, or - for the standard input.")
+    ] = None,
+    code: Annotated[str | None, Option("-c", "--code", metavar="CODE", help="The code to run.")] = None,
+    cells: Annotated[
+        str | None,
+        Option(
+            metavar="CELLS",
+            help="Run these cells of the saved notebook, up to the first error: 'all', or positions such as "
+            "'3,5-8' or '5-', which count all cells from 1.",
+        ),
+    ] = None,
+    wait: Annotated[
+        str | None,
+        Option(
+            metavar="DURATION", help="Return after this time, such as 60 or 5m, while the code continues."
+        ),
+    ] = None,
+    resume: Annotated[
+        str | None,
+        Option(
+            metavar="RUN", help="Get the rest of an earlier run's output. That run has printed the value."
+        ),
+    ] = None,
+    figures: Annotated[
+        Path | None, Option(metavar="DIR", help="Save figures here (default: a temporary directory).")
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Run code in a notebook's kernel, whether the notebook is open or closed.
+
+    Ctrl-C leaves the code running. The exit code is 0 after a success, 1 after an error in the code, and 4 if
+    the code is still running after --wait.
+    """
+    from lakeshore.cli.kernel_run import RunCommand
+
+    seconds = None if wait is None else read_value(parse_duration, wait, "--wait")
+    # After Ctrl-C, `typer.Exit` would add the message about submitted jobs.
+    sys.exit(RunCommand(kernel, file, code, cells, resume, seconds, figures, json).run())
+
+
+@kernel_app.command("interrupt")
+def _interrupt(kernel: Kernel, json: Json = False) -> None:
+    """Interrupt the cell that a kernel is running. The kernel keeps its variables."""
+    from lakeshore.kernel.shell.interrupt import interrupt
+    from lakeshore.kernel.shell.sources import kernel_of
+
+    outcome = interrupt(kernel_of(kernel))
+    output.answer({"interrupted": outcome.code, "has_ended": outcome.has_ended}, outcome.text(), json=json)
 
 
 @kernel_app.command("stop", help=_HELP["stop"])

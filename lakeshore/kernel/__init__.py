@@ -7,7 +7,8 @@
 
 The *relay* is what a kernelspec starts. The *keeper* is the job: it stores the queued cells and the output,
 and replaces the ipykernel's process if that dies. The *dock* connects the two, and accepts cells while no
-keeper runs. For a kernel on this machine, the dock is a task of the relay.
+keeper runs. For a kernel on this machine, the dock is a task of the relay. ``shell/`` has the front end
+of ``lakeshore kernel run``.
 
 Four rules hold:
 

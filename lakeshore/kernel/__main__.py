@@ -8,6 +8,7 @@ from importlib import import_module
 
 _ROLES = {
     "relay": "client.main",
+    "shell": "shell.relay",
     "dock": "host.dock",
     "hub": "host.hub",
     "visit": "host.visits",

@@ -121,11 +121,14 @@ class Recall(NamedTuple):
         The seq up to which the page has each run's output. None asks only how the runs have ended.
     breaks : list of int
         The seqs after which the page may need to divide printed text.
+    is_exact : bool
+        Whether only the runs in `shown` are wanted, even if the kernel has been restarted since.
     """
 
     generation: int
     shown: dict[str, int] | None = None
     breaks: Sequence[int] = ()
+    is_exact: bool = False
 
 
 class Recalled(NamedTuple):

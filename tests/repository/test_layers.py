@@ -46,7 +46,7 @@ IMPORTED_IN = {
         "lakeshore/joblib.py",
         "lakeshore/cell_jobs/reuse/earlier_studies.py",
     ),
-    "jupyter_client": ("lakeshore/notebook_jobs/",),
+    "jupyter_client": ("lakeshore/notebook_jobs/", "lakeshore/kernel/shell/"),
     "nbclient": ("lakeshore/notebook_jobs/",),
     "nbconvert": ("lakeshore/notebook_jobs/",),
     "nbformat": ("lakeshore/notebook_jobs/",),

@@ -7,6 +7,7 @@ import contextlib
 import time
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+from lakeshore.kernel.client import handover
 from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.client.notebook_file import NotebookFile
 from lakeshore.kernel.client.sites import Host
@@ -46,8 +47,6 @@ class Binding:
             from lakeshore.kernel.client import ports
 
             self.ports = ports.Ports(line, line.site._ssh)
-        if self.record.job is not None:
-            self.line.order("attach")
         self._notebook = NotebookFile(self.record)
         self.follow_notebook()
 
@@ -83,6 +82,7 @@ class Binding:
         self._is_released = True
         self._notebook.close()
         record = self.record
+        handover.publish(record, None)
         is_useless = record.notebook is None or (closes and not record.sources)
         if is_useless:
             record.delete()

@@ -15,8 +15,8 @@ from typing import Any, Final
 from lakeshore.base import posix
 from lakeshore.base.text import age, first_line, nearest, plural, size, some, timestamp
 from lakeshore.errors import DispatchError, PlaneUnavailable
-from lakeshore.kernel.client import specs, transcript
-from lakeshore.kernel.client.identity import Notebook
+from lakeshore.kernel.client import handover, specs, transcript
+from lakeshore.kernel.client.finding import kernels_of, only_one
 from lakeshore.kernel.client.records import KernelRecord, all_records, forget_unused
 from lakeshore.kernel.client.sites import Host, Site, site_of
 from lakeshore.kernel.client.specs import Spec
@@ -189,20 +189,7 @@ def _summaries_on_host(records: list[KernelRecord]) -> list[KernelSummary]:
 
 def find(ref: str) -> KernelRecord:
     """Return the kernel with an id, or that of a notebook."""
-    records = all_records()
-    notebook = Notebook.read(os.path.realpath(Path(ref).expanduser()))
-    found = [each for each in records if ref in (each.id, each.job) or notebook.owns(each)]
-    found = found or [each for each in records if each.notebook == notebook.path]
-    if not found:
-        raise ValueError(
-            f"no kernel has the id or the notebook {ref!r}. `lakeshore kernel list` shows the kernels."
-        )
-    if len(found) > 1:
-        ids = ", ".join(each.id for each in found)
-        raise ValueError(f"{ref!r} has several kernels. Pass one of their ids: {ids}.")
-    if notebook.owns(found[0]):  # it may have been renamed while it was closed
-        found[0].notebook = notebook.path
-    return found[0]
+    return only_one(kernels_of(ref), ref)
 
 
 def stop(record: KernelRecord) -> str:
@@ -256,11 +243,12 @@ def remove(target: str, *, force: bool = False) -> str:
         record = find(target)
     except ValueError as error:
         raise ValueError(f"{error}{nearest(target, [each.host or '' for each in known])}") from None
-    if record.is_attached:
+    lock = handover.take(record)
+    if lock is None:
         raise ValueError(f"kernel {record.id} is in use. Shut it down in Jupyter, and try again.")
     text = f"removed kernel {record.id} with its variables and its output"
     try:
-        with _site_of(record) as site:
+        with lock, _site_of(record) as site:
             if record.job is not None:
                 site.plane.cancel(record.job)
             site.visit("remove", record.id)

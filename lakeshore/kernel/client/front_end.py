@@ -20,6 +20,7 @@ import zmq.asyncio
 from lakeshore.base.quiet import Quiet
 from lakeshore.kernel.messages import Exchange, Message, Signer
 from lakeshore.kernel.packets import Request
+from lakeshore.kernel.senders import is_shell
 
 _MOST_SIGNATURES: Final = 1 << 16
 _SUBSCRIBE_SECONDS: Final = 1.0
@@ -70,6 +71,8 @@ class FrontEnd:
     """
 
     def __init__(self, connection_file: Path) -> None:
+        self.connection_file = connection_file
+        self.has_clients = False
         info = json.loads(connection_file.read_bytes())
         self._signer = Signer(info["key"], info.get("signature_scheme", "hmac-sha256"))
         self._context = zmq.asyncio.Context()
@@ -183,7 +186,8 @@ class FrontEnd:
         """Confirm each subscription: https://jupyter.org/enhancement-proposals/65-jupyter-xpub."""
         while True:
             event = await self._sockets["iopub"].recv()
-            if event.startswith(b"\x01"):
+            self.has_clients = event.startswith(b"\x01")  # only the last client's departure is reported
+            if self.has_clients:
                 self._has_subscriber.set()
                 topic = event[1:].decode("utf-8", "replace")
                 self._transmit([event[1:]], Message.new("iopub", "iopub_welcome", subscription=topic))
@@ -246,8 +250,9 @@ class FrontEnd:
             self.send(self._progress)
 
     def prompting_cell(self) -> Waiting | None:
-        """Return the first cell, if it can show a prompt."""
-        cell = self.first_cell()
+        """Return the first cell that is not from a shell, if it can show a prompt."""
+        pages = (each.request.session for each in self.waiting.values() if each.is_cell)
+        cell = self.first_cell(next((page for page in pages if not is_shell(page)), None))
         return cell if cell is not None and cell.request.content.get("allow_stdin") else None
 
     async def ask(self, prompt: str, is_secret: bool) -> str:

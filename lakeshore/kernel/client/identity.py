@@ -93,6 +93,16 @@ def note_cell(record: KernelRecord, request: Message) -> bool:
     return has_changed
 
 
+def note_shell_cell(record: KernelRecord, request: Message) -> bool:
+    """Like `note_cell`, for code that the notebook lacks. The file identifies a kernel that has no cells."""
+    if record.sources:
+        return False
+    notebook = Notebook.read(record.notebook or "")
+    record.cell_ids += notebook.cell_ids
+    record.sources += notebook.sources or [_digest(request.content["code"])]
+    return True
+
+
 def path_from_server() -> str | None:
     """Return the notebook for which Jupyter Server has started this process."""
     name = os.environ.get("JPY_SESSION_NAME")

@@ -102,9 +102,8 @@ class KernelRecord:
         """Forget the kernel."""
         with _saving:
             self._path.unlink(missing_ok=True)
-            self.forwarded_ports.unlink(missing_ok=True)
-            self.saved_cells.unlink(missing_ok=True)
-            self._path.with_suffix(".lock").unlink(missing_ok=True)
+            for path in kernels_folder().glob(f"{self.id}.*"):
+                path.unlink(missing_ok=True)
 
     def lock(self) -> BinaryIO | None:
         """Reserve the kernel until the returned file is closed. Return None if a relay has it."""

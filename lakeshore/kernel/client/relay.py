@@ -11,11 +11,11 @@ import signal
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from lakeshore.base.text import plural
 from lakeshore.errors import LakeshoreError
-from lakeshore.kernel.client import identity, vs_code
+from lakeshore.kernel.client import handover, identity, vs_code
 from lakeshore.kernel.client.binding import Binding
 from lakeshore.kernel.client.busy_sign import BusySign
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
@@ -31,6 +31,7 @@ from lakeshore.kernel.client.sites import Site
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.moving.hint import hint_for
 from lakeshore.kernel.packets import Request
+from lakeshore.kernel.senders import is_shell
 
 _INTERRUPT_DELAY: Final = 0.3
 """jupyter_client interrupts a kernel just before each shutdown, which must not stop the training."""
@@ -67,10 +68,14 @@ class Relay:
         self._set_up = vs_code.SetUp()
         self._is_leaving = False
         self._has_left = asyncio.Event()
+        self._begin()
+
+    def _begin(self) -> None:
+        """Choose the first kernel."""
         forget_unused()
         path = identity.path_from_server()
         self._notebook = None if path is None else Notebook.read(path)
-        restarted = self._earlier(lambda record: record.connection == connection)
+        restarted = self._earlier(lambda record: record.connection == self._connection)
         if restarted and restarted.notebook and self._notebook and not self._notebook.has_cells_of(restarted):
             self._notebook = Notebook.read(restarted.notebook)  # it may have been renamed
         self._bind(restarted or self._own_kernel())
@@ -93,21 +98,31 @@ class Relay:
 
     def _earlier(self, is_meant: Callable[[KernelRecord], bool]) -> KernelRecord | None:
         records = records_of(self._site.spec)
-        return next((each for each in records if is_meant(each) and not each.is_attached), None)
+        return next((each for each in records if is_meant(each) and not handover.is_open(each)), None)
 
     def _own_kernel(self) -> KernelRecord | None:
         return None if self._notebook is None else self._earlier(self._notebook.owns)
 
     def _bind(self, record: KernelRecord | None) -> None:
         """Use an earlier kernel, or a new one."""
-        lock = None if record is None else record.lock()
+        lock = None if record is None else handover.take(record)
         while record is None or lock is None:
             record = KernelRecord(self._site.spec.name, self._site.spec.host)
             lock = record.lock()
+        self._attach(record, lock)
+
+    def _attach(self, record: KernelRecord, lock: BinaryIO) -> None:
         self._number = max(self._number, record.first_number + (1 << 24))  # the clock may have been set back
         record.first_number = self._number
         self._claim(record)
         self.binding = Binding(Line(self._front, self._site, record, self._count), lock, self._tasks)
+        handover.publish(record, self._front.connection_file)
+        self._greet()
+
+    def _greet(self) -> None:
+        """Tell the kernel that its notebook is open."""
+        if self.binding.record.job is not None:
+            self.binding.line.order("attach")
         if self._is_vs_code:
             self._set_up.repeat()
 
@@ -188,7 +203,7 @@ class Relay:
         elif not record.sources and self._notebook:
             others = filter(self._notebook.may_own, records_of(self._site.spec))
             if other := next(others, None):
-                first = "close it where it is open, and " if other.is_attached else ""
+                first = "close it where it is open, and " if handover.is_open(other) else ""
                 self._offers.append(
                     f"lakeshore: this kernel is empty. To use the earlier kernel of a notebook named "
                     f"{Path(other.notebook or '').name} instead, {first}run "
@@ -208,6 +223,8 @@ class Relay:
         async for exchange in self._front.messages(channel):
             message = exchange.request
             exchange.number = self._count()
+            if self._is_leaving and is_shell(message.session):  # the command waits for the next relay
+                continue
             if message.kind == "kernel_info_request":
                 self._front.send(*exchange.ending(**kernel_info()))
             elif message.kind == KIND:
@@ -254,7 +271,7 @@ class Relay:
             exchange, behind = await self._shell.get()
             message = exchange.request
             self._follow_notebook()
-            if message.kind == "execute_request" and not self._has_had_cell:
+            if message.kind == "execute_request" and not (self._has_had_cell or is_shell(message.session)):
                 if not exchange.is_cell:
                     await self._take_set_up(exchange)
                 if exchange.is_complete:
@@ -273,25 +290,23 @@ class Relay:
                     self._front.fail(unsent, name, str(error))
 
     async def _run_cell(self, cell: Waiting, request: Request) -> None:
-        content = cell.request.content
-        commands = commands_in(content["code"])
+        commands = commands_in(cell.request.content["code"])
+        is_of_shell = is_shell(cell.request.session)
         if commands:
             await self._own_cells.run(commands, cell)
-        elif not self._has_had_cell and self._notebook is not None:
+        elif not (self._has_had_cell or is_of_shell) and self._notebook is not None:
             hint = await hint_for(self._notebook, self.binding.record)
             if hint is not None:
                 self._offers.append(hint)
         if cell.is_complete:
             return
-        is_up_to_date = cell.request.session in self._extension.pages and self.binding.record.sources
-        if not (is_up_to_date or commands):
-            if not self._has_had_cell:
-                self._introduce(cell)
-            self._summaries.before_cell(cell)
-        self._offer(cell)
-        self._has_had_cell = True
         record = self.binding.record
-        is_changed = identity.note_cell(record, cell.request) or record.is_restarted
+        if is_of_shell:  # all that the notebook has yet to be told stays for its own next cell
+            self._summaries.note_shell_cell(request)
+            is_changed = identity.note_shell_cell(record, cell.request) or record.is_restarted
+        else:
+            self._inform(cell, has_commands=bool(commands))
+            is_changed = identity.note_cell(record, cell.request) or record.is_restarted
         record.is_restarted = False
         record.note_run()
         if is_changed and record.notebook is not None:
@@ -299,6 +314,16 @@ class Relay:
         self._set_up.send(self.binding.line)
         await self.binding.send_cell(request)
         self._front.repeat_prompt()
+
+    def _inform(self, cell: Waiting, *, has_commands: bool) -> None:
+        """Say in a notebook's cell what the page cannot know."""
+        is_up_to_date = cell.request.session in self._extension.pages and self.binding.record.sources
+        if not (is_up_to_date or has_commands):
+            if not self._has_had_cell:
+                self._introduce(cell)
+            self._summaries.before_cell(cell)
+        self._offer(cell)
+        self._has_had_cell = True
 
     def _unsent_cells(self) -> list[Waiting]:
         return [each for each in self._front.waiting.values() if each.is_cell and not each.has_left]

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from lakeshore.base.text import plural, size, timestamp
-from lakeshore.kernel.client import specs
+from lakeshore.kernel.client import handover, specs
 from lakeshore.kernel.client.attendant import Attendant
 from lakeshore.kernel.client.commands import find
 from lakeshore.kernel.client.errands import errand
@@ -49,7 +49,7 @@ class Restoration:
             return await self._from_own(int(kept[1]) if kept else None)
         if (other.spec, other.host) != (own.spec, own.host):
             return await self._from_other(other)
-        if other.is_attached:
+        if handover.is_open(other):
             raise ValueError(f"kernel {other.id} is in use. Shut it down in its notebook, and try again.")
         await switch_to(other)
         return f"this notebook now uses kernel {other.id}"
@@ -117,8 +117,7 @@ class Restoration:
     def _copy(self, other: KernelRecord, show: Callable[[str], None]) -> Transfer:
         own_site = self.line.site
         python = own_site.python_version()
-        installed = (each for each in specs.installed() if (each.name, each.host) == (other.spec, other.host))
-        with site_of(next(installed, specs.Spec(other.spec, other.host))) as site:
+        with site_of(specs.spec_of(other.spec, other.host)) as site:
             theirs = self._when_saved(site, other, show)
             if theirs.saved_bytes is None and isinstance(site, Host):  # it has an earlier release
                 site.prepare()

@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 import psutil
 
 from lakeshore.kernel.client.front_end import Waiting
+from lakeshore.kernel.client.handover import is_open
 from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.client.records import KernelRecord, records_of
@@ -135,8 +136,8 @@ class Editor(NamedTuple):
         while time.monotonic() < deadline:
             records = records_of(spec)
             meant = next(filter(self.restarts, records), None) or next(filter(self._owns, records), None)
-            if meant is None or not meant.is_attached:
+            if meant is None or not is_open(meant):
                 return meant
             await asyncio.sleep(0.1)
         # Another window has that kernel, and this one may have had its own.
-        return next((each for each in records_of(spec) if self._owns(each) and not each.is_attached), None)
+        return next((each for each in records_of(spec) if self._owns(each) and not is_open(each)), None)

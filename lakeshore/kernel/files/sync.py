@@ -61,7 +61,19 @@ class FileSync:
         self._said_late: list[str] = []
         self._latest: Waiting | None = None
         self._is_due = True
+        self._is_exchanging = False
         line.answer = self._answer
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether the files that the last cell has written are about to arrive."""
+        return self._record.job is not None and not self._is_busy and (self._is_due or self._is_exchanging)
+
+    @property
+    def _is_busy(self) -> bool:
+        status = self._line.status
+        has_earlier_cells = status is not None and status.n_cells > 0 and self._latest is None
+        return has_earlier_cells or self._front.first_cell() is not None
 
     def follow_notebook(self) -> None:
         """Apply the rules for the notebook's own file to the path that the record has now."""
@@ -150,12 +162,11 @@ class FileSync:
         last_cell = None
         while True:
             await asyncio.sleep(_TICK_SECONDS)
-            status = self._line.status
-            if status is None or self._record.job is None:
+            if self._line.status is None or self._record.job is None:
                 self._is_due = True
                 continue
             cell = self._front.first_cell()
-            is_busy = cell is not None or (status.n_cells > 0 and self._latest is None)
+            is_busy = self._is_busy
             if cell is not last_cell or (self._is_due and not is_busy):
                 self._receiver.taken = {}
             last_cell = cell
@@ -167,7 +178,14 @@ class FileSync:
             started_at = time.monotonic()
             if started_at > ended_at + pause:
                 self._is_due = is_busy
+                self._is_exchanging = True
+                n_failures = self._channel.n_failures
                 await asyncio.to_thread(self._exchange, is_busy=is_busy, sends=True)
+                if (
+                    self._channel.n_failures > n_failures
+                ):  # the first call after an outage only finds that out
+                    await asyncio.to_thread(self._exchange, is_busy=is_busy, sends=True)
+                self._is_exchanging = False
                 ended_at = time.monotonic()
                 seconds = ended_at - started_at
 

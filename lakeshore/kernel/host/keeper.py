@@ -32,6 +32,7 @@ from lakeshore.kernel.packets import ORDERS, Hello, Recalled, Request, Start, St
 from lakeshore.kernel.saving import kept, scratch
 from lakeshore.kernel.saving.head import Save, latest
 from lakeshore.kernel.saving.history import History
+from lakeshore.kernel.senders import is_shell
 
 _TICK_SECONDS: Final = 0.2
 _LAST_SECONDS: Final = 2.0
@@ -153,7 +154,7 @@ class Keeper:
                 self._use_variables(time.time_ns())
             elif code == 0 and life.was_ready and not (life.is_exiting or self._ledger.running()):
                 # The user has called exit(). The cells that were queued behind that one are aborted.
-                self._facts.failed = max((cell.number for cell in self._ledger.finished()), default=0)
+                self._traffic.abort_behind(max((cell.number for cell in self._ledger.finished()), default=0))
                 self._use_variables(time.time_ns())
                 self._traffic.warn(_EXITED)
                 death = Death(None)
@@ -338,6 +339,7 @@ class Keeper:
             return
         if request.is_cell:
             facts.is_closing = False
+        if request.is_cell and not is_shell(message.session):
             facts.unseen = None
             self._warn_in_cell()
         if request.is_cell or message.kind in ("comm_msg", "complete_request"):

@@ -22,7 +22,9 @@ def answer(past: Recalled, recall: Recall) -> list[Recalled]:
         outline = (each for each in past.outputs if each.message.kind in _OUTLINE)
         chosen = [each for each in outline if each.message.parent_id in ids]
     else:
-        missed = list(_missed(past.outputs, {id: recall.shown.get(id, 0) for id in ids}))
+        shown = recall.shown if recall.is_exact else {id: recall.shown.get(id, 0) for id in ids}
+        stored = [each for each in past.outputs if each.message.parent_id in shown or not recall.is_exact]
+        missed = list(_missed(stored, shown))
         chosen = list(joined(without_superseded(missed), recall.breaks, PIECE_BYTES))
     return [*map(Recalled, divided(chosen)), Recalled([], past.unanswered, past.live_from)]
 

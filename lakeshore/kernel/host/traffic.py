@@ -13,6 +13,7 @@ from lakeshore.kernel.host.ledger import Cell, CellLedger
 from lakeshore.kernel.messages import Exchange, Message
 from lakeshore.kernel.packets import NOTES, Plan, Request
 from lakeshore.kernel.runs import marker_of
+from lakeshore.kernel.senders import is_shell
 
 LOSS: Final = "KernelDied"
 """The name of the error with which a cell fails if work was lost."""
@@ -49,6 +50,7 @@ class Traffic:
         self._ended_at = 0.0
         self._running: _Open | None = None
         self._withdrawn: set[str] = set()  # the cells that were failed while a process had them in its queue
+        self._failed_shells: set[str] = set()  # their later cells may still be on the way
         self.resumed: Cell | None = None
         self.prompt: Message | None = None
         self.refusal: str | None = None
@@ -56,8 +58,9 @@ class Traffic:
         for cell in ledger.cells.values():
             if cell.request is not None:
                 self.open[cell.request.message.id] = _Open(cell.request.message, cell)
-        for output in journal.outputs if self.open else ():
-            self._note(output.message)
+        for output in journal.outputs:
+            if self.open or output.message.is_reply:
+                self._note(output.message)
 
     def accept(self, request: Request) -> None:
         """Take a new message for the kernel."""
@@ -80,6 +83,8 @@ class Traffic:
         if exchange.cell is not None and (facts.loss or self.refusal):
             loss = "\n".join(filter(None, [facts.loss, self.refusal]))
             facts.loss = self.refusal = None
+            if is_shell(exchange.request.session):
+                facts.unseen = loss
             self.fail_cells(LOSS, f"{loss}\nThis cell did not run.")
             return
         exchange.is_sent = True
@@ -133,6 +138,9 @@ class Traffic:
             self._note(message)
 
     def _note(self, message: Message) -> None:
+        session = message.read("parent").get("session") if message.is_reply else None
+        if is_shell(session) and message.content["status"] != "ok":
+            self._failed_shells.add(str(session))
         exchange = self.open.get(message.parent_id)
         if exchange is None:
             return
@@ -176,7 +184,7 @@ class Traffic:
         if cell is None or cell.request is None:
             return None
         facts = self._ledger.facts
-        if cell.is_interrupted or cell.request.behind <= facts.failed:
+        if cell.is_interrupted or self._follows_failure(cell.request):
             return Plan(cell.number, is_aborted=True, resumes=False)
         cell.state = "running"
         cell.count = count
@@ -191,6 +199,23 @@ class Traffic:
         resumes = cell is self.resumed
         return Plan(cell.number, is_aborted=False, resumes=resumes, was_queued=was_queued, is_last=is_last)
 
+    def _follows_failure(self, request: Request) -> bool:
+        """Return whether an error aborts a cell. Each command of a shell has a queue of its own for this."""
+        session = request.message.session
+        if not is_shell(session):
+            return request.behind <= self._ledger.facts.failed
+        own = (each.cell for each in self.open.values() if each.cell and each.request.session == session)
+        has_failed = any(cell.number < request.number and cell.state != "ok" for cell in own)
+        return has_failed or session in self._failed_shells
+
+    def abort_behind(self, number: int) -> None:
+        """Abort the cells of all clients that were sent before a cell had ended."""
+        self._ledger.facts.failed = number
+        for cell in self._ledger.unfinished():
+            if cell.request is not None and cell.request.behind <= number:
+                cell.is_interrupted = True
+                self._ledger.commit(cell)
+
     def end(self, number: int, status: str) -> None:
         """Record that a cell has finished. Its reply follows."""
         self._ended_at = time.monotonic()
@@ -198,7 +223,12 @@ class Traffic:
         cell = self._ledger.cells.get(number)
         if cell is not None and cell.request is not None:
             cell.state = "ok" if status == "ok" else "error"
-            if status != "ok" and cell.request.message.content.get("stop_on_error", True):
+            message = cell.request.message
+            if (
+                status != "ok"
+                and message.content.get("stop_on_error", True)
+                and not is_shell(message.session)
+            ):
                 self._ledger.facts.failed = number
             self._ledger.commit(cell)
 
@@ -212,7 +242,8 @@ class Traffic:
             return
         if first is not None and first.state == "queued":
             first.is_interrupted = True
-            self._ledger.facts.failed = first.number
+            if first.request is not None and not is_shell(first.request.message.session):
+                self._ledger.facts.failed = first.number
         self._process.signal(signal.SIGINT)
 
     def is_stopped(self) -> bool:

@@ -22,6 +22,7 @@ from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.process.long_cells import LongCells
 from lakeshore.kernel.process.termination import leave_if_affected, outlast_termination
 from lakeshore.kernel.saving.saver import Saver
+from lakeshore.kernel.senders import is_shell
 from lakeshore.planes.place import short_id
 from lakeshore.worker.patches import install_for_kernel
 from lakeshore.worker.programs.attempt import Attempt
@@ -29,6 +30,17 @@ from lakeshore.worker.programs.attempt import Attempt
 
 class DurableKernel(IPythonKernel):  # type: ignore[misc]
     """Tells the keeper when a cell begins and ends, and lets a `Saver` work around the cells."""
+
+    _is_aborting = False
+
+    @property
+    def _aborting(self) -> bool:
+        """Whether ipykernel aborts the present request after an error. The keeper decides that for shells."""
+        return self._is_aborting and not is_shell(self.get_parent("shell").get("header", {}).get("session"))
+
+    @_aborting.setter
+    def _aborting(self, value: bool) -> None:
+        self._is_aborting = value
 
     def prepare(self, options: KernelOptions, keeper: KeeperLink, start: Start) -> None:
         """Restore the variables. This is called before the first request is handled."""
@@ -97,6 +109,8 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         if plan.is_aborted:
             self._send_abort_reply(stream, parent, ident)
             return
+        if is_shell(parent["header"].get("session")):  # its error must not abort the notebook's cells
+            parent["content"]["stop_on_error"] = False
         if not (self._has_variables or plan.resumes):  # the cell that was to load them has been aborted
             self._keeper.leave()
         # The keeper sends the same request if the cell starts again, which must not run its programs twice.

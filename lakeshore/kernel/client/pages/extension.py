@@ -68,7 +68,8 @@ class Extension:
 
     def _recall(self, request: Message, on_page: dict[str, int], cursor: int) -> None:
         binding = self._binding()
-        saved = list(self._saved().values())
+        is_exact = bool(request.content.get("is_exact"))
+        saved = [] if is_exact else list(self._saved().values())
         shown = {cell["run"]: cell["seq"] for cell in saved if cell["is_finished"]} | on_page
         breaks = [cursor, *(cell["seq"] for cell in saved if not cell["is_finished"])]
         self.pages.add(request.session)
@@ -86,7 +87,7 @@ class Extension:
             ending = {"runs": list(map(vars, runs)), "saved": saved, "live_from": recalled.live_from}
             self._send(request, state, ending)
 
-        binding.line.recall(Recall(binding.record.generation, shown, breaks), answer)
+        binding.line.recall(Recall(binding.record.generation, shown, breaks, is_exact), answer)
 
     def _send(self, request: Message, state: str, fields: dict[str, Any], *buffers: bytes) -> None:
         """Send data in line with the live output. Jupyter Server's rate limit never discards a status."""
@@ -107,6 +108,7 @@ class Extension:
             "is_running": line.has_keeper,
             "has_job": binding.waker.has_job,
             "is_sending": line.is_serving_files or any(cell.serial > received for cell in cells),
+            "is_receiving": binding.files is not None and binding.files.is_receiving,
             "is_asking": self._front.prompt is not None,
             "n_cells": 0 if status is None else status.n_cells,
             "saving": None if status is None else status.saving,

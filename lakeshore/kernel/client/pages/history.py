@@ -13,6 +13,7 @@ from lakeshore.kernel.client.front_end import Waiting
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.packets import Output, Recalled, Request
 from lakeshore.kernel.runs import FILE_TIME, Run, latest_runs, marker_of
+from lakeshore.kernel.senders import is_shell
 
 MOST_CELLS: Final = 2000
 
@@ -49,6 +50,8 @@ class History:
 
     def _follow(self, cell: Waiting) -> None:
         key = str(cell.request.read("metadata").get("cellId"))
+        if is_shell(cell.request.session):
+            key = cell.request.id
         self._runs.pop(self._latest.pop(key, ""), None)
         self._latest[key] = cell.request.id
         self._runs[cell.request.id] = _OwnRun(cell)

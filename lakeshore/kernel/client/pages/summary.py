@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -14,8 +14,9 @@ from lakeshore.kernel.client.binding import Binding
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.pages.history import History, file_time
 from lakeshore.kernel.messages import Message
-from lakeshore.kernel.packets import Recall, Recalled
+from lakeshore.kernel.packets import Recall, Recalled, Request
 from lakeshore.kernel.runs import Run
+from lakeshore.kernel.senders import is_shell
 
 _LISTED: Final = 10
 _ENDS: Final = {"ok": "finished", "open": "has not finished", "lost": "has an unknown result"}
@@ -28,6 +29,7 @@ class _Page:
 
     awaited: dict[str, Run] = field(default_factory=dict)
     unsaid: list[str] = field(default_factory=list)
+    of_shell: dict[str, Run] = field(default_factory=dict)  # since the page's last cell
 
 
 class Summaries:
@@ -48,7 +50,16 @@ class Summaries:
             if binding.record.notebook and binding.record.sources and not binding.record.is_restarted:
                 recall = Recall(binding.record.generation)
                 binding.line.recall(recall, lambda recalled: self._summarize(session, recalled))
+        page = self._pages[session]
+        if page.of_shell:
+            page.unsaid.append(_text("a shell has run code in this kernel", list(page.of_shell.values())))
+            page.of_shell = {}
         self._say(session)
+
+    def note_shell_cell(self, request: Request) -> None:
+        """Have the next cell of each page mention a cell of ``kernel run``."""
+        for page in self._pages.values():
+            page.of_shell[request.message.id] = replace(Run.of(request), status="open")
 
     def _summarize(self, session: str, recalled: Recalled) -> None:
         runs = [run for run in self._history.complete(recalled, {}).runs if run.page != session]
@@ -61,6 +72,9 @@ class Summaries:
 
     def note_output(self, message: Message) -> None:
         """Report the error of an awaited cell. Its reply may be overtaken by the end of the next cell."""
+        for page in self._pages.values():
+            if run := page.of_shell.get(message.parent_id):
+                run.note(message)
         if message.kind not in ("error", "execute_reply") or "ename" not in message.content:
             return
         for session, page in self._pages.items():
@@ -87,6 +101,7 @@ def _not_in_file(runs: list[Run], path: str) -> list[Run]:
     written_at = file_time(path)
     sources = {source for source, _, _ in ends}
     seen_before = {run.page: run.behind for run in runs}
+    last_of_page = max((run.number for run in runs if not is_shell(run.page)), default=0)
 
     def is_saved(run: Run) -> bool:
         has_end = (run.code, run.count, run.status == "error") in ends
@@ -94,6 +109,8 @@ def _not_in_file(runs: list[Run], path: str) -> list[Run]:
 
     def is_history(run: Run) -> bool:
         """Return whether the user has seen its end, and has since edited or deleted its cell."""
+        if is_shell(run.page):  # it has no cell, and the notebook's next one has mentioned it
+            return run.number < last_of_page
         return run.number < seen_before[run.page] and run.code not in sources
 
     missed = [run for run in runs if not (is_saved(run) or is_history(run))]

@@ -10,8 +10,9 @@ import { Insertion } from "./insertion.js";
 import { Looking } from "./looking.js";
 import { Notices } from "./notices.js";
 import { fileTimeOf, LoadedFile, match, sourceOf } from "./placement.js";
-import { runOf } from "./relay.js";
+import { isShell, runOf } from "./relay.js";
 import { Replay } from "./replay.js";
+import { ShellNotice } from "./shell.js";
 import { codeCells, Shown } from "./shown.js";
 import { Widgets } from "./widgets.js";
 
@@ -43,6 +44,7 @@ export class Follower {
     this.shown = new Shown(panel.content);
     this.looking = new Looking(panel);
     this.insertion = new Insertion(panel.content);
+    this.shellNotice = new ShellNotice(panel);
   }
 
   /** @param {Relay} relay */
@@ -67,6 +69,7 @@ export class Follower {
   /** @param {Message} message */
   #noteTraffic(message) {
     const { header, metadata, content } = message;
+    this.shellNotice.noteMessage(message);
     if (header.msg_type === "input_request" || header.msg_type === "execute_reply")
       this.#removePrompts(runOf(message));
     const unplaced = this.#named.get(runOf(message));
@@ -220,7 +223,9 @@ export class Follower {
     for (const message of widgets.others) messages.get(runOf(message))?.push(message);
     // A run whose code the user has added as a new cell belongs to that cell.
     const ids = new Set(codeCells(this.panel.content).map((cell) => cell.model.id));
-    const runs = missed.runs.map((run) => {
+    this.shellNotice.noteMissed(missed.runs);
+    const ofCells = missed.runs.filter((run) => !isShell(run.page));
+    const runs = ofCells.map((run) => {
       const cell = this.shown.runs.get(run.id)?.cellId ?? saved.get(run.id)?.cell;
       return { ...run, cell: cell && ids.has(cell) ? cell : run.cell };
     });

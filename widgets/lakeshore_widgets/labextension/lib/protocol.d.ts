@@ -2,8 +2,11 @@
 // A "seq" is a position in the kernel's journal, and times are in seconds since the epoch.
 
 export type Request =
-  /** Ask for the missed output. `shown` has the seq up to which this page has the output of a run. */
-  | { action: "recall"; shown: Record<string, number>; cursor: number }
+  /**
+   * Ask for the missed output. `shown` has the seq up to which this page has the output of a run. With
+   * `is_exact`, which `lakeshore kernel run` passes, the output of other runs may be left out.
+   */
+  | { action: "recall"; shown: Record<string, number>; cursor: number; is_exact?: boolean }
   /** Ask for the prompts and the reply of the run that has the same id as this message. */
   | { action: "adopt" }
   /** Say what the notebook's file has, by the ids of its cells. */
@@ -62,7 +65,7 @@ export interface Missed extends Ending {
 export interface Message {
   channel: string;
   header: { msg_id: string; msg_type: string; session: string };
-  parent_header: { msg_id?: string };
+  parent_header: { msg_id?: string; session?: string };
   metadata: Record<string, any>;
   content: Record<string, any>;
   buffers?: (ArrayBuffer | ArrayBufferView)[];
@@ -77,6 +80,8 @@ export interface State {
   is_running: boolean;
   has_job: boolean;
   is_sending: boolean;
+  /** Whether the files of the last cell are about to arrive. The relay of an earlier release does not say. */
+  is_receiving?: boolean;
   is_asking: boolean;
   n_cells: number;
   saving: Saving | null;

@@ -12,6 +12,12 @@ export const runOf = (message) => message.parent_header.msg_id ?? "";
 /** @type {(message: Message) => number} */
 export const seqOf = (message) => message.metadata.lakeshore_seq ?? 0;
 
+/**
+ * Return whether a session is that of `lakeshore kernel run`. See lakeshore/kernel/senders.py.
+ * @param {string | undefined} session
+ */
+export const isShell = (session) => session?.startsWith("lakeshore-shell-") ?? false;
+
 export class Relay {
   #nSent = 0;
   #session = "";

@@ -1,0 +1,159 @@
+"""`CellPrinter`: print the output of a kernel's cells as a log, or collect it for ``--json``."""
+
+from __future__ import annotations
+
+import base64
+import io
+import os
+import re
+import sys
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from lakeshore.base import posix
+from lakeshore.base.text import first_line
+from lakeshore.cli.output import has_colours, log_text, note
+from lakeshore.kernel.messages import Message
+from lakeshore.kernel.shell.run import SentCell, ShellRun
+
+_SUFFIXES: Final = {
+    "image/png": "png",
+    "image/jpeg": "jpg",
+    "image/svg+xml": "svg",
+    "image/gif": "gif",
+    "application/pdf": "pdf",
+}
+_PLACEHOLDER: Final = re.compile(r"<IPython\.[\w.]+ object>")
+_LAST_SECONDS: Final = 2.0
+"""How long the command waits for the end of its cells once nobody reads their output."""
+
+
+@dataclass
+class _Stream:
+    """A destination for text. Unless it is a terminal, it gets only the last state of a progress bar."""
+
+    file: Any
+    _open_line: str = ""
+
+    def write(self, text: str) -> None:
+        if self.file.isatty():
+            self._put(text)
+            return
+        *lines, self._open_line = (self._open_line + text).split("\n")
+        self._put("".join(f"{_last_state(line)}\n" for line in lines))
+
+    def flush(self, end: str = "") -> None:
+        """Write the line that has no end yet."""
+        line = _last_state(self._open_line)
+        self._open_line = ""
+        self._put(line and line + end)
+
+    def _put(self, text: str) -> None:
+        # A terminal without colors needs the carriage returns too.
+        parts = (log_text(part, colours=has_colours(self.file)) for part in text.split("\r"))
+        self.file.write("\r".join(parts))
+        self.file.flush()
+
+
+def _last_state(line: str) -> str:
+    *earlier, last = line.rstrip("\r").split("\r")
+    return "" if earlier and last.isspace() else last
+
+
+@dataclass
+class Collected:
+    """What ``--json`` has besides the text of the two streams."""
+
+    result: str | None = None
+    error: dict[str, str] | None = None
+    figures: list[str] = field(default_factory=list)
+
+
+class CellPrinter:
+    """Shows one run. Figures get the prefix `name`, and go to `folder` or to a temporary one."""
+
+    def __init__(self, run: ShellRun, name: str, folder: Path | None, *, json: bool) -> None:
+        self.collected = Collected()
+        self.streams = {
+            name: _Stream(io.StringIO() if json else getattr(sys, name)) for name in ("stdout", "stderr")
+        }
+        self._run = run
+        self._name = name
+        self._folder = folder
+        self._is_json = json
+        self._updates: dict[str, Message] = {}  # a log cannot replace a display, so it gets the last state
+
+    def show(self, cell: SentCell, message: Message) -> None:
+        """Print a message."""
+        content = message.content
+        if message.kind == "stream":
+            self._write(content["name"], content["text"])
+        elif message.kind == "execute_input" and len(self._run.cells) > 1 and not self._is_json:
+            self._write_line("stderr", f"── [{cell.count}] {first_line(cell.code.strip())}")
+        elif message.kind == "error":
+            traceback = "\n".join(content["traceback"])
+            plain = log_text(traceback, colours=False)
+            self.collected.error = {
+                "name": content["ename"],
+                "message": content["evalue"],
+                "traceback": plain,
+            }
+            self._write_line("stderr", traceback)
+        elif message.kind == "update_display_data":
+            self._updates[content["transient"]["display_id"]] = message
+        elif message.kind in ("display_data", "execute_result"):
+            self._display(message)
+        elif message.is_idle:
+            self.finish("\n" if len(self._run.cells) > 1 else "")
+
+    def finish(self, end: str = "") -> None:
+        """Print what has been held back."""
+        while self._updates:
+            self._display(self._updates.pop(next(iter(self._updates))))
+        for name in self.streams:
+            self._write(name, "", end)
+
+    def _display(self, message: Message) -> None:
+        data = message.content["data"]
+        text = data.get("text/plain", "")
+        if not text or _PLACEHOLDER.fullmatch(text):
+            text = next((data[kind] for kind in data if re.match("text/(?!plain)", kind)), text)
+        if kind := next((each for each in _SUFFIXES if each in data), None):
+            text = self._save(kind, data[kind])
+        if message.kind == "execute_result":
+            self.collected.result = log_text(text, colours=False)
+        is_collected = self._is_json and (kind or message.kind == "execute_result")
+        if text and not is_collected:
+            self._write_line("stderr" if text.startswith("lakeshore: ") else "stdout", text)
+
+    def _save(self, kind: str, data: str) -> str:
+        """Write a figure to a new file, and return its path. If that fails, say so, and return no text."""
+        try:
+            content = data.encode() if kind == "image/svg+xml" else base64.b64decode(data)
+            folder = self._folder or posix.private_folder("figures")
+            folder.mkdir(parents=True, exist_ok=True)
+            path = folder.absolute() / f"{self._name}-{os.urandom(4).hex()}.{_SUFFIXES[kind]}"
+            with path.open("xb") as file:
+                file.write(content)
+        except (OSError, ValueError) as error:
+            note(f"a figure could not be saved: {error}")
+            return ""
+        self.collected.figures.append(str(path))
+        return str(path)
+
+    def _write_line(self, name: str, text: str) -> None:
+        self._write(name, "", "\n")
+        self._write(name, text.removesuffix("\n") + "\n")
+
+    def _write(self, name: str, text: str, end: str | None = None) -> None:
+        """Write to a stream. With an `end`, also write its last line, followed by that."""
+        stream = self.streams.get(name, self.streams["stdout"])
+        try:
+            stream.write(text)
+            if end is not None:
+                stream.flush(end)
+        except BrokenPipeError:  # the reader, such as `head`, has exited
+            os.dup2(os.open(os.devnull, os.O_WRONLY), stream.file.fileno())
+            self._run.deadline = min(self._run.deadline, time.monotonic() + _LAST_SECONDS)

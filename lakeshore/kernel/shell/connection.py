@@ -1,0 +1,122 @@
+"""`Connection`: the sockets from a command to the relay that has a kernel."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import time
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+import zmq
+from jupyter_client.blocking.client import BlockingKernelClient
+
+from lakeshore.errors import DispatchError
+from lakeshore.kernel.client import handover
+from lakeshore.kernel.client.records import KernelRecord
+from lakeshore.kernel.messages import Message, Signer
+from lakeshore.kernel.runs import Run
+from lakeshore.kernel.shell.launch import log_of, provide_relay
+
+KIND: Final = "lakeshore_page_1"
+"""See `lakeshore.kernel.client.pages.extension`, which is too slow to import here."""
+_CONNECT_SECONDS: Final = 60.0
+_TICK_SECONDS: Final = 0.1
+
+
+class Missed(NamedTuple):
+    """The answer to `Connection.recall`: the runs that have not ended, and messages with their seqs."""
+
+    unfinished: list[Run]
+    messages: list[tuple[Message, int]]
+
+
+class Connection:
+    """One client session of a relay. Its methods raise `ConnectionResetError` if the relay has ended."""
+
+    def __init__(self, connection_file: str, session: str) -> None:
+        client = BlockingKernelClient(context=zmq.Context.instance())
+        client.load_connection_file(connection_file)
+        client.context.reconnect_ivl = 10  # milliseconds; a new relay has yet to bind its sockets
+        client.session.session = session
+        self._session = client.session
+        self._signer = Signer(client.session.key.decode(), client.session.signature_scheme)
+        self._sockets = {"iopub": client.connect_iopub(), "shell": client.connect_shell()}
+        self._monitor = self._sockets["iopub"].get_monitor_socket(zmq.EVENT_DISCONNECTED)
+
+    def close(self) -> None:
+        """Close the sockets."""
+        self._sockets["iopub"].disable_monitor()
+        for socket in (self._monitor, *self._sockets.values()):
+            socket.close(linger=0)
+
+    def send(self, kind: str, id: str | None = None, **content: Any) -> str:
+        """Send a request, and return its id."""
+        header = self._session.msg_header(kind) | {"msg_id": id or os.urandom(16).hex()}
+        self._session.send(self._sockets["shell"], kind, content, header=header)
+        return str(header["msg_id"])
+
+    def receive(self) -> Message | None:
+        """Return the next message for any client, or None after a short wait."""
+        ready, _, _ = zmq.select([self._monitor, *self._sockets.values()], [], [], _TICK_SECONDS)
+        for channel, socket in self._sockets.items():
+            if socket in ready:
+                return self._signer.parse(channel, socket.recv_multipart())[1]
+        if ready:
+            raise ConnectionResetError
+        return None
+
+    def messages(self, seconds: float) -> Iterator[Message]:
+        """Yield the messages that arrive within a time."""
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            if message := self.receive():
+                yield message
+
+    def serves(self, record: KernelRecord, seconds: float) -> bool:
+        """Return whether the relay has a kernel. If so, this client gets all output from now on."""
+        is_subscribed = any(message.kind == "iopub_welcome" for message in self.messages(seconds))
+        return is_subscribed and self.state(seconds).get("kernel") == record.id
+
+    def state(self, seconds: float) -> dict[str, Any]:
+        """Return the relay's state, or nothing if that takes too long. Other messages are dropped."""
+        request = self.send(KIND, action="state")
+        return next((each.content for each in self.messages(seconds) if each.parent_id == request), {})
+
+    def recall(self, shown: dict[str, int], seconds: float) -> Missed:
+        """Return the messages of runs after a seq, up to the next live one, or raise `TimeoutError`."""
+        cursor = max(shown.values(), default=0)
+        request = self.send(KIND, action="recall", shown=shown, cursor=cursor, is_exact=True)
+        messages: list[tuple[Message, int]] = []
+        for message in self.messages(seconds):
+            part = message.read("metadata").get(KIND, {}) if message.parent_id == request else {}
+            if "runs" in part:
+                return Missed([Run(**run) for run in part["runs"] if run["status"] == "open"], messages)
+            data = io.BytesIO(b"".join(message.parts[4:]))
+            for channel, seq, *sizes in part.get("index", ()):
+                messages.append((Message(channel, list(map(data.read, sizes))), seq))
+        raise TimeoutError
+
+
+def connect(record: KernelRecord, session: str) -> Connection:
+    """Connect to the relay of a kernel, and start one if there is none."""
+    started_at = time.monotonic()
+    process = None
+    while (elapsed := time.monotonic() - started_at) < _CONNECT_SECONDS and not (process and process.poll()):
+        process = provide_relay(record) or process
+        link = handover.relay_link(record)
+        # The relay may be starting or leaving. One of an earlier release makes no link.
+        with contextlib.suppress(OSError, ValueError), contextlib.ExitStack() as stack:
+            connection = Connection(str(link) if link.exists() else record.connection, session)
+            stack.callback(connection.close)
+            if connection.serves(record, 1.0 + elapsed / 4):
+                stack.pop_all()
+                return connection
+        time.sleep(_TICK_SECONDS)
+    if process is not None:
+        raise DispatchError(f"cannot connect to kernel {record.id}. For the reason, see {log_of(record)}.")
+    raise DispatchError(
+        f"the program that has kernel {record.id} open does not answer. Run this command on its machine, or "
+        "shut the kernel down there."
+    )

@@ -1,0 +1,44 @@
+"""``lakeshore kernel interrupt``: do what the stop button of a notebook does, and report the outcome."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Final, NamedTuple
+
+from lakeshore.base.text import first_line
+from lakeshore.errors import DispatchError
+from lakeshore.kernel.client.records import KernelRecord
+from lakeshore.kernel.senders import SHELL_PREFIX
+from lakeshore.kernel.shell.connection import connect
+
+_ANSWER_SECONDS: Final = 30.0
+_END_SECONDS: Final = 10.0
+
+
+class Interruption(NamedTuple):
+    """The code of the cell that was running, if any, and whether that cell has ended."""
+
+    code: str | None
+    has_ended: bool
+
+    def text(self) -> str:
+        """Return a sentence about it."""
+        if self.code is None:
+            return "the kernel is idle, so there was nothing to interrupt"
+        cell = f"the cell `{first_line(self.code.strip(), 50)}`"
+        return f"interrupted {cell}" if self.has_ended else f"sent an interrupt, but {cell} has not ended yet"
+
+
+def interrupt(record: KernelRecord) -> Interruption:
+    """Interrupt the running cell, or else the first one that waits, and give it a moment to end."""
+    with contextlib.closing(connect(record, f"{SHELL_PREFIX}interrupt")) as connection:
+        try:
+            runs = connection.recall({}, _ANSWER_SECONDS).unfinished
+            if not runs:
+                return Interruption(None, has_ended=True)
+            connection.send("interrupt_request")
+            messages = connection.messages(_END_SECONDS)
+            has_ended = any(each.parent_id == runs[0].id and each.is_idle for each in messages)
+        except (TimeoutError, ConnectionResetError):
+            raise DispatchError(f"kernel {record.id} has not answered. Try again.") from None
+    return Interruption(runs[0].code, has_ended)
