@@ -226,6 +226,8 @@ def _check(shell: Any, options: argparse.Namespace, plane: Plane) -> None:
             check_ranks(options.ranks, "--ranks")
         except ValueError as error:
             raise UsageError(str(error)) from None
+        if windows.needs_thread(plane):
+            posix.require("running a job on several ranks")
     _check_schedule(options)
     for refs in (options.after, options.after_any):
         refs[:] = [id for ref in refs for id in job_refs.resolve(plane, ref, shell.user_ns, newest=True)]

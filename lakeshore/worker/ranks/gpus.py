@@ -8,6 +8,7 @@ from typing import Final
 from lakeshore.base.gpus import visible_gpus
 from lakeshore.base.text import plural
 from lakeshore.operations.mismatch import described_workers
+from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.worker.outcome import Failed, Outcome, Stopped
 
@@ -24,13 +25,14 @@ def refusal(plane: Plane, claimed: Claimed, n_ranks: int) -> Outcome | None:
     if not 0 < n_gpus < n_ranks:
         return None
     workers = described_workers(plane, claimed.queue)
-    if any(len(worker.inventory.gpus) >= n_ranks for worker in workers):
+    larger = (worker for worker in workers if len(worker.inventory.gpus) >= n_ranks)
+    if any(capabilities(plane).would_take(worker.worker_id, claimed.id) for worker in larger):
         time.sleep(_PAUSE_SECONDS)
         return Stopped("release")
     return Failed(
         "TooFewGPUs",
         f"the job has {n_ranks} ranks, but its worker has only {n_gpus} {plural(n_gpus, 'GPU')}. Pass "
-        f"--gpus-per-worker {n_ranks} to `connect` or to `lakeshore worker start`, and requeue the job. To "
-        "run the ranks on the CPU instead, start a worker with an empty CUDA_VISIBLE_DEVICES",
+        f"--gpus-per-worker {n_ranks} to `connect` or to `lakeshore worker start`, and requeue the job. If "
+        "the machine has too few GPUs, use fewer ranks, or hide its GPUs with an empty CUDA_VISIBLE_DEVICES",
         refused=True,
     )

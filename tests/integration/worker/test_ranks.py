@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import random
 import signal
 import subprocess
 import sys
@@ -255,7 +256,7 @@ def test_a_signal_to_all_processes_lets_rank_0_save_and_costs_no_attempt(q, daem
                 run.checkpoint(connection.recv(100))
             run.checkpoint("ignored")  # it must not stop this rank, which rank 0 still needs
             connection.sendall(b"state of rank 1")
-            assert connection.recv(1)
+            return connection.recv(1)[0]
 
     worker = start("--isolation", "process")
     id = submit(q, train)
@@ -366,3 +367,38 @@ with q.worker():
     done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True)
     assert "call on several ranks" in done.stderr
     assert not (tmp_path / "ran").exists()
+
+
+@pytest.mark.parametrize("seed", range(12 if os.environ.get("LONG_TESTS") else 1))
+def test_no_value_is_lost_or_repeated_whatever_is_killed(q, daemon, start, seed):
+    def train(n_steps):
+        import peers
+
+        step, total = run.resume((0, 0))
+        with peers.connect() as connection:
+            peers.announce(f"fence{run.fence}")
+            while step < n_steps:
+                connection.sendall(bytes([step]))
+                if (other := connection.recv(1)) != bytes([step]):
+                    raise (NameError if other else ConnectionResetError)(f"the ranks differ in step {step}")
+                step, total = step + 1, total + step
+                print("step", step)
+                yield step
+                run.checkpoint((step, total))
+                time.sleep(0 if Path("hurry").exists() else 0.05)
+        return total
+
+    chance = random.Random(seed)
+    worker = start("--isolation", "process", "--backoff", "0")
+    id = submit(q, train, 200, retries=10)
+    for fence in range(1, 5):
+        ranks = processes(daemon.folder, f"fence{fence}")
+        time.sleep(chance.uniform(0.1, 0.3))
+        victim = chance.choice([*ranks, worker])
+        victim.send_signal(chance.choice([signal.SIGKILL, signal.SIGTERM]) if victim is worker else 9)
+        if victim is worker:
+            worker.communicate(timeout=60)
+            worker = start("--isolation", "process", "--backoff", "0")
+    (daemon.folder / "hurry").touch()
+    assert q.result(id, timeout=120) == sum(range(200))
+    assert list(q.stream(id)) == list(range(1, 201))

@@ -1,0 +1,79 @@
+"""`%%lakeshore submit --ranks`. tests/integration/worker/test_ranks.py has the worker's side."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+from running import project
+
+SET_UP = """
+import dataclasses, os
+from lakeshore import SyncQueue
+
+@dataclasses.dataclass
+class Config:
+    lr: float
+
+def train(lr, fails=False):
+    yield {"loss": Config(lr).lr}
+    if fails and os.environ["RANK"] == "1":
+        {"image": 0}["label"]
+    return f"{Config(lr)} on {os.environ['RANK']} of {os.environ['WORLD_SIZE']}"
+"""
+
+
+@pytest.fixture
+def kernel(tmp_path):
+    with project(tmp_path) as start:
+        kernel = start()
+        kernel.ok(SET_UP)
+        yield kernel
+
+
+@pytest.mark.quick
+def test_a_call_of_the_notebook_runs_on_the_ranks_of_a_thread_worker(kernel):
+    kernel.ok("%lakeshore worker start gpu", "%%lakeshore submit gpu --ranks 2 -w -r value\ntrain(0.1)")
+    assert kernel.ok("value") == "'Config(lr=0.1) on 0 of 2'"
+    assert kernel.ok("'RANK' in os.environ") == "False"
+
+
+def test_grids_whole_cells_and_errors_on_the_automatic_worker(kernel):
+    grid = "%%lakeshore submit --ranks 3 --fn train --grid lr=[1,2] -w -r values\npass"
+    assert kernel.ok(grid, "values") == str([f"Config(lr={lr}) on 0 of 3" for lr in (1, 2)])
+    kernel.ok("%%lakeshore submit --ranks 2 -w -o job\nmine = Config(os.environ['RANK'])\nprint(mine)")
+    assert kernel.ok("SyncQueue('default').variables(job)['mine']") == "Config(lr='0')"
+    assert "[rank 1] Config(lr='1')" in kernel.run("%lakeshore logs job").text
+    seen = kernel.run("%%lakeshore submit --ranks 2 --retries 0 -w --text\ntrain(0.1, fails=True)")
+    assert "KeyError: [rank 1] 'label'" in seen.text
+    assert '{"image": 0}["label"]' in seen.text
+
+
+def test_mistakes_get_one_sentence_and_store_nothing(kernel):
+    notebook = {"cells": [], "metadata": {}, "nbformat": 4, "nbformat_minor": 5}
+    (kernel.folder / "whole.ipynb").write_text(json.dumps(notebook))
+    mistakes = {
+        "%%lakeshore submit --ranks 0\ntrain(1)": "--ranks must be a number of processes from 1 to 256",
+        "%%lakeshore run --ranks 2\nx = 1": "use %%lakeshore submit --ranks N",
+        "%%lakeshore run gpu --ranks=2\nx = 1": "use %%lakeshore submit --ranks N",
+        "%%lakeshore submit --ranks 2\n!ls": "--ranks does not work with a cell that contains a magic",
+        "%lakeshore submit whole.ipynb --ranks 2": "whole notebook, which cannot run on several ranks",
+    }
+    for cell, message in mistakes.items():
+        seen = kernel.run(cell)
+        assert message in seen.text, cell
+        assert "Traceback" not in seen.text, cell
+    assert kernel.ok("SyncQueue('default').invocations()") == "[]"
+
+
+def test_the_command_line_has_the_option(kernel):
+    def submit(*words):
+        command = [sys.executable, "-m", "lakeshore.cli", "submit", "--queue", "gpu", "--plane", kernel.home]
+        return subprocess.run([*command, *words], capture_output=True, text=True, timeout=120)
+
+    kernel.ok("%lakeshore worker start gpu")
+    call = "os:getenv", "-a", "key=WORLD_SIZE", "--wait"
+    assert submit(*call, "--ranks", "2").stdout.strip(" '\"\n") == "2"
+    refused = submit(*call, "--ranks", "0")
+    assert refused.returncode == 2
+    assert "--ranks must be a number of processes from 1 to 256, got 0." in refused.stderr
