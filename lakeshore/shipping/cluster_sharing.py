@@ -24,12 +24,14 @@ _LOOK_SECONDS: Final = 0.02
 class Use(TypedDict):
     """The directory of a running job, and the files and directories that must stay in place for it.
 
-    The `unnamed` ones among them may be replaced with newer versions, as local files would be.
+    The `unnamed` ones among them may be replaced with newer versions, as local files would be. Each rank of a
+    job has a use of its own, with the same `group`.
     """
 
     folder: str
     paths: list[str]
     unnamed: NotRequired[list[str]]
+    group: NotRequired[str]
 
 
 Uses = dict[str, Use]

@@ -78,6 +78,8 @@ class Copies:
         Whether `folder` is the user's own directory, in which nothing may be replaced.
     changed : set of str
         The sent files that an earlier attempt of the job has changed. They stay as they are.
+    job : str or None
+        The id of the job, which tells its other ranks from other jobs.
 
     Attributes
     ----------
@@ -99,7 +101,9 @@ class Copies:
         *,
         is_users: bool,
         changed: Set[str] = frozenset(),
+        job: str | None = None,
     ) -> None:
+        self._group = short_id(job or new_id())
         self.is_users = is_users
         self._changed = changed
         self._ledger = state / _LEDGER
@@ -190,6 +194,17 @@ class Copies:
                 versions = HostVersions(self._state, self._folder, is_users=True)
                 versions.note_written(files, self._copies)
                 versions.save()
+
+    def tell_first_rank(self, written: Iterable[str]) -> None:
+        """Leave a list of the files that this rank has written."""
+        listing = self._use.with_suffix(f".{self._group}")
+        posix.write_atomically(listing, json.dumps(list(written)).encode())
+
+    def written_by_other_ranks(self) -> Iterator[str]:
+        """Yield the files that were passed to `tell_first_rank`, and forget them."""
+        for listing in list(self._local.glob(f"*.{self._group}")):
+            yield from json.loads(listing.read_bytes())
+            listing.unlink()
 
     @property
     def is_shared(self) -> bool:
@@ -422,14 +437,12 @@ class Copies:
     def _announce(self, use: IO[str], others: Uses) -> None:
         """Tell other jobs which paths this one uses, and mark the jobs that share its directory."""
         fcntl.flock(use, fcntl.LOCK_EX)
-        json.dump(
-            Use(folder=str(self._folder), paths=self.paths(), unnamed=[*self._unnamed, *self.placeholders]),
-            use,
-        )
+        unnamed = [*self._unnamed, *self.placeholders]
+        json.dump(Use(folder=str(self._folder), paths=self.paths(), unnamed=unnamed, group=self._group), use)
         use.flush()
         self._use.with_suffix(".new").rename(self._use)
         for id, other in others.items():
-            if other["folder"] == str(self._folder):
+            if other["folder"] == str(self._folder) and other.get("group") != self._group:
                 self._mark(id).touch()
                 self._mark(self._use.stem).touch()
 

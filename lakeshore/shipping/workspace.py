@@ -80,6 +80,8 @@ class HostedJob:
         Store a value for the job's later attempts, and return those of the earlier ones.
     swept : SweptJob or None
         A job of a sweep gets its own version of the directory, once its files are in place.
+    id, rank : str or None, int or None
+        The job's id, and which of its ranks this process is. Rank 0 reports the files of all.
     """
 
     options: FileOptions
@@ -96,6 +98,8 @@ class HostedJob:
     remember: Callable[[Any], None]
     remembered: Callable[[], list[Any]]
     swept: SweptJob | None = None
+    id: str | None = None
+    rank: int | None = None
 
 
 @contextlib.contextmanager
@@ -114,7 +118,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
     state = job.root / STATE
     state.mkdir(exist_ok=True)
     changed = traces.changed_copies(job.remembered())
-    copies = Copies(state, folder, manifest, is_users=job.is_in_users_folder, changed=changed)
+    copies = Copies(state, folder, manifest, is_users=job.is_in_users_folder, changed=changed, job=job.id)
     with copies.placed(job.open_content, job.note), _importing(manifest, folder, job.mount, owner):
         _note_left(manifest.left, copies, job.note)
         unsent = UnsentFiles(copies, manifest, move)
@@ -215,8 +219,13 @@ def _report_found(job: HostedJob, folder: Path, tracer: Tracer, sought: dict[str
 
 def _store_written(job: HostedJob, copies: Copies, tracer: Tracer, own: JobFolder | None) -> None:
     """Store and report the files that the job wrote in or near its directory."""
+    if job.rank == 0:  # outside its directory, a process finds only the files that it has opened itself
+        tracer.add_written(copies.written_by_other_ranks())
     written = tracer.written()
     copies.note_written(written)
+    if job.rank:
+        copies.tell_first_rank(written)
+        return
     if own is not None:
         opened = {path: found for path, found in written.items() if path in tracer.paths.opened}
         job.report(_own_report(job, own, opened, copies.sent_contents()))

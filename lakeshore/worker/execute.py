@@ -261,7 +261,7 @@ class _Run:
             )
 
         def store(path: Path, key: str) -> bool:
-            if self._cancel.stopping() or self._rules.rank:  # rank 0 stores the files of all ranks
+            if self._cancel.stopping():
                 return False
             try:
                 full = join(self._envelope.prefix, key, "key")
@@ -294,6 +294,8 @@ class _Run:
             remember=self._sink.remember,
             remembered=self._sink.remembered if claimed.fence > 1 else list,
             swept=self._swept(),
+            id=claimed.id,
+            rank=self._rules.rank,
         )
         with workspace(job) as relocate:
             return self._call(mount, relocate)
