@@ -32,7 +32,8 @@ def refusal(plane: Plane, claimed: Claimed, n_ranks: int) -> Outcome | None:
     return Failed(
         "TooFewGPUs",
         f"the job has {n_ranks} ranks, but its worker has only {n_gpus} {plural(n_gpus, 'GPU')}. Pass "
-        f"--gpus-per-worker {n_ranks} to `connect` or to `lakeshore worker start`, and requeue the job. If "
-        "the machine has too few GPUs, use fewer ranks, or hide its GPUs with an empty CUDA_VISIBLE_DEVICES",
+        f"--gpus-per-worker {n_ranks} to `connect` or to `lakeshore worker start`, and submit the job again, "
+        "since a requeued job keeps its earlier options of `connect`. If the machine has too few GPUs, use "
+        "fewer ranks, or hide its GPUs with an empty CUDA_VISIBLE_DEVICES",
         refused=True,
     )
