@@ -27,7 +27,7 @@ def patch(patches: Patches, module: ModuleType) -> None:
             _report(self)
         return result
 
-    for name in ("update", "advance"):
+    for name in ("update", "advance", "stop"):  # Lightning sets a step's metrics after its update
         patches.add(lambda: getattr(module, "Progress", None), name, around(update))
 
 
@@ -41,19 +41,24 @@ def _report(progress: Any) -> None:
     now = time.monotonic()
     if task.finished or now >= vars(progress).get("_lakeshore_due_at", 0.0):
         progress._lakeshore_due_at = now + _REPORT_EVERY
-        observer.observe(_line(task, is_lightning="lightning" in type(progress).__module__))
+        observer.observe(_line(progress, task))
 
 
-def _line(task: Any, *, is_lightning: bool) -> str:
+def _line(progress: Any, task: Any) -> str:
     description = _MARKUP.sub("", str(task.description))
-    if is_lightning:  # it shows the first of ten epochs as 0/9
+    postfix = ""
+    if "lightning" in type(progress).__module__:
+        # The values of ``self.log(prog_bar=True)`` are in a `MetricsTextColumn`.
+        metrics = (item for column in progress.columns for item in getattr(column, "_metrics", {}).items())
+        postfix = "".join(f", {name}={value:.6g}" for name, value in metrics if isinstance(value, float))
+        # It shows the first of ten epochs as 0/9.
         description = _LAST_EPOCH.sub(lambda found: f"{int(found[1]) + 1}/{int(found[2]) + 1}", description)
     total = f"{task.total:.0f}" if task.total and math.isfinite(task.total) else "?"
     seconds = task.time_remaining
     left = "?"
     if seconds is not None and math.isfinite(seconds):
         left = f"{seconds // 60:.0f}:{seconds % 60:02.0f}"
-    return f"{description}: {task.completed:.0f}/{total} [00:00<{left}, ?it/s]\n"
+    return f"{description}: {task.completed:.0f}/{total} [00:00<{left}, ?it/s{postfix}]\n"
 
 
 add_everywhere("rich.progress", patch)
