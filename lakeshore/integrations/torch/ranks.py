@@ -42,7 +42,8 @@ def patch_loading(patches: Patches, serialization: ModuleType) -> None:
         def restore(storage: Any, location: str) -> Any:
             rank = member.resuming_rank.get()
             kind, _, index = location.partition(":")
-            if rank and index == "0" and kind != "mps":  # a Mac has one GPU, which the ranks share
+            # The ranks share the one GPU of a Mac, and a rank may have hidden all GPUs but its own.
+            if rank and index == "0" and rank < getattr(sys.modules["torch"], kind).device_count():
                 location = f"{kind}:{rank}"
             return original(storage, location)
 

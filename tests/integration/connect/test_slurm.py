@@ -1,6 +1,7 @@
 """`connect --slurm` with the real SLURM. Each test has its own queue."""
 
 import contextlib
+import importlib.util
 import json
 import os
 import re
@@ -169,14 +170,37 @@ def test_a_time_limit_resumes_a_checkpoint_and_ends_a_job_without_one(lab, queue
                 run.checkpoint((first, step))
         yield step
 
+    def train_on_ranks():
+        import os, pathlib, time  # noqa: E401, I001
+        from lakeshore import run
+
+        rank, allocation = os.environ["RANK"], os.environ["SLURM_JOB_ID"]
+        first = run.resume()
+        home = pathlib.Path.home()
+        if first is None:
+            while not run.stopping:
+                time.sleep(0.05)
+            (home / f"stopping-{rank}").touch()
+            while not (home / "stopping-1").exists():
+                time.sleep(0.05)
+            run.checkpoint(allocation)
+            time.sleep(3600)  # rank 0 has been stopped, and the other waits as if for its gradients
+        (home / f"resumed-{rank}").write_text(first)
+        return allocation
+
     saving, plain = queue("--time=1", allocations=1), queue("--time=1", allocations=1, name="plain")
+    ranks = queue("--time=1", allocations=1, name="ranks")
     trained, endless = saving.submit(thunk(train)), plain.submit(where("never"))
+    on_ranks = ranks.submit(thunk(train_on_ranks).with_options(ranks=2))
     steps = list(saving.stream(trained, timeout=SECONDS))
     assert steps == list(range(len(steps))) and len(steps) > 1
     assert saving.status(trained)["losses"] == 0
     with pytest.raises(InvocationFailed, match="60 s.*--time") as failure:
         plain.result(endless, timeout=SECONDS)
     assert (failure.value.type, plain.status(endless)["attempt"]) == ("TimeoutError", 1)
+    second = ranks.result(on_ranks, timeout=SECONDS)
+    assert (lab.home / "resumed-0").read_text() == (lab.home / "resumed-1").read_text() != second
+    assert (ranks.status(on_ranks)["attempt"], ranks.status(on_ranks)["losses"]) == (1, 0)
     assert not lab.jobs("timeout"), "each allocation ended before SLURM killed it"
 
 
@@ -463,6 +487,40 @@ def test_an_unchanged_pytorch_loop_finishes_in_several_allocations(lab, home, tm
     pytest.importorskip("torch")
     # The notebook runs on the cluster, so that PyTorch need not be installed there.
     command = [*lab.inside(), f"PYTHONPATH={ROOT / 'tests'}", sys.executable, "-c", TRAINING]
+    subprocess.run(command, cwd=tmp_path, check=True, timeout=800)
+
+
+ON_RANKS = r"""
+import ast, os, psutil, pytest
+from pathlib import Path
+from ddp_cells import DATA, DDP
+from running import Kernel
+from waiting import wait_until
+
+kernel = Kernel(Path.cwd(), Path(os.environ["LAKESHORE_HOME"]))
+try:
+    kernel.ok("import lakeshore\nlakeshore.connect(slurm='--gres=gpu:2', gpus_per_worker=2)", DATA, DDP)
+    kernel.ok("%%lakeshore submit gpu --ranks 2 --quiet --out job\ntrain(wait_to_be_killed)")
+    expected = ast.literal_eval(kernel.ok("[each['loss'] for each in train()]"))
+    files = [Path(ast.literal_eval(kernel.ok(f"job + '-{rank}.pid'"))) for rank in range(2)]
+    wait_until(lambda: all(file.exists() and file.read_text() for file in files), 300)
+    worker = psutil.Process(int(files[0].read_text())).parent()
+    assert "lakeshore.daemon" in worker.cmdline() and "SLURM_JOB_ID" in worker.environ()
+    worker.kill()
+    kernel.ok("q = lakeshore.SyncQueue('gpu')\nq.result(job, timeout=300)")
+    losses = ast.literal_eval(kernel.ok("[each['loss'] for each in q.stream(job)]"))
+    assert losses == pytest.approx(expected, rel=1e-5), (losses, expected)
+    assert "[rank 1] starting at epoch 2" in kernel.run("%lakeshore logs job").text
+finally:
+    kernel.run("lakeshore.disconnect(stop=True)")
+    kernel.close()
+"""
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("torch"), reason="needs torch")
+def test_ddp_gives_the_loss_of_one_process_after_its_worker_was_killed(lab, home, tmp_path):
+    # The notebook runs on the cluster, as above.
+    command = [*lab.inside(), f"PYTHONPATH={ROOT / 'tests'}", sys.executable, "-c", ON_RANKS]
     subprocess.run(command, cwd=tmp_path, check=True, timeout=800)
 
 
