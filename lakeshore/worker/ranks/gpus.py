@@ -10,6 +10,7 @@ from lakeshore.base.text import plural
 from lakeshore.operations.mismatch import described_workers
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.planes.workers import is_automatic
 from lakeshore.worker.outcome import Failed, Outcome, Stopped
 
 _PAUSE_SECONDS: Final = 1.0
@@ -24,7 +25,8 @@ def refusal(plane: Plane, claimed: Claimed, n_ranks: int) -> Outcome | None:
     n_gpus = len(visible_gpus())
     if not 0 < n_gpus < n_ranks:
         return None
-    workers = described_workers(plane, claimed.queue)
+    # An agent's larger worker is for other options of `connect`, which `would_take` cannot tell remotely.
+    workers = (each for each in described_workers(plane, claimed.queue) if not is_automatic(each.worker_id))
     larger = (worker for worker in workers if len(worker.inventory.gpus) >= n_ranks)
     if any(capabilities(plane).would_take(worker.worker_id, claimed.id) for worker in larger):
         time.sleep(_PAUSE_SECONDS)
