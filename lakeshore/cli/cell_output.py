@@ -72,15 +72,14 @@ class Collected:
 
 
 class CellPrinter:
-    """Shows one run. Figures get the prefix `name`, and go to `folder` or to a temporary one."""
+    """Shows one run. Figures go to `folder`, or to a temporary one."""
 
-    def __init__(self, run: ShellRun, name: str, folder: Path | None, *, json: bool) -> None:
+    def __init__(self, run: ShellRun, folder: Path | None, *, json: bool) -> None:
         self.collected = Collected()
         self.streams = {
             name: _Stream(io.StringIO() if json else getattr(sys, name)) for name in ("stdout", "stderr")
         }
         self._run = run
-        self._name = name
         self._folder = folder
         self._is_json = json
         self._updates: dict[str, Message] = {}  # a log cannot replace a display, so it gets the last state
@@ -105,6 +104,8 @@ class CellPrinter:
             self._updates[content["transient"]["display_id"]] = message
         elif message.kind in ("display_data", "execute_result"):
             self._display(message)
+        elif pages := [each["data"]["text/plain"] for each in content.get("payload", ()) if "data" in each]:
+            self._write_line("stdout", "\n".join(pages))  # the help of ``name?``
         elif message.is_idle:
             self.finish("\n" if len(self._run.cells) > 1 else "")
 
@@ -134,7 +135,7 @@ class CellPrinter:
             content = data.encode() if kind == "image/svg+xml" else base64.b64decode(data)
             folder = self._folder or posix.private_folder("figures")
             folder.mkdir(parents=True, exist_ok=True)
-            path = folder.absolute() / f"{self._name}-{os.urandom(4).hex()}.{_SUFFIXES[kind]}"
+            path = folder.absolute() / f"figure-{os.urandom(4).hex()}.{_SUFFIXES[kind]}"
             with path.open("xb") as file:
                 file.write(content)
         except (OSError, ValueError) as error:

@@ -22,9 +22,14 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 def _run(argv: list[str]) -> int:
     # A short command spends most of its time on this import, so `main` must handle Ctrl-C during it.
-    from lakeshore.cli.app import run
+    if argv[:2] == ["kernel", "run"] and hasattr(os, "fork"):  # it starts faster without the other commands
+        from lakeshore.cli.kernel_run import run_alone
 
-    code = run(argv)
+        code = run_alone(argv[2:])
+    else:
+        from lakeshore.cli.app import run
+
+        code = run(argv)
     try:
         sys.stdout.flush()
     except BrokenPipeError:  # the reader, such as `head`, has exited: discard further output, even at exit

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import sys
 from dataclasses import asdict
-from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -16,7 +15,7 @@ from typer.core import TyperGroup
 
 from lakeshore.base import posix
 from lakeshore.base.text import parse_duration
-from lakeshore.cli import connect, output
+from lakeshore.cli import connect, kernel_run, output
 from lakeshore.cli.options import Json, read_value
 from lakeshore.operations.kernel_help import ACTIONS, OPTIONS
 
@@ -101,48 +100,7 @@ def _list(json: Json = False) -> None:
     output.answer([asdict(row) for row in rows], show, json=json)
 
 
-@kernel_app.command("run")
-def _run(
-    kernel: Kernel,
-    file: Annotated[
-        str | None, Argument(metavar="FILE", help="A script to run as one cell, or - for the standard input.")
-    ] = None,
-    code: Annotated[str | None, Option("-c", "--code", metavar="CODE", help="The code to run.")] = None,
-    cells: Annotated[
-        str | None,
-        Option(
-            metavar="CELLS",
-            help="Run these cells of the saved notebook, up to the first error: 'all', or positions such as "
-            "'3,5-8' or '5-', which count all cells from 1.",
-        ),
-    ] = None,
-    wait: Annotated[
-        str | None,
-        Option(
-            metavar="DURATION", help="Return after this time, such as 60 or 5m, while the code continues."
-        ),
-    ] = None,
-    resume: Annotated[
-        str | None,
-        Option(
-            metavar="RUN", help="Get the rest of an earlier run's output. That run has printed the value."
-        ),
-    ] = None,
-    figures: Annotated[
-        Path | None, Option(metavar="DIR", help="Save figures here (default: a temporary directory).")
-    ] = None,
-    json: Json = False,
-) -> None:
-    """Run code in a notebook's kernel, whether the notebook is open or closed.
-
-    Ctrl-C leaves the code running. The exit code is 0 after a success, 1 after an error in the code, and 4 if
-    the code is still running after --wait.
-    """
-    from lakeshore.cli.kernel_run import RunCommand
-
-    seconds = None if wait is None else read_value(parse_duration, wait, "--wait")
-    # After Ctrl-C, `typer.Exit` would add the message about submitted jobs.
-    sys.exit(RunCommand(kernel, file, code, cells, resume, seconds, figures, json).run())
+kernel_app.command("run")(kernel_run.run)
 
 
 @kernel_app.command("interrupt")

@@ -1,6 +1,7 @@
 """The output of the commands: exit codes, tables, JSON, logs and progress bars.
 
-In text output, control characters that a job wrote are replaced with visible symbols.
+In text output, control characters that a job wrote are replaced with visible symbols. The functions import
+what only they need, so that ``lakeshore kernel run`` starts quickly.
 """
 
 from __future__ import annotations
@@ -24,19 +25,12 @@ import typer
 
 from lakeshore.base.text import age, one_line, plural, timestamp, visible
 from lakeshore.errors import LakeshoreError
-from lakeshore.inventory import Inventory
-from lakeshore.operations.mismatch import inventory_cells
-from lakeshore.operations.summary import (
-    CODE_FIELDS,
-    JOB_COLUMNS,
-    JobSummary,
-    QueueSummary,
-    job_table,
-    queue_table,
-)
 
 if TYPE_CHECKING:
     from rich.text import Text
+
+    from lakeshore.inventory import Inventory
+    from lakeshore.operations.summary import JobSummary, QueueSummary
 
 FAILED: Final = 1
 """The exit code if a job failed, a check found a fault, or an action could not be carried out."""
@@ -82,6 +76,8 @@ def print_jobs(jobs: Sequence[JobSummary]) -> None:
     """Print a list of jobs."""
     from rich.text import Text
 
+    from lakeshore.operations.summary import JOB_COLUMNS, job_table
+
     def styled(heading: str, text: str) -> str | Text:
         if heading == "state":
             return Text(one_line(text), style=_STYLES.get(text, ""))
@@ -97,12 +93,16 @@ def print_jobs(jobs: Sequence[JobSummary]) -> None:
 
 def print_job(fields: Mapping[str, str]) -> None:
     """Print the fields of one job."""
+    from lakeshore.operations.summary import CODE_FIELDS
+
     for label, text in fields.items():
         _print(f"\n{label}:\n{text}" if label in CODE_FIELDS else f"{label:>16}  {text}")
 
 
 def print_queues(queues: Sequence[QueueSummary]) -> None:
     """Print each queue's job counts by state, and its limits."""
+    from lakeshore.operations.summary import queue_table
+
     print_table(queue_table(queues), if_empty="no queues")
 
 
@@ -123,6 +123,8 @@ def print_workers(
     if_empty: str | None = None,
 ) -> None:
     """Print a list of workers. Workers that are gone are only counted, unless `with_gone` is true."""
+    from lakeshore.operations.mismatch import inventory_cells
+
     gone = [row for row in rows if row["gone"]]
     print_table(
         [

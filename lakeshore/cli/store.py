@@ -23,6 +23,7 @@ from lakeshore.base.install import requiring
 from lakeshore.base.posix import handling_signals
 from lakeshore.base.text import one_line, parse_duration
 from lakeshore.cli import output
+from lakeshore.cli.invoking import MoveInterrupted
 from lakeshore.cli.options import (
     Json,
     PlaneOptions,
@@ -142,12 +143,6 @@ def _find_engine(address: str | None, file: Path | None) -> tuple[ModuleType, st
 
 _LINE_SECONDS = 5.0
 """Seconds between progress lines if there is no terminal for a progress bar."""
-
-
-class MoveInterrupted(LakeshoreError):
-    """Ctrl-C interrupted a move. The message describes the state of both stores."""
-
-    code = "interrupted"
 
 
 def migrate(

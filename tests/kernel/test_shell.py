@@ -1,6 +1,7 @@
 """``lakeshore kernel run`` and ``lakeshore kernel interrupt``, on open and closed notebooks."""
 
 import base64
+import contextlib
 import os
 import signal
 from pathlib import Path
@@ -12,7 +13,8 @@ from kernel_shell import STILL_RUNNING, finish, kernel, start, value_of
 from waiting import wait_until
 
 from lakeshore.cli import app
-from lakeshore.kernel.client.records import all_records
+from lakeshore.kernel.client.records import KernelRecord, all_records
+from lakeshore.kernel.shell import sources
 
 RICH = r"""
 import asyncio, sys
@@ -79,6 +81,7 @@ def test_output_errors_and_sources(notebook, folder, tmp_path):
     assert (done.code, done.stdout) == (1, "before")
     assert "ZeroDivisionError" in done.stderr
     assert "\x1b" not in done.stderr
+    assert "Docstring" in kernel("run", nb.path, "-c", "len?").stdout
     done = kernel("run", nb.path, "-c", "input()", "--json")
     assert (done.code, done.json["error"]["name"]) == (1, "StdinNotImplementedError")
 
@@ -209,6 +212,48 @@ def test_a_notebook_that_is_missing_or_has_no_kernel_gets_one_sentence(command, 
     (line,) = capsys.readouterr().err.splitlines()
     assert "has no durable kernel" in line
     assert list(home.iterdir()) == []
+
+
+def test_a_notebook_gets_the_kernel_that_opening_it_would(folder):
+    path = folder / "train.ipynb"
+    cell = nbformat.v4.new_code_cell("x = 1")
+    document = nbformat.v4.new_notebook(cells=[cell])
+    document.metadata.kernelspec = {"name": "lakeshore-gpubox", "display_name": ""}
+    nbformat.write(document, path)
+
+    def add(spec, cell_id):
+        record = KernelRecord(spec, None, notebook=str(path.resolve()), cell_ids=[cell_id], sources=["other"])
+        record.lock().close()
+        record.save()
+        return record
+
+    earlier = add("lakeshore", "of-another-notebook")
+    with pytest.raises(ValueError, match=earlier.id):
+        sources.kernel_of(str(path))
+    assert sources.kernel_of(earlier.id) == earlier
+    local, far = add("lakeshore", cell.id), add("lakeshore-gpubox", cell.id)
+    assert sources.kernel_of(str(path)) == far
+    with local.lock():
+        assert sources.kernel_of(str(path)) == local
+
+
+@pytest.mark.parametrize(
+    ("choice", "codes"), [("3,1", "ca"), ("2-4", "cd"), ("3-", "cd"), ("all", "acd"), ("0", ""), ("4-9", "")]
+)
+def test_cells_are_chosen_by_their_positions(choice, codes, tmp_path):
+    cells = list(map(nbformat.v4.new_code_cell, "acd"))
+    cells.insert(1, nbformat.v4.new_markdown_cell("b"))
+    path = tmp_path / "train.ipynb"
+    nbformat.write(nbformat.v4.new_notebook(cells=cells), path)
+    with contextlib.nullcontext() if codes else pytest.raises(ValueError, match=choice):
+        assert "".join(sources.cells_in(str(path), choice)) == codes
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
+def test_a_script_is_decoded(encoding, tmp_path):
+    code = "# coding: latin-1\n'é'\n" if encoding == "latin-1" else "'é'\n"
+    (tmp_path / "script.py").write_text(code, encoding, newline="\r\n")
+    assert sources.code_in(str(tmp_path / "script.py")) == code
 
 
 def test_run_all_continues_on_a_host_while_the_link_is_down(far_notebook, far_folder, folder, lab):

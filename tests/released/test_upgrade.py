@@ -150,7 +150,10 @@ def test_saved_and_running_kernels_keep_their_variables(laptop, notebook, folder
     assert (saved.ok(CHECK), saved.ok(VERSION)) == (CHECKED, NEW)
     (folder / "go").touch()
     assert running.wait(cell).status == "ok"
+    in_shell = ("lakeshore", "kernel", "run", running.path, "-c", VERSION)
+    assert laptop.run(*in_shell) == f"{OLD}\n"  # through the old relay, and then through a new one
     running.close()
+    assert laptop.run(*in_shell) == f"{OLD}\n"
     running = notebook("running.ipynb")
     assert running.ok(VERSION) == OLD
     # The old process loads the support for these libraries from the new files.

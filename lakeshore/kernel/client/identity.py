@@ -32,18 +32,20 @@ class Notebook(NamedTuple):
     inode: int | None
     cell_ids: set[str]
     sources: set[str]
+    kernelspec: str | None = None
 
     @classmethod
     def read(cls, path: str) -> Notebook:
         """Read a file. One that is missing or is no notebook has no cells."""
         try:
-            cells = [
-                each for each in json.loads(Path(path).read_bytes())["cells"] if each["cell_type"] == "code"
-            ]
+            document = json.loads(Path(path).read_bytes())
+            cells = [each for each in document["cells"] if each["cell_type"] == "code"]
             ids = {cell["id"] for cell in cells if _RANDOM_ID.fullmatch(cell.get("id", ""))}
             codes = ("".join(cell["source"]) for cell in cells)
-            return cls(path, Path(path).stat().st_ino, ids, {_digest(code) for code in codes if code.strip()})
-        except (OSError, ValueError, LookupError, TypeError):
+            sources = {_digest(code) for code in codes if code.strip()}
+            kernelspec = document.get("metadata", {}).get("kernelspec") or {}
+            return cls(path, Path(path).stat().st_ino, ids, sources, kernelspec.get("name"))
+        except (OSError, ValueError, LookupError, TypeError, AttributeError):
             return cls(path, None, set(), set())
 
     def owns(self, record: KernelRecord) -> bool:

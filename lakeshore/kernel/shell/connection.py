@@ -7,7 +7,7 @@ import io
 import os
 import time
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import zmq
 from jupyter_client.blocking.client import BlockingKernelClient
@@ -23,13 +23,6 @@ KIND: Final = "lakeshore_page_1"
 """See `lakeshore.kernel.client.pages.extension`, which is too slow to import here."""
 _CONNECT_SECONDS: Final = 60.0
 _TICK_SECONDS: Final = 0.1
-
-
-class Missed(NamedTuple):
-    """The answer to `Connection.recall`: the runs that have not ended, and messages with their seqs."""
-
-    unfinished: list[Run]
-    messages: list[tuple[Message, int]]
 
 
 class Connection:
@@ -84,15 +77,18 @@ class Connection:
         request = self.send(KIND, action="state")
         return next((each.content for each in self.messages(seconds) if each.parent_id == request), {})
 
-    def recall(self, shown: dict[str, int], seconds: float) -> Missed:
-        """Return the messages of runs after a seq, up to the next live one, or raise `TimeoutError`."""
+    def recall(self, shown: dict[str, int], seconds: float) -> tuple[list[Run], list[tuple[Message, int]]]:
+        """Return all unfinished runs, and the messages of some runs after a seq, each with its own seq.
+
+        The next live message follows the last of these. Raise `TimeoutError` if the host does not answer.
+        """
         cursor = max(shown.values(), default=0)
         request = self.send(KIND, action="recall", shown=shown, cursor=cursor, is_exact=True)
         messages: list[tuple[Message, int]] = []
         for message in self.messages(seconds):
             part = message.read("metadata").get(KIND, {}) if message.parent_id == request else {}
             if "runs" in part:
-                return Missed([Run(**run) for run in part["runs"] if run["status"] == "open"], messages)
+                return [Run(**run) for run in part["runs"] if run["status"] == "open"], messages
             data = io.BytesIO(b"".join(message.parts[4:]))
             for channel, seq, *sizes in part.get("index", ()):
                 messages.append((Message(channel, list(map(data.read, sizes))), seq))
@@ -114,9 +110,7 @@ def connect(record: KernelRecord, session: str) -> Connection:
                 stack.pop_all()
                 return connection
         time.sleep(_TICK_SECONDS)
-    if process is not None:
-        raise DispatchError(f"cannot connect to kernel {record.id}. For the reason, see {log_of(record)}.")
     raise DispatchError(
-        f"the program that has kernel {record.id} open does not answer. Run this command on its machine, or "
-        "shut the kernel down there."
+        f"cannot connect to kernel {record.id}. If its notebook is open, run this command on the machine of "
+        f"that Jupyter. Otherwise, see {log_of(record)}."
     )

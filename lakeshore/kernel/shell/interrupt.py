@@ -33,7 +33,7 @@ def interrupt(record: KernelRecord) -> Interruption:
     """Interrupt the running cell, or else the first one that waits, and give it a moment to end."""
     with contextlib.closing(connect(record, f"{SHELL_PREFIX}interrupt")) as connection:
         try:
-            runs = connection.recall({}, _ANSWER_SECONDS).unfinished
+            runs, _ = connection.recall({}, _ANSWER_SECONDS)
             if not runs:
                 return Interruption(None, has_ended=True)
             connection.send("interrupt_request")

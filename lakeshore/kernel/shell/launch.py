@@ -21,20 +21,20 @@ from lakeshore.kernel.client.records import KernelRecord
 def provide_relay(record: KernelRecord) -> subprocess.Popen[bytes] | None:
     """Start a relay and return its process, unless the kernel has one."""
     with handover.shell_lock(record) or contextlib.nullcontext() as shell_lock:
-        if shell_lock is None:
+        if shell_lock is None or record.is_attached:
             return None
+        if record.host is not None:  # the relay shares this login, for which ssh can ask in the terminal
+            from lakeshore.planes.ssh.address import SshAddress
+            from lakeshore.planes.ssh.command import Ssh
+
+            Ssh(SshAddress.read(record.host)).run("true")
         with record.lock() or contextlib.nullcontext() as lock:
             return None if lock is None else _start(record, lock, shell_lock)
 
 
-def _start(record: KernelRecord, *locks: BinaryIO) -> subprocess.Popen[bytes]:
+def _start(record: KernelRecord, lock: BinaryIO, shell_lock: BinaryIO) -> subprocess.Popen[bytes]:
     if record.notebook is None or not Path(record.notebook).parent.is_dir():
         raise ValueError(f"the notebook of kernel {record.id} is gone. Pass its present path.")
-    if record.host is not None:  # the relay shares this login, for which ssh can ask in the terminal
-        from lakeshore.planes.ssh.address import SshAddress
-        from lakeshore.planes.ssh.command import Ssh
-
-        Ssh(SshAddress.read(record.host)).run("true")
     folder = Path(tempfile.mkdtemp(prefix="", dir=posix.private_folder("relays")))
     connection_file = folder / "connection.json"
     key = os.urandom(32).hex().encode()
@@ -46,8 +46,7 @@ def _start(record: KernelRecord, *locks: BinaryIO) -> subprocess.Popen[bytes]:
     kernelspec: dict[str, Any] = (
         json.loads(file.read_bytes()) if file.exists() else {"argv": [sys.executable]}
     )
-    descriptors = [lock.fileno() for lock in locks]
-    role = ["shell", record.id, str(connection_file), *map(str, descriptors)]
+    role = ["shell", record.id, str(connection_file), str(lock.fileno())]
     with log_of(record).open("wb") as log:
         return subprocess.Popen(  # noqa: S603 - the user's own kernelspec
             [kernelspec["argv"][0], "-P", "-m", "lakeshore.kernel", *role],
@@ -56,7 +55,7 @@ def _start(record: KernelRecord, *locks: BinaryIO) -> subprocess.Popen[bytes]:
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
-            pass_fds=descriptors,
+            pass_fds=[lock.fileno(), shell_lock.fileno()],
             start_new_session=True,
         )
 

@@ -64,12 +64,13 @@ class ShellRelay(Relay):
         await self._leave(closes=False)
 
 
-def main(id: str, connection_file: str, *locks: str) -> None:
-    """Serve a kernel. `locks` are the inherited descriptors of the record's lock and of the shell lock."""
-    for lock in locks:
-        os.set_inheritable(int(lock), False)
+def main(id: str, connection_file: str, lock: str) -> None:
+    """Serve a kernel. `lock` is the inherited descriptor of the record's lock.
+
+    The process has also inherited the shell lock, and holds it until its end.
+    """
     (record,) = (each for each in all_records() if each.id == id)
-    asyncio.run(_serve(record, Path(connection_file), os.fdopen(int(locks[0]), "ab")))
+    asyncio.run(_serve(record, Path(connection_file), os.fdopen(int(lock), "ab")))
 
 
 async def _serve(record: KernelRecord, connection_file: Path, lock: BinaryIO) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import os
 import re
 import time
 from collections.abc import Callable
@@ -30,6 +29,7 @@ class SentCell:
     code: str = ""
     count: int | None = None
     status: str | None = None
+    error: str | None = None
     is_idle: bool = False
 
     @property
@@ -55,6 +55,8 @@ class ShellRun:
         The cells by the ids of their requests, which end with their positions.
     deadline : float
         The monotonic time at which `follow` returns. A signal handler may lower it.
+    is_confirmed : bool
+        Whether the cells are known to have arrived on the kernel's machine.
     """
 
     def __init__(
@@ -63,17 +65,12 @@ class ShellRun:
         """Describe a run. It has a `cursor` in the journal if it has been sent."""
         self.cells = {f"{name}-{index}": cell for index, cell in cells.items()}
         self.deadline = math.inf
-        self._record = record
+        self.record = record
         self._name = name
         self._cursor = cursor or 0
         self._is_sent = cursor is not None
-        self._is_confirmed = False
+        self.is_confirmed = False
         self._is_queued = False
-
-    @classmethod
-    def new(cls, record: KernelRecord, codes: list[str]) -> ShellRun:
-        """Return a run that has yet to be sent."""
-        return cls(record, os.urandom(4).hex(), dict(enumerate(map(SentCell, codes))), None)
 
     @classmethod
     def resumed(cls, record: KernelRecord, token: str) -> ShellRun:
@@ -92,6 +89,11 @@ class ShellRun:
         return f"{self._name}-{self._cursor:x}-{bits:x}" if bits and self._is_sent else None
 
     @property
+    def has_started(self) -> bool:
+        """Whether the kernel has started any of the cells."""
+        return any(cell.count for cell in self.cells.values())
+
+    @property
     def _has_ended(self) -> bool:
         return all(cell.has_ended for cell in reversed(self.cells.values()))
 
@@ -99,7 +101,7 @@ class ShellRun:
         """Send the cells unless they have been sent, and show their output until they end or time is up."""
         while True:
             with (
-                contextlib.closing(connect(self._record, SHELL_PREFIX + self._name)) as connection,
+                contextlib.closing(connect(self.record, SHELL_PREFIX + self._name)) as connection,
                 contextlib.suppress(ConnectionResetError, TimeoutError),
             ):
                 viewer.on_connected()
@@ -123,21 +125,20 @@ class ShellRun:
         cursor = self._cursor
         awaited = [id for id, cell in self.cells.items() if not cell.has_ended]
         seconds = max(_ANSWER_SECONDS, self.deadline - time.monotonic())
-        missed = connection.recall(dict.fromkeys(awaited, cursor), seconds)
-        for message, seq in missed.messages:
+        unfinished, messages = connection.recall(dict.fromkeys(awaited, cursor), seconds)
+        for message, seq in messages:
             if message.parent_id in awaited:
                 self._take(message, seq, viewer if seq > cursor else None)
-        for id in set(awaited).difference(run.id for run in missed.unfinished):
+        for id in set(awaited).difference(run.id for run in unfinished):
             self.cells[id].is_idle = True
             self.cells[id].status = self.cells[id].status or "lost"
-        self._is_confirmed = True
 
     def _listen(self, connection: Connection, viewer: Viewer) -> None:
         confirms_by = time.monotonic() + _ANSWER_SECONDS
         asks_at = 0.0
         while not self._has_ended:
             now = time.monotonic()
-            if now > self.deadline and (self._is_confirmed or now > confirms_by):
+            if now > self.deadline and (self.is_confirmed or now > confirms_by):
                 return
             if now > asks_at:
                 asks_at = now + _ASK_SECONDS
@@ -158,19 +159,20 @@ class ShellRun:
             cell.count = message.content["execution_count"]
         elif message.is_reply:
             cell.status = message.content["status"]
-        if viewer is not None and message.channel == "iopub":
+            cell.error = message.content.get("evalue")
+        if viewer is not None:
             viewer.show(cell, message)
             self._cursor = max(self._cursor, seq)
         cell.is_idle = cell.is_idle or message.is_idle
 
     def _take_state(self, message: Message, viewer: Viewer) -> None:
-        self._is_confirmed = True  # the relay answers in the order of the requests
         state = message.content
-        has_started = any(cell.count for cell in self.cells.values())
+        # The relay answers in the order of the requests, so it has all cells.
+        self.is_confirmed |= self.record.host is None or not state["is_sending"]
         if (
             state["is_running"]
             and state["n_cells"] > len(self.cells)
-            and not (has_started or self._is_queued)
+            and not (self.has_started or self._is_queued)
         ):
             self._is_queued = True
             viewer.note("the kernel is busy with another cell, so this code is queued.")
@@ -178,5 +180,5 @@ class ShellRun:
     def _wait_for_files(self, connection: Connection) -> None:
         """Wait for what the cells have written on a host, so that the next command of a script finds it."""
         deadline = min(self.deadline, time.monotonic() + _FILES_SECONDS)
-        while self._record.host and connection.state(deadline - time.monotonic()).get("is_receiving"):
+        while self.record.host and connection.state(deadline - time.monotonic()).get("is_receiving"):
             time.sleep(0.05)

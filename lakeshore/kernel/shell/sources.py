@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import json
+import os
 import re
 import sys
 from importlib.util import decode_source
@@ -12,24 +13,50 @@ from typing import Final
 
 from lakeshore.kernel.client import handover
 from lakeshore.kernel.client.finding import kernels_of, only_one
-from lakeshore.kernel.client.records import KernelRecord
+from lakeshore.kernel.client.identity import Notebook
+from lakeshore.kernel.client.records import KernelRecord, all_records
+from lakeshore.kernel.shell.run import SentCell, ShellRun
 
 _RANGE: Final = re.compile(r"\s*(?P<first>\d+)\s*(?:(?P<dash>-)\s*(?P<last>\d+)?\s*)?")
 
 
 def kernel_of(ref: str) -> KernelRecord:
-    """Return the kernel with an id, or that of a notebook. Of several, the open notebook's is meant."""
+    """Return the kernel with an id, or the one that a notebook has, or would get if it were opened."""
     found = kernels_of(ref)
-    is_id = any(ref in (each.id, each.job) for each in found)
-    if not (is_id or Path(ref).expanduser().is_file()):
+    if any(ref in (each.id, each.job) for each in found):
+        return only_one(found, ref)
+    notebook = Notebook.read(os.path.realpath(Path(ref).expanduser()))
+    if not Path(notebook.path).is_file():
         raise ValueError(f"there is no notebook {ref!r}, and no kernel with that id.")
-    if not found:
+    opened = [each for each in all_records() if each.notebook == notebook.path and handover.is_open(each)]
+    # An earlier notebook may have had the same path. Tools such as jupytext replace the ids of the cells.
+    by_code = notebook._replace(cell_ids=set())
+    own = opened or [each for each in found if notebook.owns(each) or by_code.owns(each) or not each.sources]
+    if not own:
+        earlier = f", or pass {found[0].id} for that of an earlier notebook with this path" if found else ""
         raise ValueError(
-            f'{ref!r} has no durable kernel: open it with the kernel "Python (lakeshore)", and run a cell.'
+            f'{ref!r} has no durable kernel: open it with "Python (lakeshore)" and run a cell{earlier}.'
         )
-    if len(found) > 1:
-        found = list(filter(handover.is_open, found)) or found
-    return only_one(found, ref)
+    return only_one([each for each in own if each.spec == notebook.kernelspec] or own, ref)
+
+
+def run_of(
+    record: KernelRecord, file: str | None, code: str | None, cells: str | None, resume: str | None
+) -> ShellRun:
+    """Return the run that one of the arguments describes, or else that of the standard input."""
+    n_sources = sum(each is not None for each in (file, code, cells, resume))
+    if n_sources > 1 or (n_sources == 0 and (sys.stdin is None or sys.stdin.isatty())):
+        raise ValueError("expected one of -c CODE, a file, code on the standard input, --cells or --resume.")
+    if resume is not None:
+        return ShellRun.resumed(record, resume)
+    if cells is not None:
+        codes = cells_in(record.notebook or "", cells)
+    else:
+        codes = [code_in(file or "-") if code is None else code]
+    chosen = [SentCell(each) for each in codes if each.strip()]
+    if not chosen:
+        raise ValueError(f"there is no code to run in {'those cells' if cells else 'the input'}.")
+    return ShellRun(record, os.urandom(4).hex(), dict(enumerate(chosen)), None)
 
 
 def code_in(file: str) -> str:
