@@ -1,4 +1,4 @@
-"""Find the kernel that the argument of a command names."""
+"""Find the kernel that the argument of a command names, and its kernelspec."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 
 from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.records import KernelRecord, all_records
+from lakeshore.kernel.client.specs import Spec, installed
 
 
 def kernels_of(ref: str) -> list[KernelRecord]:
@@ -17,6 +18,12 @@ def kernels_of(ref: str) -> list[KernelRecord]:
     for record in filter(notebook.owns, found):  # it may have been renamed while it was closed
         record.notebook = notebook.path
     return found or [each for each in records if each.notebook == notebook.path]
+
+
+def spec_of(record: KernelRecord) -> Spec:
+    """Return the kernelspec of a kernel, with the default options if it is not installed."""
+    found = (each for each in installed() if (each.name, each.host) == (record.spec, record.host))
+    return next(found, Spec(record.spec, record.host))
 
 
 def only_one(found: list[KernelRecord], ref: str) -> KernelRecord:

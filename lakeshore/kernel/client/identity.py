@@ -69,7 +69,8 @@ class Notebook(NamedTuple):
         # Many notebooks share a cell of imports, so one common cell proves little.
         common = self.sources.intersection(record.sources)
         is_most = 2 * len(common) > min(len(self.sources), len(record.sources))
-        return is_most and (len(common) > 1 or self.sources == set(record.sources))
+        is_of_empty = record.sources == [_digest("")]  # only a shell has used it, and the file had no code
+        return is_of_empty or (is_most and (len(common) > 1 or self.sources == set(record.sources)))
 
 
 def _digest(code: str) -> str:
@@ -95,13 +96,13 @@ def note_cell(record: KernelRecord, request: Message) -> bool:
     return has_changed
 
 
-def note_shell_cell(record: KernelRecord, request: Message) -> bool:
+def note_shell_cell(record: KernelRecord) -> bool:
     """Like `note_cell`, for code that the notebook lacks. The file identifies a kernel that has no cells."""
     if record.sources:
         return False
     notebook = Notebook.read(record.notebook or "")
     record.cell_ids += notebook.cell_ids
-    record.sources += notebook.sources or [_digest(request.content["code"])]
+    record.sources += notebook.sources or [_digest("")]
     return True
 
 

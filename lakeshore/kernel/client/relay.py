@@ -303,7 +303,7 @@ class Relay:
         record = self.binding.record
         if is_of_shell:  # all that the notebook has yet to be told stays for its own next cell
             self._summaries.note_shell_cell(request)
-            is_changed = identity.note_shell_cell(record, cell.request) or record.is_restarted
+            is_changed = identity.note_shell_cell(record) or record.is_restarted
         else:
             self._inform(cell, has_commands=bool(commands))
             is_changed = identity.note_cell(record, cell.request) or record.is_restarted

@@ -9,10 +9,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from lakeshore.base.text import plural, size, timestamp
-from lakeshore.kernel.client import handover, specs
+from lakeshore.kernel.client import handover
 from lakeshore.kernel.client.attendant import Attendant
 from lakeshore.kernel.client.commands import find
 from lakeshore.kernel.client.errands import errand
+from lakeshore.kernel.client.finding import spec_of
 from lakeshore.kernel.client.front_end import Waiting
 from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.line import Line
@@ -117,7 +118,7 @@ class Restoration:
     def _copy(self, other: KernelRecord, show: Callable[[str], None]) -> Transfer:
         own_site = self.line.site
         python = own_site.python_version()
-        with site_of(specs.spec_of(other.spec, other.host)) as site:
+        with site_of(spec_of(other)) as site:
             theirs = self._when_saved(site, other, show)
             if theirs.saved_bytes is None and isinstance(site, Host):  # it has an earlier release
                 site.prepare()

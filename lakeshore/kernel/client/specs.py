@@ -80,11 +80,6 @@ def name_for(label: str) -> str:
     return f"{LOCAL}-{re.sub(r'[^a-z0-9._-]', '-', label.lower().removeprefix(f'{LOCAL}-'))}"
 
 
-def spec_of(name: str, host: str | None) -> Spec:
-    """Return the kernelspec of a kernel, with the default options if it is not installed."""
-    return next((each for each in installed() if (each.name, each.host) == (name, host)), Spec(name, host))
-
-
 def installed() -> list[Spec]:
     """Return the kernelspecs that ``kernel add`` has written."""
     return [Spec.read(file.parent) for file in sorted(Path(jupyter_data_dir()).glob(f"kernels/*/{_OPTIONS}"))]

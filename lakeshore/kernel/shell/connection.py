@@ -6,7 +6,7 @@ import contextlib
 import io
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import zmq
@@ -60,10 +60,10 @@ class Connection:
             raise ConnectionResetError
         return None
 
-    def messages(self, seconds: float) -> Iterator[Message]:
-        """Yield the messages that arrive within a time."""
+    def messages(self, seconds: float, until: Callable[[], float] = float) -> Iterator[Message]:
+        """Yield the messages that arrive within some seconds, or `until` a later monotonic time."""
         deadline = time.monotonic() + seconds
-        while time.monotonic() < deadline:
+        while time.monotonic() < max(deadline, until()):
             if message := self.receive():
                 yield message
 
@@ -77,7 +77,9 @@ class Connection:
         request = self.send(KIND, action="state")
         return next((each.content for each in self.messages(seconds) if each.parent_id == request), {})
 
-    def recall(self, shown: dict[str, int], seconds: float) -> tuple[list[Run], list[tuple[Message, int]]]:
+    def recall(
+        self, shown: dict[str, int], seconds: float, until: Callable[[], float] = float
+    ) -> tuple[list[Run], list[tuple[Message, int]]]:
         """Return all unfinished runs, and the messages of some runs after a seq, each with its own seq.
 
         The next live message follows the last of these. Raise `TimeoutError` if the host does not answer.
@@ -85,7 +87,7 @@ class Connection:
         cursor = max(shown.values(), default=0)
         request = self.send(KIND, action="recall", shown=shown, cursor=cursor, is_exact=True)
         messages: list[tuple[Message, int]] = []
-        for message in self.messages(seconds):
+        for message in self.messages(seconds, until):
             part = message.read("metadata").get(KIND, {}) if message.parent_id == request else {}
             if "runs" in part:
                 return [Run(**run) for run in part["runs"] if run["status"] == "open"], messages

@@ -37,8 +37,7 @@ def interrupt(record: KernelRecord) -> Interruption:
             if not runs:
                 return Interruption(None, has_ended=True)
             connection.send("interrupt_request")
-            messages = connection.messages(_END_SECONDS)
-            has_ended = any(each.parent_id == runs[0].id and each.is_idle for each in messages)
+            ended = (each.parent_id for each in connection.messages(_END_SECONDS) if each.is_idle)
+            return Interruption(runs[0].code, has_ended=runs[0].id in ended)
         except (TimeoutError, ConnectionResetError):
             raise DispatchError(f"kernel {record.id} has not answered. Try again.") from None
-    return Interruption(runs[0].code, has_ended)

@@ -14,7 +14,8 @@ from typing import Any, BinaryIO
 from jupyter_client.connect import write_connection_file
 
 from lakeshore.base import posix
-from lakeshore.kernel.client import handover, specs
+from lakeshore.kernel.client import handover
+from lakeshore.kernel.client.finding import spec_of
 from lakeshore.kernel.client.records import KernelRecord
 
 
@@ -42,7 +43,7 @@ def _start(record: KernelRecord, lock: BinaryIO, shell_lock: BinaryIO) -> subpro
     handover.wanted_mark(record).unlink(missing_ok=True)
     handover.publish(record, connection_file)
     # The variables need the Python of the kernelspec, which may be in another environment than this command.
-    file = specs.spec_of(record.spec, record.host).folder / "kernel.json"
+    file = spec_of(record).folder / "kernel.json"
     kernelspec: dict[str, Any] = (
         json.loads(file.read_bytes()) if file.exists() else {"argv": [sys.executable]}
     )

@@ -10,8 +10,9 @@ import time
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from lakeshore.kernel.client import handover, specs
+from lakeshore.kernel.client import handover
 from lakeshore.kernel.client.errands import ErrandOutput
+from lakeshore.kernel.client.finding import spec_of
 from lakeshore.kernel.client.front_end import FrontEnd
 from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.records import KernelRecord, all_records
@@ -32,7 +33,7 @@ class ShellRelay(Relay):
         self, front: FrontEnd, record: KernelRecord, lock: BinaryIO, tasks: asyncio.TaskGroup
     ) -> None:
         self._first = record, lock
-        super().__init__(front, site_of(specs.spec_of(record.spec, record.host)), record.connection, tasks)
+        super().__init__(front, site_of(spec_of(record)), record.connection, tasks)
 
     def _begin(self) -> None:
         self._notebook = Notebook.read(os.environ["JPY_SESSION_NAME"])

@@ -118,14 +118,21 @@ class ShellRun:
         last = next(reversed(self.cells))
         for id, cell in self.cells.items():
             # Only a kernel of an earlier release obeys `stop_on_error`, and then aborts any queued cell.
-            options = {"silent": False, "allow_stdin": False, "stop_on_error": id != last}
-            connection.send("execute_request", id, code=cell.code, **options)
+            connection.send(
+                "execute_request",
+                id,
+                code=cell.code,
+                silent=False,
+                allow_stdin=False,
+                stop_on_error=id != last,
+            )
 
     def _catch_up(self, connection: Connection, viewer: Viewer) -> None:
         cursor = self._cursor
         awaited = [id for id, cell in self.cells.items() if not cell.has_ended]
-        seconds = max(_ANSWER_SECONDS, self.deadline - time.monotonic())
-        unfinished, messages = connection.recall(dict.fromkeys(awaited, cursor), seconds)
+        unfinished, messages = connection.recall(
+            dict.fromkeys(awaited, cursor), _ANSWER_SECONDS, lambda: self.deadline
+        )
         for message, seq in messages:
             if message.parent_id in awaited:
                 self._take(message, seq, viewer if seq > cursor else None)
