@@ -269,6 +269,10 @@ class ChildProcess:
         """Return whether the process is running."""
         return self._process.poll() is None
 
+    def was_terminated(self) -> bool:
+        """Return whether SIGTERM has ended the process."""
+        return self._process.poll() == -signal.SIGTERM
+
     def lives_on(self, seconds: float = _DYING) -> bool:
         """Return whether the process survives the closing of its socket, rather than being about to exit."""
         try:

@@ -73,6 +73,7 @@ from lakeshore.worker.outcome import (
     Done,
     Failed,
     Outcome,
+    Stopped,
 )
 from lakeshore.worker.programs import ending
 from lakeshore.worker.programs.attempt import Attempt, store_of
@@ -242,6 +243,8 @@ class ChildRunner:
                 for child in children:
                     child.wait_ready()
             except (OSError, CannotRun) as exc:  # the worker may well be able to run other jobs
+                if any(child.was_terminated() for child in children):  # a signal to all processes came early
+                    return Stopped("release")
                 return Failed(type(exc).__name__, f"could not start the job's {n_ranks} ranks: {exc}")
             journals = self._begin(job, children[0], is_cell=False)
             group = job.cancel = RankGroup(job, journals, children, partial(self._end_programs, job))

@@ -268,6 +268,21 @@ def test_a_signal_to_all_processes_lets_rank_0_save_and_costs_no_attempt(q, daem
     assert list(q.result(id, timeout=60)) == [b"state of rank 1", 1]
 
 
+@pytest.mark.parametrize("name", ["SIGTERM", "SIGKILL"])
+def test_a_rank_that_is_killed_while_it_starts_fails_the_job_unless_all_are_stopping(q, daemon, start, name):
+    (daemon.folder / "sitecustomize.py").write_text(
+        "import os, signal\nif os.environ.get('RANK') == os.environ.get('TORCHELASTIC_RESTART_COUNT') == '0':"
+        f"\n    os.kill(os.getpid(), signal.{name})"
+    )
+    start(PYTHONPATH=str(daemon.folder))
+    id = submit(q, lambda: run.attempt)
+    if name == "SIGTERM":
+        assert q.result(id, timeout=60) == 1
+    else:
+        assert "could not start the job's 2 ranks" in failure_of(q, id).message
+        assert q.result(q.submit(thunk(int)), timeout=60) == 0
+
+
 def test_two_jobs_at_once_get_different_ports(q, start):
     def train(name, other):
         import peers

@@ -120,6 +120,7 @@ call(lambda: type(saver).__name__)
         "%%lakeshore run gpu --grid n=[1,2]\nx = n",
         "%%lakeshore submit\n!echo 1",
         "%lakeshore submit empty.ipynb",
+        "%%lakeshore submit --ranks 2\nint()",
         "%lakeshore auto gpu",
         "%lakeshore connect gpubox",
         "%lakeshore kernel add",
