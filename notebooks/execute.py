@@ -6,6 +6,7 @@ The host name is removed from the outputs, so that a saved notebook does not dep
 from __future__ import annotations
 
 import argparse
+import importlib.util
 import os
 import re
 import socket
@@ -66,6 +67,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("notebooks", nargs="*", type=Path, help="default: all in this directory")
     for path in parser.parse_args().notebooks or sorted(HERE.glob("*.ipynb")):
+        if "import torch" in path.read_text("utf-8") and importlib.util.find_spec("torch") is None:
+            print(f"[lakeshore] skipped {os.path.relpath(path)}, which needs PyTorch", flush=True)
+            continue
         with tempfile.TemporaryDirectory() as folder:
             os.environ["LAKESHORE_HOME"] = folder
             execute(path, path, Path(folder))

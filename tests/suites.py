@@ -5,7 +5,7 @@ The tests that have the marker ``quick`` are a suite of their own. All others ar
 
 PATHS = {  # the first match counts
     "cells": ("tests/notebook/", "tests/differential/", "tests/unit/cells/", "tests/unit/notebook/"),
-    "libraries": ("tests/libraries/",),
+    "libraries": ("tests/libraries/", "notebooks/15_ranks.ipynb"),
     "hosts": ("tests/kernel/", "tests/integration/connect/", "tests/unit/kernel/"),
     "browser": ("tests/browser/",),
     "versions": ("tests/versions/",),

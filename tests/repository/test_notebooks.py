@@ -28,6 +28,7 @@ GUIDE = [
     "12_run_any_cell",
     "13_daily_loop",
     "14_durable_kernel",
+    "15_ranks",
 ]
 _THIS_MACHINE = re.compile(r"/(?:tmp|home|root|Users|private|var/folders|workspace)/\w|\blsk_\w")
 _LINK = re.compile(r"\]\(([^)#:]+)\)")
