@@ -55,9 +55,15 @@ def follow(run: ShellRun, figures: Path | None, *, json: bool) -> int:
         cells = [
             {"code": each.code, "count": each.count, "status": each.status} for each in run.cells.values()
         ]
-        texts = {name: stream.file.getvalue() for name, stream in printer.streams.items()}
-        ending = {"cells": cells, "message": message, "resume": command}
-        output.answer({"status": status, **texts, **asdict(printer.collected), **ending}, "", json=True)
+        data = {
+            "status": status,
+            **{name: stream.file.getvalue() for name, stream in printer.streams.items()},
+            **asdict(printer.collected),
+            "cells": cells,
+            "message": message,
+            "resume": command,
+        }
+        output.answer(data, "", json=True)
     elif message:
         output.note(message)
     return 128 + signals[0] if signals and status == "running" else exit_code or _EXIT_CODES[status]

@@ -14,6 +14,7 @@ from typer import Argument, Option
 
 from lakeshore.base.text import parse_duration
 from lakeshore.cli.invoking import invoke
+from lakeshore.cli.output import INTERRUPTED
 
 
 def run(
@@ -48,7 +49,7 @@ def run(
         Path | None, Option(metavar="DIR", help="Save figures here (default: a temporary directory).")
     ] = None,
     json: Annotated[bool, Option("--json", help="Print JSON.")] = False,
-) -> None:
+) -> int:
     """Run code in a notebook's kernel, whether the notebook is open or closed.
 
     Ctrl-C leaves the code running. The exit code is 0 after a success, 1 after an error in the code, and 4 if
@@ -57,14 +58,15 @@ def run(
     from lakeshore.cli.kernel_following import follow
     from lakeshore.kernel.shell import sources
 
-    record = sources.kernel_of(kernel)
-    shell_run = sources.run_of(record, file, code, cells, resume)
+    shell_run = sources.run_of(sources.kernel_of(kernel), file, code, cells, resume)
     if wait is not None:
         from lakeshore.cli.options import read_value
 
         shell_run.deadline = time.monotonic() + read_value(parse_duration, wait, "--wait")
-    # After Ctrl-C, `typer.Exit` would add the message about submitted jobs.
-    sys.exit(follow(shell_run, figures, json=json))
+    exit_code = follow(shell_run, figures, json=json)
+    if exit_code == INTERRUPTED:  # `invoke` would add its message about submitted jobs
+        sys.exit(exit_code)
+    return exit_code
 
 
 def run_alone(argv: list[str]) -> int:

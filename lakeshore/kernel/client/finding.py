@@ -22,8 +22,10 @@ def kernels_of(ref: str) -> list[KernelRecord]:
 
 def spec_of(record: KernelRecord) -> Spec:
     """Return the kernelspec of a kernel, with the default options if it is not installed."""
-    found = (each for each in installed() if (each.name, each.host) == (record.spec, record.host))
-    return next(found, Spec(record.spec, record.host))
+    return next(
+        (each for each in installed() if (each.name, each.host) == (record.spec, record.host)),
+        Spec(record.spec, record.host),
+    )
 
 
 def only_one(found: list[KernelRecord], ref: str) -> KernelRecord:

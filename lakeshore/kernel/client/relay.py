@@ -285,7 +285,12 @@ class Relay:
                 try:
                     await self._run_cell(exchange, request)
                 except (LakeshoreError, OSError, ValueError) as error:
-                    unsent = [each for each in self._unsent_cells() if each.number >= exchange.number]
+                    unsent = [
+                        each
+                        for each in self._unsent_cells()
+                        if each.number >= exchange.number
+                        and is_shell(each.request.session) == is_shell(message.session)
+                    ]
                     name = "UsageError" if type(error) is ValueError else type(error).__name__
                     self._front.fail(unsent, name, str(error))
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import zmq
-from jupyter_client.blocking.client import BlockingKernelClient
+from jupyter_client.connect import ConnectionFileMixin
 
 from lakeshore.errors import DispatchError
 from lakeshore.kernel.client import handover
@@ -29,8 +29,9 @@ class Connection:
     """One client session of a relay. Its methods raise `ConnectionResetError` if the relay has ended."""
 
     def __init__(self, connection_file: str, session: str) -> None:
-        client = BlockingKernelClient(context=zmq.Context.instance())
+        client: Any = ConnectionFileMixin()  # the clients of jupyter_client 7 only take asyncio's sockets
         client.load_connection_file(connection_file)
+        client.context = zmq.Context.instance()
         client.context.reconnect_ivl = 10  # milliseconds; a new relay has yet to bind its sockets
         client.session.session = session
         self._session = client.session
@@ -60,7 +61,7 @@ class Connection:
             raise ConnectionResetError
         return None
 
-    def messages(self, seconds: float, until: Callable[[], float] = float) -> Iterator[Message]:
+    def messages(self, seconds: float, until: Callable[[], float] = lambda: 0.0) -> Iterator[Message]:
         """Yield the messages that arrive within some seconds, or `until` a later monotonic time."""
         deadline = time.monotonic() + seconds
         while time.monotonic() < max(deadline, until()):
@@ -78,7 +79,7 @@ class Connection:
         return next((each.content for each in self.messages(seconds) if each.parent_id == request), {})
 
     def recall(
-        self, shown: dict[str, int], seconds: float, until: Callable[[], float] = float
+        self, shown: dict[str, int], seconds: float, until: Callable[[], float] = lambda: 0.0
     ) -> tuple[list[Run], list[tuple[Message, int]]]:
         """Return all unfinished runs, and the messages of some runs after a seq, each with its own seq.
 

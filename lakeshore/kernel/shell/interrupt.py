@@ -25,8 +25,9 @@ class Interruption(NamedTuple):
         """Return a sentence about it."""
         if self.code is None:
             return "the kernel is idle, so there was nothing to interrupt"
-        cell = f"the cell `{first_line(self.code.strip(), 50)}`"
-        return f"interrupted {cell}" if self.has_ended else f"sent an interrupt, but {cell} has not ended yet"
+        return f"interrupted the cell `{first_line(self.code.strip(), 50)}`" + (
+            "" if self.has_ended else ", but it has not ended yet"
+        )
 
 
 def interrupt(record: KernelRecord) -> Interruption:

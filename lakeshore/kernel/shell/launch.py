@@ -8,10 +8,12 @@ import os
 import subprocess
 import sys
 import tempfile
+import threading
 from pathlib import Path
 from typing import Any, BinaryIO
 
 from jupyter_client.connect import write_connection_file
+from jupyter_client.session import new_id_bytes
 
 from lakeshore.base import posix
 from lakeshore.kernel.client import handover
@@ -38,8 +40,9 @@ def _start(record: KernelRecord, lock: BinaryIO, shell_lock: BinaryIO) -> subpro
         raise ValueError(f"the notebook of kernel {record.id} is gone. Pass its present path.")
     folder = Path(tempfile.mkdtemp(prefix="", dir=posix.private_folder("relays")))
     connection_file = folder / "connection.json"
-    key = os.urandom(32).hex().encode()
-    write_connection_file(str(connection_file), ip=str(folder / "socket"), key=key, transport="ipc")
+    write_connection_file(
+        str(connection_file), ip=str(folder / "socket"), key=new_id_bytes(), transport="ipc"
+    )
     handover.wanted_mark(record).unlink(missing_ok=True)
     handover.publish(record, connection_file)
     # The variables need the Python of the kernelspec, which may be in another environment than this command.
@@ -49,7 +52,7 @@ def _start(record: KernelRecord, lock: BinaryIO, shell_lock: BinaryIO) -> subpro
     )
     role = ["shell", record.id, str(connection_file), str(lock.fileno())]
     with log_of(record).open("wb") as log:
-        return subprocess.Popen(  # noqa: S603 - the user's own kernelspec
+        process = subprocess.Popen(  # noqa: S603 - the user's own kernelspec
             [kernelspec["argv"][0], "-P", "-m", "lakeshore.kernel", *role],
             cwd=Path(record.notebook).parent,
             env=os.environ | kernelspec.get("env", {}) | {"JPY_SESSION_NAME": record.notebook},
@@ -59,6 +62,8 @@ def _start(record: KernelRecord, lock: BinaryIO, shell_lock: BinaryIO) -> subpro
             pass_fds=[lock.fileno(), shell_lock.fileno()],
             start_new_session=True,
         )
+    threading.Thread(target=process.wait, daemon=True).start()  # the relay may end long before the command
+    return process
 
 
 def log_of(record: KernelRecord) -> Path:

@@ -89,9 +89,8 @@ def cells_in(notebook: str, choice: str) -> list[str]:
         raise ValueError(
             f"cannot read the cells of {notebook!r}. Save the notebook, and try again."
         ) from None
-    if choice == "all":
-        return codes
-    return [codes[number - 1] for part in choice.split(",") for number in _numbers(part, len(codes))]
+    parts = choice.replace("all", "1-").split(",")
+    return [codes[number - 1] for part in parts for number in _numbers(part, len(codes))]
 
 
 def _numbers(text: str, n_cells: int) -> range:
