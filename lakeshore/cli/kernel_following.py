@@ -42,13 +42,7 @@ def follow(run: ShellRun, figures: Path | None, *, json: bool) -> int:
         output.note(str(error) or "interrupted.")
         exit_code = output.UNREACHABLE if isinstance(error, LakeshoreError) else output.INTERRUPTED
     printer.finish()
-    status = (
-        "running"
-        if run.token
-        else "ok"
-        if all(each.status == "ok" for each in run.cells.values())
-        else "error"
-    )
+    status = _status(run)
     command = _resuming(run, figures, json=json)
     message = _message(run, command, has_shown_error=printer.collected.error is not None)
     if json:
@@ -66,7 +60,15 @@ def follow(run: ShellRun, figures: Path | None, *, json: bool) -> int:
         output.answer(data, "", json=True)
     elif message:
         output.note(message)
-    return 128 + signals[0] if signals and status == "running" else exit_code or _EXIT_CODES[status]
+    if signals and status == "running":
+        return 128 + signals[0]
+    return exit_code or _EXIT_CODES[status]
+
+
+def _status(run: ShellRun) -> str:
+    if run.token:
+        return "running"
+    return "ok" if all(cell.status == "ok" for cell in run.cells.values()) else "error"
 
 
 def _resuming(run: ShellRun, figures: Path | None, *, json: bool) -> str | None:
@@ -81,8 +83,12 @@ def _resuming(run: ShellRun, figures: Path | None, *, json: bool) -> str | None:
 def _message(run: ShellRun, command: str | None, *, has_shown_error: bool) -> str | None:
     """Return what the output of the cells does not show."""
     if command:
-        state = "still running" if run.has_started else "queued, and runs as soon as the kernel is ready"
-        state = state if run.is_confirmed else "on its way to the kernel, or running there"
+        if not run.is_confirmed:
+            state = "on its way to the kernel, or running there"
+        elif run.has_started:
+            state = "still running"
+        else:
+            state = "queued, and runs as soon as the kernel is ready"
         return f"the code is {state}. To get the rest of its output, run:\n  {command}"
     statuses = [cell.status for cell in run.cells.values()]
     if "lost" in statuses:
@@ -94,8 +100,6 @@ def _message(run: ShellRun, command: str | None, *, has_shown_error: bool) -> st
     if errors and not has_shown_error:  # the journal lacks the errors of a relay
         return errors[0]
     n_aborted = statuses.count("aborted")
-    return (
-        f"{n_aborted} {plural(n_aborted, 'cell')} did not run, after an error or an interrupt."
-        if n_aborted
-        else None
-    )
+    if n_aborted:
+        return f"{n_aborted} {plural(n_aborted, 'cell')} did not run, after an error or an interrupt."
+    return None

@@ -181,9 +181,8 @@ class FileSync:
                 self._is_exchanging = True
                 n_failures = self._channel.n_failures
                 await asyncio.to_thread(self._exchange, is_busy=is_busy, sends=True)
-                if (
-                    self._channel.n_failures > n_failures
-                ):  # the first call after an outage only finds that out
+                # The first call after an outage only finds out that the connection is gone.
+                if self._channel.n_failures > n_failures:
                     await asyncio.to_thread(self._exchange, is_busy=is_busy, sends=True)
                 self._is_exchanging = False
                 ended_at = time.monotonic()

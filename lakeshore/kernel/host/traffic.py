@@ -224,11 +224,8 @@ class Traffic:
         if cell is not None and cell.request is not None:
             cell.state = "ok" if status == "ok" else "error"
             message = cell.request.message
-            if (
-                status != "ok"
-                and message.content.get("stop_on_error", True)
-                and not is_shell(message.session)
-            ):
+            stops_queue = message.content.get("stop_on_error", True) and not is_shell(message.session)
+            if status != "ok" and stops_queue:
                 self._ledger.facts.failed = number
             self._ledger.commit(cell)
 

@@ -102,7 +102,9 @@ def connect(record: KernelRecord, session: str) -> Connection:
     """Connect to the relay of a kernel, and start one if there is none."""
     started_at = time.monotonic()
     process = None
-    while (elapsed := time.monotonic() - started_at) < _CONNECT_SECONDS and not (process and process.poll()):
+    while (elapsed := time.monotonic() - started_at) < _CONNECT_SECONDS:
+        if process is not None and process.poll():  # the new relay has failed
+            break
         process = provide_relay(record) or process
         link = handover.relay_link(record)
         # The relay may be starting or leaving. One of an earlier release makes no link.

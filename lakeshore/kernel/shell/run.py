@@ -176,11 +176,8 @@ class ShellRun:
         state = message.content
         # The relay answers in the order of the requests, so it has all cells.
         self.is_confirmed |= self.record.host is None or not state["is_sending"]
-        if (
-            state["is_running"]
-            and state["n_cells"] > len(self.cells)
-            and not (self.has_started or self._is_queued)
-        ):
+        has_other_cells = state["is_running"] and state["n_cells"] > len(self.cells)
+        if has_other_cells and not (self.has_started or self._is_queued):
             self._is_queued = True
             viewer.note("the kernel is busy with another cell, so this code is queued.")
 

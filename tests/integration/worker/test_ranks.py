@@ -349,7 +349,9 @@ def test_only_a_worker_with_enough_gpus_runs_the_job(q, plane, daemon, start, gp
     assert not list(daemon.folder.glob("ran-*"))
     command = ["worker", "start", "--queue", "gpu", "--gpus", "1,2", "--gpus-per-worker", "2"]
     variables = {**os.environ, **gpus, "LAKESHORE_HOME": str(home)}
-    with subprocess.Popen([sys.executable, "-m", "lakeshore.cli", *command], env=variables) as large:
+    with subprocess.Popen(
+        [sys.executable, "-m", "lakeshore.cli", *command], env=variables, cwd=home
+    ) as large:
         try:
             wait_until(
                 lambda: {len(each.inventory.gpus) for each in plane.described_workers("gpu")} == {1, 2}
