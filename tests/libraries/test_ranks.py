@@ -115,6 +115,42 @@ def test_trainer_gives_the_loss_of_one_process_after_its_worker_was_killed(noteb
     assert notebook.curves(id)["loss"] == pytest.approx(expected[:-1], rel=1e-3)
 
 
+EARLIER_OBJECTS = """\
+import accelerate.state, copy
+from transformers import Trainer, TrainingArguments
+
+def arguments(batch_size):
+    return TrainingArguments("out", per_device_train_batch_size=batch_size, learning_rate=0.05)
+
+def trained(trainer):
+    trainer.train()
+    return loss_of(trainer.model)
+
+tried = Net()
+expected = [trained(Trainer(tried, arguments(16), train_dataset=points))]
+expected.append(trained(Trainer(copy.deepcopy(tried), arguments(16), train_dataset=points)))
+accelerate.state.GradientState._reset_state()  # after a training, it cannot be pickled
+args = arguments(8)
+trainer = Trainer(Net(), args, train_dataset=points)
+accelerator = accelerate.Accelerator()
+
+def use_them():
+    yield [args.world_size, trained(trainer), trained(Trainer(tried, args, train_dataset=points))]
+    dist.barrier()
+    accelerator.prepare(Net())
+"""
+
+
+def test_the_objects_of_an_earlier_cell_train_together_or_are_refused(notebook):
+    """Nothing tells the libraries to use the CPU here."""
+    expected = notebook.value(EARLIER_OBJECTS, "expected")
+    id = notebook.submit("use_them()")
+    assert next(notebook.q.stream(id, timeout=SECONDS)) == pytest.approx([2, *expected], rel=1e-4)
+    with pytest.raises(InvocationFailed, match="Accelerator") as failure:
+        notebook.result(id)
+    assert failure.value.type == "TransportError"
+
+
 LIGHTNING = """\
 import lightning as L
 
@@ -149,7 +185,7 @@ from accelerate import Accelerator
 from tqdm.auto import tqdm
 
 def accelerated(batch_size, is_killed=False):
-    accelerator = Accelerator(cpu=True)
+    accelerator = Accelerator()
     net = Net()
     optimizer = torch.optim.Adam(net.parameters(), 0.05)
     net, optimizer, loader = accelerator.prepare(net, optimizer, DataLoader(points, batch_size))
