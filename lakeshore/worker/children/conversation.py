@@ -134,7 +134,7 @@ class Conversation:
                 if outcome is not None:
                     child.drain(self._print)
                 if lost is None and not self._journals.holds_back:
-                    self._journals.flush_values()
+                    self._journals.flush_soon()
             except ClaimLost as exc:
                 lost = exc
             if lost is not None:

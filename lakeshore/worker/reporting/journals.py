@@ -152,11 +152,14 @@ class Journals:
     ----------
     measured : tuple or None
         The id of the function's process and whether this is its first job, or None for this process.
+    pause : float
+        The seconds after a commit for which `flush_soon` gathers values.
     has_own_checkpoints : bool
         Whether `snapshot` has found a checkpoint that is not a snapshot.
     """
 
     measured: tuple[int, bool] | None = None
+    pause = 0.0
     has_own_checkpoints = False
     _recorder: Recorder | None = None
     _meter: Meter | None = None
@@ -240,6 +243,14 @@ class Journals:
         """Whether values are being held back with a checkpoint that came too soon after the previous one."""
         is_early = self._checkpoint is not None and time.monotonic() < self._saved_at + SAVE_EVERY
         return is_early and len(self._pending) < MOST_HELD
+
+    def flush_soon(self) -> None:
+        """Commit what `hold` has buffered, or leave that to the flusher until the `pause` has passed."""
+        due_at = self._flushed_at + self.pause
+        if time.monotonic() < due_at and 0 < len(self._pending) < MOST_HELD:
+            self._flusher.at(self, due_at)
+        else:
+            self.flush_values()
 
     def flush_values(self) -> None:
         """Commit the buffered values, and the buffered checkpoint at its position among them."""
