@@ -16,7 +16,7 @@ from lakeshore.base import posix
 from lakeshore.base.text import first_line
 from lakeshore.cli.output import has_colours, log_text, note
 from lakeshore.kernel.messages import Message
-from lakeshore.kernel.shell.run import SentCell, ShellRun
+from lakeshore.kernel.shell.run import SentCell, ShellRun, is_clean_exit
 
 _SUFFIXES: Final = {
     "image/png": "png",
@@ -82,6 +82,7 @@ class CellPrinter:
         self._run = run
         self._folder = folder
         self._is_json = json
+        self._display_ids: set[str | None] = set()
         self._updates: dict[str, Message] = {}  # a log cannot replace a display, so it gets the last state
 
     def show(self, cell: SentCell, message: Message) -> None:
@@ -91,7 +92,7 @@ class CellPrinter:
             self._write(content["name"], content["text"])
         elif message.kind == "execute_input" and len(self._run.cells) > 1 and not self._is_json:
             self._write_line("stderr", f"── [{cell.count}] {first_line(cell.code.strip())}")
-        elif message.kind == "error":
+        elif message.kind == "error" and not is_clean_exit(message):
             traceback = "\n".join(content["traceback"])
             plain = log_text(traceback, colours=False)
             self.collected.error = {
@@ -101,8 +102,12 @@ class CellPrinter:
             }
             self._write_line("stderr", traceback)
         elif message.kind == "update_display_data":
-            self._updates[content["transient"]["display_id"]] = message
+            id = content["transient"]["display_id"]
+            # The panel of a job is updated on behalf of whichever cell is the latest.
+            if id in self._display_ids or not id.startswith("lakeshore-"):
+                self._updates[id] = message
         elif message.kind in ("display_data", "execute_result"):
+            self._display_ids.add(content.get("transient", {}).get("display_id"))
             self._display(message)
         elif pages := [each["data"]["text/plain"] for each in content.get("payload", ()) if "data" in each]:
             self._write_line("stdout", "\n".join(pages))  # the help of ``name?``

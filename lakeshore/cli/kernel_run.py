@@ -42,7 +42,7 @@ def run(
     resume: Annotated[
         str | None,
         Option(
-            metavar="RUN", help="Get the rest of an earlier run's output. That run has printed the value."
+            metavar="RUN", help="Get the rest of an earlier command's output. RUN is in its last message."
         ),
     ] = None,
     figures: Annotated[

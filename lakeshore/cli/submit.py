@@ -41,7 +41,6 @@ from lakeshore.planes.contract import Plane
 from lakeshore.planes.schedules import MISSED
 from lakeshore.queues.stream import decode
 from lakeshore.queues.sync import SyncQueue
-from lakeshore.wire.ranks import check_ranks
 
 if TYPE_CHECKING:
     from lakeshore.functions.thunk import Thunk
@@ -204,11 +203,6 @@ def submit(
         )
     if grid and (cron is not None or wait):
         raise typer.BadParameter("submit: --grid cannot be combined with --cron or --wait.")
-    if ranks is not None:
-        try:
-            check_ranks(ranks, "--ranks")
-        except ValueError as error:
-            raise typer.BadParameter(str(error)) from None
     seconds = None if timeout is None else read_value(parse_duration, timeout, "--timeout")
     later = 0.0 if delay is None else read_value(parse_duration, delay, "--delay")
     calls = [

@@ -480,6 +480,10 @@ class Thunk:
                 known.append((described, code, setup, parts))
         described = self._with_uses(described, has_code=code is not None)
         if self.options.ranks:
+            from lakeshore.functions.fixed_ranks import check_function  # few jobs have ranks
+
+            if described["kind"] != "ref":  # otherwise each rank imports the module
+                check_function(fn)
             described = on_ranks(described, self.options.ranks)
         if self.args and (signature := _signature(fn)) is not None:
             cfg["params"] = signature.names[: len(self.args)]

@@ -272,3 +272,15 @@ def test_run_all_continues_on_a_host_while_the_link_is_down(far_notebook, far_fo
     assert finish(command)[:2] == (0, "b\ngpubox\n")
     assert (folder / "result.txt").read_text() == "sent"
     assert far_notebook().ok("socket.gethostname()") == "'gpubox'"
+
+
+def test_a_script_may_exit_and_gets_no_panels_of_other_cells(notebook, folder):
+    nb = notebook()
+    nb.ok("x = 1\n%load_ext lakeshore\n%lakeshore worker start q")
+    for code, status in [("exit()", 0), ("exit(3)", 1), ("import sys; sys.exit(0)", 0)]:
+        done = kernel("run", nb.path, "-c", f"x += 1; {code}; x = None", "--json")
+        assert (done.code, done.json["error"] is not None) == (status, bool(status))
+    nb.ok(f"%%lakeshore submit q --text --retries 0\n{gate('fail')}1 / 0")
+    wait = "import lakeshore, time\nwhile lakeshore.SyncQueue('q').count('failed') < 1: time.sleep(0.05)"
+    done = kernel("run", nb.path, "-c", f"open('fail', 'w').close()\n{wait}\ntime.sleep(1.5); x")
+    assert done[:2] == (0, "4\n")

@@ -76,4 +76,36 @@ def test_the_command_line_has_the_option(kernel):
     assert submit(*call, "--ranks", "2").stdout.strip(" '\"\n") == "2"
     refused = submit(*call, "--ranks", "0")
     assert refused.returncode == 2
-    assert "--ranks must be a number of processes from 1 to 256, got 0." in refused.stderr
+    assert "ranks must be a number of processes from 1 to 256, got 0." in refused.stderr
+
+
+def test_a_rank_that_was_read_before_the_job_is_refused(kernel):
+    module = "import os\nDDP = 'RANK' in os.environ\nLR = 1\ndef main(): return DDP\ndef lr(): return LR"
+    (kernel.folder / "script.py").write_text(module)
+    (kernel.folder / "late.py").write_text("import os\nSIZE = os.environ['WORLD_SIZE']")
+    kernel.ok(
+        "import script\nrank = int(os.environ.get('RANK', 0))",
+"is_main = rank == 0\nrow = {'RANK': 1}['RANK']",
+        "@dataclasses.dataclass\nclass Setup:\n    size: str = os.getenv('WORLD_SIZE', '1')",
+        "class Late:\n    def rank(self): return os.environ['RANK']\nlate = Late()",
+    )
+    refused = {
+        "def f(): return is_main\nf()": "is_main",
+        "def f(): return Setup(), row\nf()": "Setup",
+        "local = os.getenv('LOCAL_RANK')\ndef f(): return local\nf()": "local",
+        "train(rank)": "rank",
+        "x = 1\nif is_main: print(x)": "is_main",
+        "script.main()": "DDP",
+        "def f(): return script.DDP\nf()": "DDP",
+    }
+    for cell, name in refused.items():
+        assert f"`{name}` depends on RANK" in kernel.run(f"%%lakeshore submit --ranks 2\n{cell}").text, cell
+    assert kernel.ok("SyncQueue('default').invocations()") == "[]"
+    accepted = {
+        "def f():\n    import late as module\n    return module.SIZE, late.rank(), row, script.lr()\nf()": (
+            "('2', '0', 1, 1)"
+        ),
+        "rank = int(os.environ['RANK'])\nif True:\n    def f(): return rank\n    out = f()\nout": "0",
+    }
+    for cell, value in accepted.items():
+        assert kernel.ok(f"%%lakeshore submit --ranks 2 -w -r value\n{cell}", "value") == value

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import operator
 import socket
 import sys
 from collections.abc import Callable
@@ -59,6 +60,13 @@ def _disconnect() -> None:
         distributed.destroy_process_group()
 
 
+def _store_models_unwrapped() -> None:
+    """Let a result hold the model instead of its DDP wrapper, which only loads within a process group."""
+    wrapper = sys.modules["torch.nn.parallel"].DistributedDataParallel
+    wrapper.__reduce_ex__ = lambda self, protocol: (operator.getitem, ((self.module,), 0))
+
+
+member.FINISHES.add("torch.nn.parallel", _store_models_unwrapped)
 member.DISCONNECTS.add("torch.distributed", _disconnect)
 member.PATCHES.add("torch.distributed.rendezvous", patch_store)
 member.PATCHES.add("torch.serialization", patch_loading)

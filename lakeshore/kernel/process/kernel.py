@@ -14,6 +14,7 @@ from typing import Any
 
 from ipykernel.ipkernel import IPythonKernel
 
+from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.files import temporary
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.packets import Ending, Plan, Start
@@ -136,6 +137,8 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             self._has_variables = True
             if self._long_cells is not None:
                 stack.enter_context(self._long_cells.cell())
+            if is_shell(self.get_parent("shell")["header"].get("session")):
+                stack.enter_context(Patches()).add(lambda: self.shell, "ask_exit", lambda _: self._end_script)
             reply = await super().do_execute(code, *args, **kwargs)
             if os.getpid() != self._pid:  # a child of `os.fork` must not end or save its parent's cell
                 error = self.shell.last_execution_result.error_in_exec
@@ -146,6 +149,10 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
                 self._saver.explain_error()
             self._keeper.call("end", plan.number, reply["status"])
         return reply
+
+    def _end_script(self) -> None:
+        """Let ``exit(status)`` end a shell's code, not the kernel. IPython takes the status for a flag."""
+        raise SystemExit(self.shell.keepkernel_on_exit or 0)
 
     @contextlib.contextmanager
     def _cancel_on_sigint(self, future: Any) -> Iterator[None]:

@@ -38,6 +38,11 @@ class SentCell:
         return self.is_idle and self.status is not None
 
 
+def is_clean_exit(message: Message) -> bool:
+    """Return whether an error or a reply is that of ``sys.exit(0)``, with which many scripts end."""
+    return message.content.get("ename") == "SystemExit" and message.content["evalue"] in ("0", "None", "")
+
+
 class Viewer(NamedTuple):
     """What shows a cell's message, what shows a sentence, and what is told that a relay has answered."""
 
@@ -141,11 +146,11 @@ class ShellRun:
             self.cells[id].status = self.cells[id].status or "lost"
 
     def _listen(self, connection: Connection, viewer: Viewer) -> None:
-        confirms_by = time.monotonic() + _ANSWER_SECONDS
+        started_at = time.monotonic()
         asks_at = 0.0
         while not self._has_ended:
             now = time.monotonic()
-            if now > self.deadline and (self.is_confirmed or now > confirms_by):
+            if now > self.deadline and (self.is_confirmed or now > started_at + _ANSWER_SECONDS):
                 return
             if now > asks_at:
                 asks_at = now + _ASK_SECONDS
@@ -154,7 +159,8 @@ class ShellRun:
                 connection.send(KIND, action="state")
             message = connection.receive()
             if message is not None and message.kind == KIND:
-                self._take_state(message, viewer)
+                # The first answer may still count the cell of the previous command.
+                self._take_state(message, viewer, is_settled=now > started_at + _ASK_SECONDS)
             elif message is not None and message.parent_id in self.cells:
                 self._take(message, message.read("metadata").get("lakeshore_seq", 0), viewer)
         self._wait_for_files(connection)
@@ -165,19 +171,19 @@ class ShellRun:
             cell.code = message.content["code"]
             cell.count = message.content["execution_count"]
         elif message.is_reply:
-            cell.status = message.content["status"]
+            cell.status = "ok" if is_clean_exit(message) else message.content["status"]
             cell.error = message.content.get("evalue")
         if viewer is not None:
             viewer.show(cell, message)
             self._cursor = max(self._cursor, seq)
         cell.is_idle = cell.is_idle or message.is_idle
 
-    def _take_state(self, message: Message, viewer: Viewer) -> None:
+    def _take_state(self, message: Message, viewer: Viewer, *, is_settled: bool) -> None:
         state = message.content
         # The relay answers in the order of the requests, so it has all cells.
         self.is_confirmed |= self.record.host is None or not state["is_sending"]
         has_other_cells = state["is_running"] and state["n_cells"] > len(self.cells)
-        if has_other_cells and not (self.has_started or self._is_queued):
+        if is_settled and has_other_cells and not (self.has_started or self._is_queued):
             self._is_queued = True
             viewer.note("the kernel is busy with another cell, so this code is queued.")
 

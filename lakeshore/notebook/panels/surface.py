@@ -234,7 +234,7 @@ class Display:
     """
 
     def __init__(self) -> None:
-        self.id = uuid.uuid4().hex
+        self.id = f"lakeshore-{uuid.uuid4().hex}"  # `kernel run` recognizes the prefix
         self._header: dict[str, Any] | None = None
         self._script = PlotScript()
 

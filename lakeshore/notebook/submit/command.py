@@ -23,7 +23,7 @@ from typing import Any
 from IPython.core.error import UsageError
 
 from lakeshore import settings, wire
-from lakeshore.analysis.scopes import as_module
+from lakeshore.analysis.scopes import as_module, loads
 from lakeshore.base import hooks, posix
 from lakeshore.base.text import age, size, timestamp
 from lakeshore.cells.pickling.picklers import call_digest
@@ -140,6 +140,11 @@ def submit(
         states = seeds.states_for(seeding, plan.code, repeats=options.cron is not None)
     with result_calls.lent(shell.user_ns, plan.results):
         shape, calls = _make_calls(shell, plan, options, code, flags, states)
+        if options.ranks:
+            from lakeshore.functions import fixed_ranks  # few jobs have ranks
+
+            fixed_ranks.check_function(calls[0].fn, plan.local.body)
+            fixed_ranks.check_names(loads(plan.calls or as_module()), shell.user_ns, plan.local.body)
         more_hints = [seeds.hint(shell, seeding, states, body)]
         if plan.code is None:
             submitted = as_module(*code.tree.body[: len(plan.local.body) + 1])
@@ -222,10 +227,7 @@ def _check(shell: Any, options: argparse.Namespace, plane: Plane) -> None:
     if options.fn and options.cell:
         raise UsageError("--fn submits one function and --cell submits the whole cell. Use only one of them")
     if options.ranks is not None:
-        try:
-            check_ranks(options.ranks, "--ranks")
-        except ValueError as error:
-            raise UsageError(str(error)) from None
+        check_ranks(options.ranks, "--ranks")
         if windows.needs_thread(plane):
             posix.require("running a job on several ranks")
     _check_schedule(options)

@@ -267,11 +267,11 @@ class ChildProcess:
 
     def alive(self) -> bool:
         """Return whether the process is running."""
-        return self._process.poll() is None
+        return self.exit_code() is None
 
-    def was_terminated(self) -> bool:
-        """Return whether SIGTERM has ended the process."""
-        return self._process.poll() == -signal.SIGTERM
+    def exit_code(self) -> int | None:
+        """Return the exit code, which is negative for a signal, or None if the process is running."""
+        return self._process.poll()
 
     def lives_on(self, seconds: float = _DYING) -> bool:
         """Return whether the process survives the closing of its socket, rather than being about to exit."""

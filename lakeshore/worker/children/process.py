@@ -52,6 +52,7 @@ any other SIGTERM, see `lakeshore.worker.sigterm_effects`.
 from __future__ import annotations
 
 import contextlib
+import signal
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -243,7 +244,8 @@ class ChildRunner:
                 for child in children:
                     child.wait_ready()
             except (OSError, CannotRun) as exc:  # the worker may well be able to run other jobs
-                if any(child.was_terminated() for child in children):  # a signal to all processes came early
+                # A signal to all processes ends a rank that has no handler yet.
+                if any(child.exit_code() == -signal.SIGTERM for child in children):
                     return Stopped("release")
                 return Failed(type(exc).__name__, f"could not start the job's {n_ranks} ranks: {exc}")
             journals = self._begin(job, children[0], is_cell=False)

@@ -28,6 +28,8 @@ class Rank:
     ----------
     checkpoint : list of bytes or None
         The frames for the rank's first `run.resume`, since rank 0 may have replaced the stored ones by then.
+    n_checkpoints : int
+        How often it has called `run.checkpoint` in this attempt.
     meeting : str or None
         The meeting at which the rank is waiting.
     failed_at : float or None
@@ -40,6 +42,7 @@ class Rank:
     child: ChildProcess
     cancel: ChildCancelHandle
     checkpoint: list[bytes] | None
+    n_checkpoints: int = 0
     meeting: str | None = None
     failed_at: float | None = None
     outcome: Outcome | None = None
@@ -61,9 +64,12 @@ class RankConversation(Conversation):
         if kind == "meet":
             rank.meeting = fields[0]
             self._wake()
+        elif kind == "checkpointing":
+            rank.n_checkpoints += 1
         elif kind == "failing":
             rank.failed_at = fields[0]
         elif rank.number == 0:
+            rank.n_checkpoints += kind == "checkpoint" and not fields[1]  # its last part
             return super()._message(kind, *fields)
         elif kind == "resume" and rank.checkpoint is not None:
             frames, rank.checkpoint = rank.checkpoint, None

@@ -19,7 +19,6 @@ from lakeshore.worker.cores import thread_limits
 ADDRESS: Final = "127.0.0.1"
 _PORTS: Final = range(20_000, 29_000)
 """These are below the ports that Linux and macOS give to other sockets, and below PyTorch's default."""
-_MOST_TRIES: Final = 100
 _LOOPBACK: Final = "lo" if sys.platform == "linux" else "lo0"
 _DEFAULTS: Final = {
     "GLOO_SOCKET_IFNAME": _LOOPBACK,
@@ -37,8 +36,7 @@ def reserved_port() -> Iterator[int]:
     Rank 0 may bind the port only minutes later, and must find it free. The UDP port of the same number
     therefore serves as the lock.
     """
-    for _ in range(_MOST_TRIES):
-        port = secrets.choice(_PORTS)
+    for port in secrets.SystemRandom().sample(_PORTS, len(_PORTS)):  # a job may have seeded `random`
         with socket.socket(type=socket.SOCK_DGRAM) as lock:
             try:
                 lock.bind((ADDRESS, port))

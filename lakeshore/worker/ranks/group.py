@@ -21,6 +21,8 @@ from lakeshore.worker.reporting.journals import Journals
 LINGER_SECONDS: Final = 10.0
 """How long rank 0 keeps its connections after it has returned. The others may still use its server."""
 _TICK_SECONDS: Final = 0.1
+_MOST_BEHIND: Final = 1
+"""Ranks that exchange data in each step can be only one checkpoint apart."""
 
 
 class RankGroup:
@@ -60,6 +62,8 @@ class RankGroup:
         self._cause: Outcome | None = None
         self._returned_at: float | None = None  # of rank 0
         self._has_disconnected = False
+        self._n_saved = 0  # by rank 0, as of the previous tick
+        self._has_warned = False
 
     def drain(self) -> None:
         """Notify all ranks that the worker is shutting down."""
@@ -132,10 +136,9 @@ class RankGroup:
 
     def _supervise(self) -> None:
         self._log.flush()
+        self._warn_if_behind()
         if not self._over.is_set() and (self.reason or verdict.is_over(self._ranks, time.monotonic())):
             self._cause = verdict.cause_of(self._ranks)
-            for text in [] if self.reason else verdict.other_errors(self._ranks):
-                self._log.note(text)
             self._over.set()
         if self._over.is_set():
             for rank in self._ranks:
@@ -146,6 +149,21 @@ class RankGroup:
                 self._answer(rank)
         elif self._ranks[0].meeting == "end":
             self._hold_first()
+
+    def _warn_if_behind(self) -> None:
+        """Warn once if rank 0 has saved work that another rank has yet to do.
+
+        Waiting for that rank could hang the job, because the ranks need not all call `run.checkpoint`.
+        """
+        behind = [rank for rank in self._ranks if 0 < rank.n_checkpoints < self._n_saved - _MOST_BEHIND]
+        self._n_saved = self._ranks[0].n_checkpoints
+        if behind and not self._has_warned:
+            self._has_warned = True
+            self._log.note(
+                f"rank {behind[0].number} has called run.checkpoint less often than rank 0. A retry resumes "
+                "all ranks from the checkpoint of rank 0, so a slower rank would skip work. Make the ranks "
+                "wait for each other before each checkpoint, as with torch.distributed.barrier()"
+            )
 
     def _hold_first(self) -> None:
         """Let rank 0 go on once the others have succeeded, and tell it once if they are late."""

@@ -42,7 +42,6 @@ class MergedLog:
         """Add a line of lakeshore's own."""
         with self._lock:
             self._held.append(("stderr", f"lakeshore: {text}\n"))
-            self._release()
 
     def flush(self, *, is_last: bool = False) -> None:
         """Write the lines that have waited long enough. At the end, write incomplete lines too."""

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import concurrent.futures.thread
 import contextlib
+import sys
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, Final, Literal, Protocol, cast
 
 from lakeshore import context
@@ -18,12 +22,12 @@ from lakeshore.wire import Envelope
 from lakeshore.wire.ranks import in_one_rank
 from lakeshore.worker import output
 
-Meeting = Literal["start", "end"]
-
 PATCHES: Final = Feature[Patch]("ranks")
 """The patches of users' libraries while the function of a rank runs."""
 DISCONNECTS: Final = Feature[Callable[[], None]]("ranks")
 """For each library, a function that closes this rank's connections to the other ranks."""
+FINISHES: Final = Feature[Callable[[], None]]("ranks")
+"""For each library, a function that is called once the function of a rank has returned."""
 resuming_rank: Final[ContextVar[int]] = ContextVar("lakeshore_resuming_rank", default=0)
 """The rank that is loading a checkpoint, which rank 0 has saved."""
 own_rank: int | None = None
@@ -33,9 +37,14 @@ own_rank: int | None = None
 class _RankSink(Protocol):
     """What the sink of a child process offers to a rank."""
 
-    def meet(self, meeting: Meeting) -> bool: ...
+    def meet(self, meeting: Literal["start", "end"]) -> bool:
+        """Wait for the other ranks. Return False, at most once, if they are late."""
 
-    def note_failure(self) -> None: ...
+    def send(self, kind: str) -> None:
+        """Send a message that needs no reply."""
+
+    def note_failure(self) -> None:
+        """Tell the worker that this rank has just failed."""
 
 
 def become(rank: int, envelope: Envelope) -> Envelope:
@@ -51,13 +60,13 @@ def run_in_rank(
 ) -> Any:
     """Act like `run_body`, once all ranks are ready."""
     sink = cast(_RankSink, output.sink())
+    sys.path.append(str(Path.cwd()))  # as for a script, so that the function can import its neighbors
     sink.meet("start")
     try:
         with patched(PATCHES):
             if own_rank == 0:
                 return _lead(fn, args, kwargs, **options)
-            _follow(fn, args, kwargs, forked=options["forked"])
-            return None
+            return _follow(sink, fn, args, kwargs, forked=options["forked"])
     except BaseException as error:
         if not isinstance(error, JobCancelled):
             with contextlib.suppress(ClaimLost):  # this is a process that the rank has forked
@@ -67,6 +76,7 @@ def run_in_rank(
 
 def _lead(*call: Any, check: Callable[[Any, list[str]], None], **options: Any) -> Any:
     def check_after_the_others(result: Any, yielded: list[str]) -> None:
+        _finish()
         _wait_for_the_others()
         check(result, yielded)
 
@@ -84,7 +94,7 @@ def _wait_for_the_others() -> None:
     sink.meet("end")
 
 
-def _follow(*call: Any, forked: Any) -> None:
+def _follow(sink: _RankSink, *call: Any, forked: Any) -> Any:
     """Run the function, and discard what it yields, saves, returns and passes to `run.write`."""
     job = context.current()
 
@@ -92,12 +102,25 @@ def _follow(*call: Any, forked: Any) -> None:
         with Assigned(resuming_rank, own_rank or 0):
             return job.resume(default)
 
-    with context.child(), context.redirected_checkpoints(_discard, resume):
+    with context.child(), context.redirected_checkpoints(lambda _: sink.send("checkpointing"), resume):
         try:
             run_body(*call, emit=_discard, check=_discard, forked=forked)
         except SystemExit as error:  # scripts end the other ranks in this way before rank 0 evaluates
             if error.code not in (None, 0):
                 raise
+    _finish()
+
+
+def _finish() -> None:
+    """Wait for threads and pools as at the end of a script, because they may be saving this rank's files.
+
+    `multiprocessing` ends a process with the same call. Rank 0 needs pools again to store its result.
+    """
+    threading._shutdown()  # type: ignore[attr-defined]
+    threading._SHUTTING_DOWN = False  # type: ignore[attr-defined]
+    concurrent.futures.thread._shutdown = False
+    for finish in FINISHES.active():
+        finish()
 
 
 def _discard(*values: object) -> None:

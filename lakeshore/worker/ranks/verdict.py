@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from lakeshore.base.text import first_line
 from lakeshore.worker.outcome import Failed, Outcome, Stopped
 from lakeshore.worker.ranks.conversation import Rank
 
@@ -52,15 +51,6 @@ def cause_of(ranks: Sequence[Rank]) -> Outcome | None:
     first, failure = next(iter(failures.items()))
     message = f"[rank {first.number}] {failure.message}".rstrip()
     return failure if failure.refused else replace(failure, message=message)
-
-
-def other_errors(ranks: Sequence[Rank]) -> list[str]:
-    """Describe the errors that differ from the job's own, and are not its consequence."""
-    lines: dict[str, int] = {}
-    for rank, failure in _failures(ranks).items():
-        if not (lines and _is_consequence(failure)):
-            lines.setdefault(f"{failure.type}: {first_line(failure.message, 200)}", rank.number)
-    return [f"rank {number} also failed, with {line}" for line, number in lines.items()][1:]
 
 
 def _failures(ranks: Sequence[Rank]) -> dict[Rank, Failed]:

@@ -283,6 +283,52 @@ def test_a_rank_that_is_killed_while_it_starts_fails_the_job_unless_all_are_stop
         assert q.result(q.submit(thunk(int)), timeout=60) == 0
 
 
+def test_the_job_waits_for_the_threads_and_pools_of_all_ranks(q, daemon, start):
+    def train():
+        import threading
+        from concurrent.futures import ThreadPoolExecutor
+
+        import peers
+
+        def save(name):
+            time.sleep(1.3)
+            Path(f"{name}-{peers.rank()}.saved").touch()
+
+        threading.Thread(target=save, args=["thread"]).start()
+        peers.pool = ThreadPoolExecutor(1)
+        peers.pool.submit(save, "pool")
+        return [np.full(1 << 19, n) for n in range(12)]  # a pool stores these
+
+    start()
+    assert [array[0] for array in q.result(submit(q, train), timeout=60)] == list(range(12))
+    assert len(list(daemon.folder.glob("*.saved"))) == 4
+
+
+@pytest.mark.parametrize("how", ["behind", "together", "only rank 0"])
+def test_the_log_warns_if_a_retry_would_skip_the_work_of_a_slower_rank(q, start, how):
+    def train():
+        import peers
+
+        with peers.connect() as connection:
+            for step in range(5):
+                if how != "behind":
+                    connection.sendall(b".")
+                    connection.recv(1)
+                if peers.rank() == 0 or how != "only rank 0":
+                    run.checkpoint(step)
+                if how == "behind" and peers.rank() == 1:
+                    peers.wait_for("warned")
+        time.sleep(0.3)
+
+    worker = start()
+    id = submit(q, train)
+    if how == "behind":
+        next(item for item in q.logs(id) if "rank 1 has called run.checkpoint less often" in item["text"])
+        Path(psutil.Process(worker.pid).cwd(), "warned").touch()
+    q.result(id, timeout=60)
+    assert log_of(q, id).count("would skip work") == (how == "behind")
+
+
 def test_two_jobs_at_once_get_different_ports(q, start):
     def train(name, other):
         import peers

@@ -69,12 +69,6 @@ def test_a_lost_connection_waits_longer_for_its_cause_than_another_error():
     assert (verdict.is_over(saved, 1.0), verdict.cause_of(saved)) == (True, Stopped("saved"))
 
 
-def test_only_errors_with_news_are_added_to_the_log():
-    ranks = ranks_with((RESET, 0.5), (BUG, 1.0), (BUG, 1.1), (Failed("OSError", "disk\nfull"), 1.2))
-    (line,) = verdict.other_errors(ranks)
-    assert line.startswith("rank 3 also failed, with OSError: disk")
-
-
 class Text:
     def __init__(self):
         self.all = self.read = ""
