@@ -113,8 +113,8 @@ def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=9, help="turns of each system (default 9)")
-    parser.add_argument("--steps", type=int, default=200, help="steps in a turn (default 200)")
-    parser.add_argument("--width", type=int, default=512, help="of the layer and the batch (default 512)")
+    parser.add_argument("--steps", type=int, default=50, help="steps in a turn (default 50)")
+    parser.add_argument("--width", type=int, default=1024, help="of the layer and the batch (default 1024)")
     options = parser.parse_args()
     if "RANK" in os.environ:
         as_script(options.steps, options.width)
