@@ -58,4 +58,5 @@ def train(at_third_epoch=lambda: None):
         if epoch == 2:
             at_third_epoch()
         run.checkpoint({"epoch": epoch + 1, "model": net.state_dict(), "optimizer": optimizer.state_dict()})
+    return model
 """

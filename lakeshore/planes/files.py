@@ -152,8 +152,9 @@ def fetch(plane: RemotePlane, storage: str, key: str, target: Path, *, copy: boo
         if media != FOLDER:
             (begun / "file").replace(target)
         else:
-            with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-                target.rename(begun / "before")
+            if not copy:  # a copy is fetched if it is missing, and another rank may be reading one by now
+                with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+                    target.rename(begun / "before")
             try:
                 (begun / "folder").rename(target)
             except OSError:

@@ -73,7 +73,7 @@ def test_ddp_gives_the_loss_of_one_process_after_its_worker_was_killed(notebook)
     expected = notebook.value(DDP, "[each['loss'] for each in train()]")
     id = notebook.submit("train(at_third_epoch=wait_to_be_killed)", "")
     notebook.kill_worker(id)
-    notebook.result(id)
+    assert type(notebook.result(id)).__name__ == "Net"  # not its DDP wrapper
     assert [each["loss"] for each in notebook.q.stream(id)] == pytest.approx(expected, rel=1e-5)
     assert notebook.curves(id)["loss"] == pytest.approx(expected, rel=1e-5)
     assert "[rank 1] starting at epoch 2\n" in notebook.log(id)

@@ -85,7 +85,7 @@ def test_a_rank_that_was_read_before_the_job_is_refused(kernel):
     (kernel.folder / "late.py").write_text("import os\nSIZE = os.environ['WORLD_SIZE']")
     kernel.ok(
         "import script\nrank = int(os.environ.get('RANK', 0))",
-"is_main = rank == 0\nrow = {'RANK': 1}['RANK']",
+        "is_main = rank == 0\nrow = {'RANK': 1}['RANK']",
         "@dataclasses.dataclass\nclass Setup:\n    size: str = os.getenv('WORLD_SIZE', '1')",
         "class Late:\n    def rank(self): return os.environ['RANK']\nlate = Late()",
     )

@@ -162,7 +162,7 @@ class RankGroup:
             self._log.note(
                 f"rank {behind[0].number} has called run.checkpoint less often than rank 0. A retry resumes "
                 "all ranks from the checkpoint of rank 0, so a slower rank would skip work. Make the ranks "
-                "wait for each other before each checkpoint, as with torch.distributed.barrier()"
+                "wait for each other before each checkpoint, with a barrier"
             )
 
     def _hold_first(self) -> None:

@@ -30,7 +30,7 @@ from lakeshore import (
     thunk,
 )
 from lakeshore.errors import DispatchError, UnknownInvocation
-from lakeshore.planes.files import fetch
+from lakeshore.planes.files import bring, fetch, put
 from lakeshore.planes.http import files
 
 
@@ -179,6 +179,16 @@ def test_a_file_that_is_written_again_after_its_yield_is_stored_again(q: SyncQue
     inv = q.submit(by_value(job))
     work(q, tmp_path / "one")
     assert q.fetch(inv, "log.txt", tmp_path / "here").read_text() == "ended"
+
+
+def test_a_late_download_leaves_the_copy_that_another_rank_reads(q: SyncQueue, tmp_path: Path) -> None:
+    (tmp_path / "shards").mkdir()
+    (tmp_path / "shards" / "0.pt").write_text("weights")
+    put(q.plane, tmp_path / "shards", "shards")
+    assert bring(q.plane, "shards", tmp_path / "copy")
+    first = (tmp_path / "copy").stat().st_ino
+    assert bring(q.plane, "shards", tmp_path / "copy")
+    assert (tmp_path / "copy").stat().st_ino == first
 
 
 def test_fetching_a_missing_file_raises(q: SyncQueue, tmp_path: Path) -> None:
