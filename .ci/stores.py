@@ -1,6 +1,6 @@
 """Remember the sources with which the suite `stores` has last passed, so that CI can leave it out.
 
-That suite takes five minutes, and tests code that most changes leave alone. Its quick tests, the conformance
+That suite takes ten minutes, and tests code that most changes leave alone. Its quick tests, the conformance
 rules and the tests of released stores are in other suites, and always run.
 """
 
@@ -10,7 +10,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 RECORD = ROOT / ".ci" / "stores.sha256"
-SOURCES = ("lakeshore/planes", "lakeshore/queues", "lakeshore/server", "lakeshore/wire", "deploy")
+PACKAGES = ("cli", "functions", "notebook_jobs", "operations", "planes", "queues", "server", "wire", "worker")
+SOURCES = (*(f"lakeshore/{name}" for name in PACKAGES), "deploy")
 
 
 def digest() -> str:

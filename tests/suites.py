@@ -3,10 +3,11 @@
 The tests that have the marker ``quick`` are a suite of their own. All others are assigned by their path.
 """
 
+_RANKS = "tests/integration/worker/test_ranks.py"  # it is outside `stores`, so that it always runs
 PATHS = {  # the first match counts
     "cells": ("tests/notebook/", "tests/differential/", "tests/unit/cells/", "tests/unit/notebook/"),
     "libraries": ("tests/libraries/", "notebooks/15_ranks.ipynb"),
-    "hosts": ("tests/kernel/", "tests/integration/connect/", "tests/unit/kernel/"),
+    "hosts": ("tests/kernel/", "tests/integration/connect/", "tests/unit/kernel/", _RANKS),
     "browser": ("tests/browser/",),
     "versions": ("tests/versions/",),
     "macos": ("tests/platforms/macos/",),
@@ -17,6 +18,7 @@ PATHS = {  # the first match counts
             f"tests/integration/{name}/"
             for name in ("content", "deploy", "postgres", "queues", "server", "sqlite")
         ),
+        *(f"tests/integration/{name}/" for name in ("cli", "notebooks", "worker")),
         *(
             f"tests/unit/{name}/"
             for name in ("planes", "planes_http", "planes_postgres", "queues", "server", "wire")

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from lakeshore.notebook.panels.surface import BYTES_PER_SECOND
+
 BENCHMARKS = Path(__file__).parents[2] / "benchmarks"
 
 
@@ -16,4 +18,5 @@ def test_the_panel_of_many_busy_jobs_costs_little(monkeypatch: pytest.MonkeyPatc
     import sweep_panel
 
     cost = sweep_panel.measure(300, 10, 8 if os.environ.get("LONG_TESTS") else 3)
-    assert cost.n_bytes < 300_000 + 35_000 * cost.seconds, cost
+    # Below its limit, the rate depends on how many jobs end between two updates, which varies.
+    assert cost.n_bytes < 300_000 + BYTES_PER_SECOND * cost.seconds, cost

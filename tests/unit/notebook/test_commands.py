@@ -47,7 +47,7 @@ def test_submit_flags() -> None:
             "gpu -o a -r b -n name -k key -p -1.5 --delay 2m -a x=1 --arg y='z w' --fn f --retries 3 "
             "--timeout 1h -w --on-interrupt cancel -q --text --max-size 5M --dry-run --plane p "
             "--after a --after b --after-any c --cron '0 3 * * *' --tz UTC --missed all --overlap "
-            "--tag d --tag e --grid z=[1, 2]"
+            "--tag d --tag e --ranks 4 --grid z=[1, 2]"
         )
     )
     text = {"queue": "gpu", "out": "a", "result": "b", "name": "name", "key": "key", "fn": "f", "plane": "p"}
@@ -60,7 +60,7 @@ def test_submit_flags() -> None:
         "quiet": True,
         "text": True,
     }
-    more = {"arg": [("x", "1"), ("y", "'z w'")], "dry_run": True, "notify": False}
+    more = {"arg": [("x", "1"), ("y", "'z w'")], "dry_run": True, "notify": False, "ranks": 4}
     more |= {
         "after": ["a", "b"],
         "after_any": ["c"],
