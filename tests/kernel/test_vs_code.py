@@ -150,3 +150,16 @@ def test_a_session_on_a_local_jupyter_server_belongs_to_the_file(editor, folder,
     monkeypatch.setenv("JPY_SESSION_NAME", str(folder / f"train-{uuid.uuid4()}.ipynb"))
     editor().set_up().ok("lr = 0.1")
     assert [record.notebook for record in all_records()] == [str(folder / "train.ipynb")]
+
+
+def test_the_file_stays_known_while_the_sessions_first_kernel_ends(editor, folder, monkeypatch):
+    monkeypatch.setenv("JPY_SESSION_NAME", str(folder / f"train-{uuid.uuid4()}.ipynb"))
+    client = editor()
+    keeper = client.process().parent()
+    keeper.suspend()  # the relay waits for it, and meanwhile looks whether the notebook has been renamed
+    try:
+        client.set_up()
+    finally:
+        keeper.resume()
+    client.ok("lr = 0.1")
+    assert [record.notebook for record in all_records()] == [str(folder / "train.ipynb")]

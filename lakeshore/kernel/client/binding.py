@@ -33,7 +33,7 @@ class Binding:
         self.record = line.record
         self.line = line
         self._lock = lock
-        self._is_released = False
+        self.is_released = False
         self.waker = Waker(line)
         self._tasks = [tasks.create_task(self.line.run()), tasks.create_task(self.waker.run())]
         self.files: FileSync | None = None
@@ -52,7 +52,7 @@ class Binding:
 
     def follow_notebook(self) -> None:
         """Take note if the notebook has another path."""
-        if self._is_released:  # saving the record could undo its deletion
+        if self.is_released:  # saving the record could undo its deletion
             return
         self._notebook.follow()
         if self.files is not None:
@@ -79,7 +79,7 @@ class Binding:
     async def release(self, *, closes: bool) -> None:
         """Let go of the kernel. If it `closes`, it ends after its cells. A useless one is deleted."""
         self.follow_notebook()
-        self._is_released = True
+        self.is_released = True
         self._notebook.close()
         record = self.record
         handover.publish(record, None)

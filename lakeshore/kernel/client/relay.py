@@ -137,7 +137,8 @@ class Relay:
     def _follow_notebook(self) -> None:
         self.binding.follow_notebook()
         record = self.binding.record
-        if self._notebook is not None and record.notebook is not None:
+        # The kernel that is being left may belong to another notebook than the next one.
+        if self._notebook is not None and record.notebook is not None and not self.binding.is_released:
             self._notebook = self._notebook._replace(path=record.notebook, inode=record.inode)
 
     async def switch_to(self, record: KernelRecord | None) -> None:
@@ -158,6 +159,7 @@ class Relay:
         editor = vs_code.Editor(self._notebook, vs_code.session_of(request, self._connection))
         self._connection = editor.session or self._connection
         record = await editor.earlier_kernel(self._site.spec)
+        self._notebook = editor.notebook  # during the wait, `_follow_notebook` may have replaced it
         is_restart = record is not None and editor.restarts(record)
         if record is None and self.binding.record.job is None:
             self._claim(self.binding.record)
