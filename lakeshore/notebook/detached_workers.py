@@ -5,6 +5,7 @@ This module decides when a kernel starts one, and with which environment. `lakes
 
 from __future__ import annotations
 
+import glob
 import os
 import shlex
 import signal
@@ -16,6 +17,7 @@ import psutil
 
 from lakeshore import settings
 from lakeshore.base import posix
+from lakeshore.base.retry import poll_until
 from lakeshore.errors import DispatchError
 from lakeshore.notebook.planes import flag
 from lakeshore.operations.status import is_present
@@ -23,13 +25,15 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, check_name
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.place import environment_id
-from lakeshore.planes.workers import PRESENT_SECONDS, Share, share_of
+from lakeshore.planes.workers import PRESENT_SECONDS, Share, exists, share_of
 from lakeshore.worker import launch, record
 from lakeshore.worker.options import THREAD_INSTEAD
 from lakeshore.worker.record import Record
 
 _FORK_SECONDS: Final = 5.0
 """How long `start` waits for a process that another kernel is starting."""
+_EXIT_SECONDS: Final = 60.0
+"""How long a start waits for a killed worker to release its lock."""
 _OF_KERNEL: Final = ("JPY_", "KERNEL_", "PYDEVD_", "JUPYTERHUB_API_TOKEN", settings.RUNNING_NOTEBOOK)
 """Prefixes of the environment variables that are specific to one kernel."""
 _OF_PLANE: Final = ("LAKESHORE_URL", "LAKESHORE_CLIENT_TOKEN", "LAKESHORE_QUEUE")
@@ -194,6 +198,8 @@ def _start(plane: Plane, wanted: Record) -> bool:
         if file is None:
             settings.read().home.mkdir(mode=0o700, parents=True, exist_ok=True)
         _make_own_folder(path.parent)
+        if not poll_until(lambda: not _is_exiting(path), time.monotonic() + _EXIT_SECONDS, 0.01):
+            raise OSError("the previous worker was killed, but is still waiting for a disk")
         return attempt.start_orphan()
     except launch.StartsFailed:
         output = "".join(f"    {line}\n" for line in record.last_output(log))
@@ -207,6 +213,18 @@ def _start(plane: Plane, wanted: Record) -> bool:
             f"cannot start a worker for queue {wanted.queue!r}: {error}. Fix the problem, or start a "
             "worker in a terminal with `lakeshore worker start`."
         ) from error
+
+
+def _is_exiting(path: Path) -> bool:
+    """Return whether the worker of a record has ended, but still holds the lock.
+
+    Linux shows a killed process as a zombie once its main thread has exited. Its files stay open until its
+    last thread has exited too, and a thread that is writing to a busy disk can take seconds.
+    """
+    found = record.read_at(path)
+    if found is None or exists(found.pid):
+        return False
+    return len(glob.glob(f"/proc/{found.pid}/task/*")) > 1  # noqa: PTH207 - the process may vanish meanwhile
 
 
 def _make_own_folder(folder: Path) -> None:

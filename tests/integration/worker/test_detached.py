@@ -5,6 +5,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 from dataclasses import replace
 
 import postgres_server
@@ -143,6 +144,54 @@ def test_the_job_of_a_killed_worker_runs_again(plane):
     os.kill(pid_of(plane), signal.SIGKILL)
     wait_until(lambda: detached_workers.ensure(plane, "q"))
     assert result(plane, job) is True
+
+
+EXITING = """\
+import ctypes, fcntl, os, sys, threading, time
+fcntl.flock(os.open(sys.argv[1], os.O_RDWR), fcntl.LOCK_EX)
+threading.Thread(target=lambda: (sys.stdin.read(), time.sleep(0.5), os._exit(0))).start()
+ctypes.CDLL(None).pthread_exit(None)
+"""
+"""A stand-in for a killed worker. Its main thread has exited, and another thread is waiting for the disk."""
+
+
+def write_record(path, pid):
+    path.parent.mkdir(exist_ok=True)
+    with path.open("w+b") as file:
+        record.write(file.fileno(), record.Record(queue="q", started_at=time.time()))
+        record.write_pid(file.fileno(), pid)
+
+
+@pytest.mark.quick
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, a zombie has no threads")
+@pytest.mark.parametrize("is_automatic", [False, True])
+def test_a_start_waits_until_a_killed_worker_has_released_its_lock(plane, is_automatic, monkeypatch):
+    def start():
+        if is_automatic:
+            detached_workers.ensure(plane, "q")
+        else:
+            detached_workers.start(plane, "q", root=None, allow_pickled=False)
+
+    path = record.path_of(plane, "q", environment_id() if is_automatic else None)
+    write_record(path, 0)
+    with subprocess.Popen([sys.executable, "-c", EXITING, path], stdin=subprocess.PIPE) as killed:
+        write_record(path, killed.pid)
+        wait_until(lambda: not exists(killed.pid))
+        with monkeypatch.context() as patch, pytest.raises(DispatchError, match="waiting for a disk"):
+            patch.setattr(detached_workers, "_EXIT_SECONDS", 0.1)
+            start()
+        killed.stdin.close()
+        start()
+    assert pid_of(plane) != killed.pid
+    assert result(plane, submit(plane, "6 * 7")) == 42
+
+
+def test_a_start_leaves_the_lock_to_a_worker_in_another_container(plane):
+    path = record.path_of(plane, "q", environment_id())
+    write_record(path, 2**30)  # no process of this container has that pid
+    with path.open("rb") as file:
+        assert record.lock(file.fileno())
+        assert not detached_workers.ensure(plane, "q")
 
 
 @pytest.mark.parametrize("what", ["folder", "file", "replaced"])
