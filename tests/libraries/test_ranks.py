@@ -14,8 +14,9 @@ from started_programs import is_running
 from waiting import wait_until
 
 from lakeshore import Dispatch, InvocationFailed, SyncQueue
+from lakeshore.worker import record
 
-SECONDS = 300
+SECONDS = 240  # less than the limit of a test, so that a timeout shows the state of its job
 long_form = pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="another variant: LONG_TESTS=1")
 START_WORKER = "%lakeshore worker start gpu --detach"
 
@@ -25,12 +26,15 @@ class Notebook:
 
     def __init__(self, kernel, plane):
         self.kernel, self.q = kernel, SyncQueue("gpu", dispatch=plane)
+        self.submitted = []
 
     def value(self, *cells):
         return ast.literal_eval(self.kernel.ok(*cells))
 
     def submit(self, call, flags="--retries 0"):
-        return self.value(f"%%lakeshore submit gpu --ranks 2 --quiet --out job {flags}\n{call}", "str(job)")
+        id = self.value(f"%%lakeshore submit gpu --ranks 2 --quiet --out job {flags}\n{call}", "str(job)")
+        self.submitted.append(id)
+        return id
 
     def result(self, id):
         return self.q.result(id, timeout=SECONDS)
@@ -52,10 +56,12 @@ class Notebook:
         wait_until(are_waiting, SECONDS)
         ranks = [psutil.Process(int(file.read_text())) for file in files]
         processes = [each for rank in ranks for each in (rank, *rank.children(recursive=True))]
-        assert "lakeshore.daemon" in ranks[0].parent().cmdline()
-        ranks[0].parent().kill()
-        wait_until(lambda: not any(map(is_running, processes)))
+        worker = ranks[0].parent()
+        assert "lakeshore.daemon" in worker.cmdline()
+        worker.kill()
+        wait_until(lambda: not any(map(is_running, [worker, *processes])))
         self.kernel.ok(START_WORKER)
+        assert record.living(self.q.plane, "gpu"), "no worker has replaced the killed one"
 
 
 @pytest.fixture(scope="module")
@@ -67,6 +73,19 @@ def notebook(tmp_path_factory):
         kernel.ok(START_WORKER, DATA)
         with contextlib.closing(Dispatch(str(kernel.home / "dispatch.sqlite"))) as plane:
             yield Notebook(kernel, plane)
+
+
+@pytest.fixture(autouse=True)
+def free_worker(notebook):
+    """The tests share a worker, so a job that hangs must not outlive its test. A failure shows the logs."""
+    yield
+    while notebook.submitted:
+        id = notebook.submitted.pop()
+        print(notebook.q.status(id), notebook.log(id), sep="\n")
+        notebook.q.cancel(id)
+    for log in notebook.kernel.home.glob("*-workers/*.log"):
+        print(*log.read_text().splitlines()[-20:], sep="\n")
+    notebook.kernel.ok(START_WORKER)
 
 
 def test_ddp_gives_the_loss_of_one_process_after_its_worker_was_killed(notebook):
