@@ -1,7 +1,7 @@
 """The repository's commands. They require only Python 3.11+ and git, and use only the standard library.
 
     python3 tasks.py demo        run the tutorial's training job and watch it stream
-    python3 tasks.py test        run the quick tests, which cover every feature; `test all` runs all tests
+    python3 tasks.py test        run the quick tests; `test all` runs all tests
     python3 tasks.py test SUITE  run the slower tests of one suite, such as cells, hosts or browser
     python3 tasks.py lint        run ruff and mypy --strict
     python3 tasks.py extension   check the types and the format of the JupyterLab extension; this needs npm
