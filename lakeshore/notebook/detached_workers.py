@@ -199,7 +199,10 @@ def _start(plane: Plane, wanted: Record) -> bool:
             settings.read().home.mkdir(mode=0o700, parents=True, exist_ok=True)
         _make_own_folder(path.parent)
         if not poll_until(lambda: not _is_exiting(path), time.monotonic() + _EXIT_SECONDS, 0.01):
-            raise OSError("the previous worker was killed, but is still waiting for a disk")
+            raise OSError(
+                f"the previous worker has not finished exiting after {_EXIT_SECONDS:g} seconds. It may be "
+                "blocked on a slow or unavailable disk"
+            )
         return attempt.start_orphan()
     except launch.StartsFailed:
         output = "".join(f"    {line}\n" for line in record.last_output(log))

@@ -177,7 +177,7 @@ def test_a_start_waits_until_a_killed_worker_has_released_its_lock(plane, is_aut
     with subprocess.Popen([sys.executable, "-c", EXITING, path], stdin=subprocess.PIPE) as killed:
         write_record(path, killed.pid)
         wait_until(lambda: not exists(killed.pid))
-        with monkeypatch.context() as patch, pytest.raises(DispatchError, match="waiting for a disk"):
+        with monkeypatch.context() as patch, pytest.raises(DispatchError, match="not finished exiting"):
             patch.setattr(detached_workers, "_EXIT_SECONDS", 0.1)
             start()
         killed.stdin.close()
