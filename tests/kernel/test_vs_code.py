@@ -163,3 +163,10 @@ def test_the_file_stays_known_while_the_sessions_first_kernel_ends(editor, folde
         keeper.resume()
     client.ok("lr = 0.1")
     assert [record.notebook for record in all_records()] == [str(folder / "train.ipynb")]
+
+
+def test_the_file_stays_known_while_another_window_has_its_kernel(editor, folder, monkeypatch):
+    editor("first").set_up().ok("lr = 0.1")
+    monkeypatch.setenv("JPY_SESSION_NAME", str(folder / f"train-{uuid.uuid4()}.ipynb"))
+    assert editor().set_up().ok("'lr' in dir()") == "False"
+    assert [record.notebook for record in all_records()] == [str(folder / "train.ipynb")] * 2
