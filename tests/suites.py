@@ -3,11 +3,12 @@
 The tests that have the marker ``quick`` are a suite of their own. All others are assigned by their path.
 """
 
-_RANKS = "tests/integration/worker/test_ranks.py"  # it is outside `stores`, so that it always runs
+_ALWAYS = ("tests/integration/worker/test_ranks.py", "tests/integration/worker/test_detached.py")
+"""These test code that .ci/stores.py does not watch, so they are outside the suite that CI may leave out."""
 PATHS = {  # the first match counts
     "cells": ("tests/notebook/", "tests/differential/", "tests/unit/cells/", "tests/unit/notebook/"),
     "libraries": ("tests/libraries/", "notebooks/15_ranks.ipynb"),
-    "hosts": ("tests/kernel/", "tests/integration/connect/", "tests/unit/kernel/", _RANKS),
+    "hosts": ("tests/kernel/", "tests/integration/connect/", "tests/unit/kernel/", *_ALWAYS),
     "browser": ("tests/browser/",),
     "versions": ("tests/versions/",),
     "macos": ("tests/platforms/macos/",),

@@ -221,7 +221,7 @@ def test_a_retry_gives_every_rank_the_checkpoint_of_rank_0(q, daemon, start, how
     assert how != "error" or "[rank 1] latest 2" in lines
 
 
-@pytest.mark.parametrize("isolation", [pytest.param("process", marks=LONG), "inline"])
+@pytest.mark.parametrize("isolation", ["process", "inline"])
 def test_cancel_and_a_timeout_reach_all_ranks(q, daemon, start, isolation):
     def train(name):
         import peers
