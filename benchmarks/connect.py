@@ -24,7 +24,7 @@ from jupyter_client import KernelManager
 from run_cell import CELL, ROUNDS, milliseconds
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
-from lab_machine import LabMachine, make_laptop, missing
+from support.lab_machine import LabMachine, make_laptop, missing
 
 ROUND_TRIPS = (0.1, 0.3, 1.0)
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from kernel import project
-from kernel_front import processes_of
+from support.processes import processes_of
 
 ROOT = Path(__file__).resolve().parents[1]
 GLANCES = ("df.head()", "df.shape", "1 + 1", "df.dtypes", "df.tail(3)") * 2

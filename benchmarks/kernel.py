@@ -22,8 +22,8 @@ from typing import Any
 from lakeshore.kernel.client.specs import Spec
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
-from kernel_front import notebooks
-from lab_machine import SYSTEM_PYTHON, LabMachine, missing
+from support.lab_machine import SYSTEM_PYTHON, LabMachine, missing
+from support.notebook import notebooks
 
 Figures = Iterator[tuple[str, float]]
 

@@ -25,7 +25,7 @@ from playwright.sync_api import expect, sync_playwright
 
 ROOT = Path(__file__).parents[1]
 sys.path[:0] = [str(ROOT), str(ROOT / "tests")]
-from waiting import wait_until  # noqa: E402 - these need the path
+from support.waiting import wait_until  # noqa: E402 - these need the path
 
 from tests.browser.conftest import CHROMIUM_ARGS, SETTINGS  # noqa: E402
 from tests.browser.reopening import Jupyter, Tab, gate  # noqa: E402

@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
-from running import project
+from support.projects import project
 
 INPUT_BYTES = 10**9
 LIMIT_BYTES = 50 * 10**6

@@ -20,7 +20,7 @@ from playwright.sync_api import Browser, expect, sync_playwright
 DOCS = Path(__file__).parent
 sys.path[:0] = [str(DOCS.parent), str(DOCS.parent / "tests")]
 
-from lab_machine import SYSTEM_PYTHON, LabMachine  # noqa: E402 - these need the path
+from support.lab_machine import SYSTEM_PYTHON, LabMachine  # noqa: E402 - these need the path
 
 from lakeshore.kernel.client.specs import Spec  # noqa: E402
 from tests.browser.conftest import CHROMIUM_ARGS, Front, jupyter_server  # noqa: E402

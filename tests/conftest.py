@@ -20,10 +20,10 @@ from pathlib import Path
 from typing import Any
 
 import hypothesis
-import outcomes
 import pytest
 import suites
 from released.test_pickled_names import LOOKED_UP, PICKLED, pairs
+from support import outcomes
 
 _HOME = Path(tempfile.mkdtemp(prefix="lakeshore-tests-"))
 _FOLDERS = {

@@ -7,9 +7,9 @@ import re
 import httpx
 import nbformat
 import psutil
-from kernel_front import processes_of
 from playwright.sync_api import expect
-from waiting import wait_until
+from support.processes import processes_of
+from support.waiting import wait_until
 
 from tests.browser.conftest import Front, _page, jupyter_server
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
-from running import stop_workers
+from support.processes import stop_workers
 
 from tests.browser.conftest import Front
 

@@ -10,9 +10,10 @@ from pathlib import Path
 import nbformat
 import psutil
 import pytest
-from lab_machine import SYSTEM_PYTHON, LabMachine, needs_sshd
 from playwright.sync_api import expect
-from waiting import wait_until
+from support.lab_machine import SYSTEM_PYTHON, LabMachine, needs_sshd
+from support.standins import STANDINS
+from support.waiting import wait_until
 
 from lakeshore.kernel.host.ledger import CellLedger
 from tests.browser.conftest import Front, _page, jupyter_server
@@ -78,7 +79,7 @@ def write_project(root):
     (root / "data").mkdir(parents=True)
     (root / "data" / "reviews.csv").write_text("text,label\n" + "good,1\npoor,0\n" * 16)
     (root / "text.py").write_text("def encode(text):\n    return list(text.encode())\n")
-    shutil.copy(Path(__file__).parents[1] / "standin.py", root)
+    shutil.copy(STANDINS / "standin.py", root)
     notebook = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell(code) for code in CELLS])
     notebook.metadata["kernelspec"] = {"name": "lakeshore-trainer", "display_name": "", "language": "python"}
     nbformat.write(notebook, root / "tune.ipynb")

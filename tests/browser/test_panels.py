@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import psutil
 import pytest
 from playwright.sync_api import expect
-from waiting import wait_until
+from support.waiting import wait_until
 
 from tests.browser.conftest import LONG, both_fronts, under_load
 

@@ -11,7 +11,7 @@ from xml.etree import ElementTree
 
 import pytest
 from playwright.sync_api import expect
-from running import stop_workers
+from support.processes import stop_workers
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk
 from lakeshore.server import Options, create_app

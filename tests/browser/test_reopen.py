@@ -6,9 +6,9 @@ import re
 
 import nbformat
 import pytest
-from lab_machine import SYSTEM_PYTHON
 from playwright.sync_api import expect
-from waiting import wait_until
+from support.lab_machine import SYSTEM_PYTHON
+from support.waiting import wait_until
 
 from lakeshore.kernel.client.specs import Spec
 from tests.browser.conftest import LONG

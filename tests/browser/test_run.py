@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from playwright.sync_api import expect
-from running import stop_workers
+from support.processes import stop_workers
 
 from tests.browser.conftest import KERNEL_READY, under_load, wait_for_text
 

@@ -4,8 +4,8 @@ import contextlib
 import os
 
 import pytest
-from kernel_shell import kernel
 from playwright.sync_api import expect
+from support.kernel_shell import kernel
 
 from tests.browser.reopening import Jupyter
 

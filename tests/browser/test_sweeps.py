@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
-from waiting import wait_until
+from support.waiting import wait_until
 
 from tests.browser.conftest import wait_for_text
 

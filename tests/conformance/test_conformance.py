@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-import postgres_server
 import pytest
+from support import postgres_server
 
 from lakeshore import Dispatch
 from lakeshore.conformance import check, rules

@@ -20,8 +20,8 @@ from dataclasses import dataclass, field
 
 import numpy as np
 from IPython.core.interactiveshell import InteractiveShell
+from support.waiting import wait_until
 from traitlets.config import Config
-from waiting import wait_until
 
 from lakeshore import Dispatch, daemon
 from lakeshore.worker import child

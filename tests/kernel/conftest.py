@@ -7,9 +7,9 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from kernel_front import notebooks
-from lab_machine import SYSTEM_PYTHON, LabMachine, missing
-from slurm_cluster import Cluster
+from support.lab_machine import SYSTEM_PYTHON, LabMachine, missing
+from support.notebook import notebooks
+from support.slurm_cluster import Cluster
 
 from lakeshore.kernel.client.specs import Spec
 

@@ -13,10 +13,10 @@ import zipfile
 from collections import Counter
 
 import pytest
-from kernel_front import SECONDS
-from pythons import mainly_on
-from waiting import wait_until
-from writer_kinds import UNSAVABLE
+from support.kernel import SECONDS
+from support.pythons import mainly_on
+from support.waiting import wait_until
+from support.writer_kinds import UNSAVABLE
 
 from lakeshore.kernel.client.specs import Spec
 

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore.kernel.host.last_output import redacted
 

@@ -4,9 +4,9 @@ import os
 import subprocess
 
 import pytest
-from kernel_front import notebooks
-from kernel_uses import wheel_cell
-from lab_machine import ROOT, install, make_laptop
+from support.kernel_uses import wheel_cell
+from support.lab_machine import ROOT, install, make_laptop
+from support.notebook import notebooks
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 ADD = "from lakeshore.kernel.client.specs import Spec; Spec('lakeshore-copy', 'gpubox').install()"

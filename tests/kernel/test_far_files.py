@@ -4,9 +4,9 @@ import contextlib
 import os
 import signal
 
-from kernel_front import GATE
-from lab_machine import SYSTEM_PYTHON
-from waiting import wait_until
+from support.cells import GATE
+from support.lab_machine import SYSTEM_PYTHON
+from support.waiting import wait_until
 
 from lakeshore.kernel.client.specs import Spec
 
@@ -142,7 +142,7 @@ def test_run_all_needs_the_laptop_only_for_a_file_that_no_cell_names(far_noteboo
     assert nb.ok("late") == str(len(LARGE))
     wait_until((folder / "out/n.txt").exists, timeout=240)
     nb.ok("1")
-    assert "large files, including out/model.bin" in "".join(seen.text for seen in nb.seen.values())
+    assert "large files, including out/model.bin" in "".join(seen.text for seen in nb.results.values())
     assert os.listdir(folder / "out") == ["n.txt"]
     nb.send("time.sleep(1)\nopen('out/last.bin', 'wb').write(bytes(n))")
     nb.ok("%lakeshore kernel fetch out")

@@ -1,10 +1,10 @@
 """Jobs, GPUs and packages within a kernel on a lab machine."""
 
 import pytest
-from kernel_front import GATE
-from kernel_uses import use_lakeshore, wheel_cell
-from lab_machine import SYSTEM_PYTHON
-from waiting import wait_until
+from support.cells import GATE
+from support.kernel_uses import use_lakeshore, wheel_cell
+from support.lab_machine import SYSTEM_PYTHON
+from support.waiting import wait_until
 
 import lakeshore
 from lakeshore.operations.connect import close_connection

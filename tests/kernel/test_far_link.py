@@ -4,9 +4,9 @@ import json
 
 import psutil
 import pytest
-from kernel_front import GATE, SECONDS
-from lab_machine import SYSTEM_PYTHON
-from waiting import wait_until
+from support.cells import GATE
+from support.lab_machine import SYSTEM_PYTHON
+from support.waiting import wait_until
 
 from lakeshore.cli import app
 from lakeshore.kernel.client.specs import Spec, installed
@@ -49,8 +49,7 @@ def test_ssh_asks_for_its_password_in_the_cell(far_notebook, lab):
     Spec("lakeshore-guarded", "guarded", python=SYSTEM_PYTHON).install()
     nb = far_notebook(kernel="lakeshore-guarded")
     cell = nb.send("6 * 7")
-    assert nb.client.get_stdin_msg(timeout=SECONDS)["content"]["password"]
-    nb.client.input("second factor")
+    assert nb.answer("second factor")["password"]
     assert nb.wait(cell).value == "42"
 
 

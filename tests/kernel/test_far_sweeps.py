@@ -1,9 +1,9 @@
 """A sweep on a lab machine equals a plain Run All on this one."""
 
 import pytest
-from lab_machine import SYSTEM_PYTHON
-from running import project
-from sweeping import (
+from support.lab_machine import SYSTEM_PYTHON
+from support.projects import project
+from support.sweeping import (
     TRAINING,
     check_collected,
     check_jobs,

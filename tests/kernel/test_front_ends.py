@@ -8,8 +8,10 @@ import sys
 
 import nbformat
 import pytest
-from kernel_front import GATE, SECONDS, processes_of
-from waiting import wait_until
+from support.cells import GATE
+from support.kernel import SECONDS
+from support.processes import processes_of
+from support.waiting import wait_until
 
 RUN_ALL = (GATE, "score = 0.9\nprint('evaluated')", "open('done', 'w').close()\nprint('saved')")
 
@@ -57,8 +59,7 @@ def test_a_notebook_reopened_on_another_network_finds_its_live_objects_and_its_p
     name.write_text("dhcp-17.example")
     nb = notebook()
     cell = nb.send("next(batches), name")
-    assert nb.client.get_stdin_msg(timeout=SECONDS)["content"]["prompt"] == "Name? "
-    nb.client.input("run")
+    assert nb.answer("run")["prompt"] == "Name? "
     assert nb.wait(cell).value == "(4, 'run')"
     assert "reattached" in nb.wait(cell).text
 

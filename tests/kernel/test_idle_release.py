@@ -6,8 +6,8 @@ import signal
 import time
 
 import pytest
-from kernel_front import SECONDS
-from waiting import wait_until
+from support.kernel import SECONDS
+from support.waiting import wait_until
 
 from lakeshore.cli import app
 from lakeshore.kernel.client.specs import Spec

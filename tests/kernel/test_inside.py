@@ -3,8 +3,8 @@
 import re
 
 import pytest
-from kernel_uses import use_lakeshore
-from waiting import wait_until
+from support.kernel_uses import use_lakeshore
+from support.waiting import wait_until
 
 LOOP = """\
 import itertools, os, time
@@ -57,7 +57,7 @@ def test_a_long_cell_gets_one_line_with_its_curves(notebook, folder, monkeypatch
         assert re.search(r"\d\d:\d\d JST", text)
         assert not re.search(r"\b(running|ago)\b", text)
     assert "lk-stale" in saved["text/html"]
-    nb.manager.interrupt_kernel()
+    nb.interrupt()
     assert "failed" in displays(nb.wait(cell))[-1]["text/plain"]
 
 

@@ -6,7 +6,7 @@ import shutil
 import time
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore.cli import app
 from lakeshore.kernel.host import expiry

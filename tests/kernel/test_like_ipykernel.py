@@ -6,8 +6,10 @@ import unittest
 
 import jupyter_kernel_test
 import pytest
-from kernel_front import GATE, SECONDS, notebooks
-from waiting import wait_until
+from support.cells import GATE
+from support.kernel import SECONDS
+from support.notebook import notebooks
+from support.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -16,12 +18,6 @@ def nb(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch, notebooks(folder, home) as open_notebook:
         patch.setenv("LAKESHORE_HOME", str(home))
         yield open_notebook()
-
-
-def answer(nb, text):
-    prompt = nb.client.get_stdin_msg(timeout=SECONDS)["content"]["prompt"]
-    nb.client.input(text)
-    return prompt
 
 
 def test_a_short_cell_shows_nothing_of_ours(nb):
@@ -39,7 +35,7 @@ def test_completion_and_help_know_live_objects(nb):
 
 def test_input(nb):
     cell = nb.send("input('Name? ').upper()")
-    assert answer(nb, "run") == "Name? "
+    assert nb.answer("run")["prompt"] == "Name? "
     assert nb.wait(cell).value == "'RUN'"
 
 
@@ -47,15 +43,15 @@ def test_debug(nb):
     failed = nb.run("def f(local):\n    for _ in range(2): 1 / 0\nf(6 * 7)", stop_on_error=False)
     assert failed.error == "ZeroDivisionError"
     cell = nb.send("%debug")
-    answer(nb, "p local")
-    answer(nb, "q")
+    nb.answer("p local")
+    nb.answer("q")
     assert "42" in nb.wait(cell).stdout
 
 
 def test_an_interrupt_stops_the_cell_and_aborts_the_queued_one(nb):
     cells = [nb.send("epochs = 3\n" + GATE), nb.send("epochs = 4")]
     wait_until(nb.path.with_name("started").exists)
-    nb.manager.interrupt_kernel()
+    nb.interrupt()
     assert nb.wait(cells[0]).error == "KeyboardInterrupt"
     assert nb.wait(cells[1]).status == "aborted"
     assert nb.ok("epochs") == "3"
@@ -65,7 +61,7 @@ def test_an_interrupt_stops_a_cell_that_awaits(nb):
     code = "import asyncio\nasyncio.get_running_loop().call_later(0.5, print)\nawait asyncio.Event().wait()"
     cell = nb.send(code, stop_on_error=False)
     nb.read_until(cell, lambda seen: seen.stdout)
-    nb.manager.interrupt_kernel()
+    nb.interrupt()
     assert nb.wait(cell).error == "CancelledError"
 
 

@@ -1,8 +1,8 @@
 """A sweep in a durable kernel equals a plain Run All."""
 
 import pytest
-from running import project
-from sweeping import TRAINING, check_jobs, run_all, start_sweep, typed, write_inputs
+from support.projects import project
+from support.sweeping import TRAINING, check_jobs, run_all, start_sweep, typed, write_inputs
 
 
 @pytest.mark.parametrize("killed_after", [(), (1, 3)], ids=["running", "recovered"])

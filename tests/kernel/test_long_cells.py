@@ -2,10 +2,10 @@
 
 import importlib.util
 import re
-from pathlib import Path
 
 import pytest
-from waiting import wait_until
+from support.standins import STANDINS
+from support.waiting import wait_until
 
 from lakeshore.kernel.saving.head import latest
 
@@ -133,7 +133,7 @@ def test_cells_behave_as_in_a_plain_kernel(nb, notebook, folder):
         "try:\n    for slow in [Slow()]: pass\nexcept KeyboardInterrupt:\n    del slow\n    print('caught')"
     )
     wait_until((folder / "saving").exists)
-    nb.manager.interrupt_kernel()
+    nb.interrupt()
     assert nb.wait(cell).stdout == "caught\n"
 
 
@@ -153,7 +153,7 @@ def test_a_stopping_worker_gets_a_snapshot(notebook, folder, monkeypatch):
 @needs("torch")
 def test_tensors_return_to_their_device(nb, home):
     nb.ok(
-        f"import sys\nsys.path.append({str(Path(__file__).parents[1])!r})\nimport standin, torch",
+        f"import sys\nsys.path.append({str(STANDINS)!r})\nimport standin, torch",
         "model = torch.nn.Linear(3, 1).to('gpu'); row = model.weight.data[0]\n"
         "optimizer = torch.optim.SGD(model.parameters(), 0.5); before = row.cpu().clone()",
         "for n in range(3):\n    optimizer.zero_grad(); loss = model(torch.ones(3).to('gpu')).sum()\n"
@@ -170,7 +170,7 @@ def test_tensors_return_to_their_device(nb, home):
 @needs("torch")
 def test_the_last_good_save_survives_a_device_side_assert(nb):
     nb.ok(
-        f"import sys\nsys.path.append({str(Path(__file__).parents[1])!r})\nimport standin, torch",
+        f"import sys\nsys.path.append({str(STANDINS)!r})\nimport standin, torch",
         "model = torch.nn.Embedding(3, 2).to('gpu')\nmodel.weight.data.fill_(2.0);",
     )
     nb.wait_until_saved()

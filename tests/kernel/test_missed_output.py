@@ -6,8 +6,9 @@ import sys
 
 import nbformat
 import pytest
-from kernel_front import GATE, processes_of
-from waiting import wait_until
+from support.cells import GATE
+from support.processes import processes_of
+from support.waiting import wait_until
 
 
 @pytest.mark.quick
@@ -62,7 +63,7 @@ def test_stored_and_live_output_meet_without_a_gap_and_include_the_errors_of_the
         "    print(n := n + 1, ' ' * 5000, flush=True); __import__('time').sleep(0.001)\nn"
     )
     nb.read_until(cell, lambda seen: len(seen.stdout) > 3_000_000)
-    nb.seen[cell].stdout = ""
+    nb.results[cell].stdout = ""
     runs, contents = nb.recall()
     assert [(run["status"], run["count"]) for run in runs] == [("error", 1), ("open", 1)]
     assert "UsageError" in [each.get("ename") for each in contents]

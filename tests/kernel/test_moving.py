@@ -3,8 +3,9 @@
 import re
 
 import pytest
-from kernel_front import GATE, restore_command
-from waiting import wait_until
+from support.cells import GATE
+from support.notebook import restore_command
+from support.waiting import wait_until
 
 from lakeshore.kernel.client.specs import Spec
 
@@ -37,9 +38,9 @@ def test_variables_go_to_a_host_across_an_outage_and_only_the_change_returns(
     with lab.offline():
         far.read_until(cell, lambda seen: "The transfer continues" in seen.text)
     assert "link: it is a socket" in far.wait(cell).text
-    assert "new process" not in far.seen[cell].text
-    assert "sitecustomize" not in far.seen[cell].text
-    assert "copying the variables" in far.seen[cell].text
+    assert "new process" not in far.results[cell].text
+    assert "sitecustomize" not in far.results[cell].text
+    assert "copying the variables" in far.results[cell].text
     assert far.ok(state) == expected
     assert far.ok("labels.parent == pathlib.Path.cwd() == pathlib.Path(tools.__file__).parents[1]") == "True"
     far.ok("trained = 'own' in dir()")

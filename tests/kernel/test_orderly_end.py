@@ -6,8 +6,8 @@ import zipfile
 import psutil
 import pyarrow.parquet
 import pytest
-from kernel_front import GATE
-from waiting import wait_until
+from support.cells import GATE
+from support.waiting import wait_until
 
 OPEN_FILES = """
 import atexit, gzip, h5py, os, pyarrow as pa, pyarrow.parquet, tempfile, zipfile

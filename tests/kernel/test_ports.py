@@ -11,10 +11,12 @@ from importlib.util import find_spec
 import httpx
 import psutil
 import pytest
-from kernel_front import GATE, SECONDS, notebooks
-from lab_machine import SYSTEM_PYTHON
-from slurm_cluster import needs_slurm
-from waiting import wait_until
+from support.cells import GATE
+from support.kernel import SECONDS
+from support.lab_machine import SYSTEM_PYTHON
+from support.notebook import notebooks
+from support.slurm_cluster import needs_slurm
+from support.waiting import wait_until
 
 from lakeshore.kernel.client.specs import Spec
 

@@ -6,8 +6,10 @@ import sys
 
 import nbformat
 import pytest
-from kernel_front import SECONDS, Seen, processes_of, restore_command
-from waiting import wait_until
+from support.kernel import SECONDS, Kernel
+from support.notebook import restore_command
+from support.processes import processes_of
+from support.waiting import wait_until
 
 from lakeshore.kernel.client.records import all_records
 
@@ -24,9 +26,7 @@ PROGRAMS = {
 
 def from_tool(nb, code, **options):
     """Run code as jupyter-kernel-client does, without a cell's id or stdin."""
-    request = nb.client.execute(code, allow_stdin=False, **options)
-    nb.seen[request] = Seen()
-    return nb.wait(request)
+    return nb.wait(Kernel.send(nb, code, **{"stop_on_error": True, **options}))
 
 
 def shut_down(nb, home):

@@ -11,10 +11,11 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from far_plane import FAR, FarPlane
 from jupyter_client import write_connection_file
-from kernel_front import GATE, SECONDS
-from waiting import wait_until
+from support.cells import GATE
+from support.far_plane import FAR, FarPlane
+from support.kernel import SECONDS
+from support.waiting import wait_until
 
 from lakeshore import Dispatch
 from lakeshore.base import quiet

@@ -6,9 +6,11 @@ import time
 import ipykernel
 import psutil
 import pytest
-from kernel_front import GATE, SECONDS, notebooks
-from small_disk import mounted
-from waiting import wait_until
+from support.cells import GATE
+from support.kernel import SECONDS
+from support.notebook import notebooks
+from support.small_disk import mounted
+from support.waiting import wait_until
 
 from lakeshore.kernel.client.sites import site_of
 from lakeshore.kernel.client.specs import Spec
@@ -93,7 +95,7 @@ def test_an_interrupt_during_a_recovery_keeps_the_variables(notebook, folder, mo
     wait_until((folder / "started").exists)
     process.kill()
     wait_until(lambda: not process.is_running())
-    nb.manager.interrupt_kernel()
+    nb.interrupt()
     assert nb.wait(cell).status != "ok"
     assert nb.ok("model") == "1"
 
@@ -140,8 +142,7 @@ def test_exit_gives_an_empty_kernel(notebook):
 def test_a_password_is_not_stored(notebook, home):
     nb = notebook()
     cell = nb.send("import getpass, os\nos.environ['HF_TOKEN'] = token = getpass.getpass()")
-    nb.client.get_stdin_msg(timeout=SECONDS)
-    nb.client.input("dummy-of-this-test")
+    nb.answer("dummy-of-this-test")
     nb.wait(cell)
     assert nb.ok("len(os.environ['HF_TOKEN'])") == "18"
     nb.wait_until_saved()

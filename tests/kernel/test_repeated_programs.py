@@ -3,9 +3,9 @@
 import contextlib
 
 import pytest
-import simulated_macos
-from started_programs import N_SERVERS, Programs, is_running
-from waiting import wait_until
+from support import simulated_macos
+from support.started_programs import N_SERVERS, Programs, is_running
+from support.waiting import wait_until
 
 
 @pytest.fixture

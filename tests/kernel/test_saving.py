@@ -3,7 +3,7 @@
 import time
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore.kernel.saving.head import heads, latest
 
@@ -111,8 +111,7 @@ def test_the_whole_state_returns_and_nothing_is_named(notebook, folder, home):
 def test_losses_are_named_and_secrets_stay_off_the_disk(notebook, home):
     nb = notebook()
     cell = nb.send("import getpass\npassword = getpass.getpass()")
-    nb.client.get_stdin_msg(timeout=60)
-    nb.client.input("correct horse")
+    nb.answer("correct horse")
     nb.wait(cell)
     nb.ok(AWKWARD)
     nb.wait_until_saved()
@@ -127,7 +126,7 @@ def test_losses_are_named_and_secrets_stay_off_the_disk(notebook, home):
     named = {line.strip().partition(": ")[0] for line in seen.text.splitlines() if line.startswith("  ")}
     variables = {"a_broken", "db", "password", "headers", "token", "a part of ticks"}
     assert named == variables | {"os.environ['HF_TOKEN']", "the widgets", "the thread `t`"}
-    assert not any("pickling" in each.stdout for each in nb.seen.values())
+    assert not any("pickling" in each.stdout for each in nb.results.values())
     stored = b"".join(path.read_bytes() for path in home.rglob("*") if path.is_file())
     assert b"correct horse" not in stored
     assert b"abc123abc123" not in stored

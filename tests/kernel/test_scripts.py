@@ -5,10 +5,11 @@ import contextlib
 import os
 
 import pytest
-from kernel_front import SECONDS, notebooks
-from lab_machine import SYSTEM_PYTHON
-from slurm_cluster import Cluster, needs_slurm
-from waiting import wait_until
+from support.kernel import SECONDS
+from support.lab_machine import SYSTEM_PYTHON
+from support.notebook import notebooks
+from support.slurm_cluster import Cluster, needs_slurm
+from support.waiting import wait_until
 
 from lakeshore.agent.slurm import endings
 from lakeshore.kernel.client.specs import Spec
@@ -66,7 +67,7 @@ def test_os_system_behaves_as_usual(notebook):
     process = nb.process()
     cell = nb.send("system('exec sleep 600')")
     wait_until(lambda: any(each.name() == "sleep" for each in process.children()), SECONDS)
-    nb.manager.interrupt_kernel()
+    nb.interrupt()
     assert nb.wait(cell).value == "2"
 
 

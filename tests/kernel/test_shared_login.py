@@ -8,9 +8,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from kernel_front import GATE, SECONDS
-from lab_machine import SYSTEM_PYTHON
-from waiting import wait_until
+from support.cells import GATE
+from support.kernel import SECONDS
+from support.lab_machine import SYSTEM_PYTHON
+from support.waiting import wait_until
 
 from lakeshore.cli import app
 from lakeshore.kernel.client.sites import Host
@@ -31,8 +32,7 @@ def answer_one_prompt(notebooks):
         return [nb for nb in notebooks if nb.client.stdin_channel.msg_ready()]
 
     (nb,) = wait_until(asking, SECONDS)
-    assert nb.client.get_stdin_msg()["content"]["password"]
-    nb.client.input("second factor")
+    assert nb.answer("second factor")["password"]
 
 
 @pytest.mark.timeout(900)
@@ -45,7 +45,7 @@ def test_notebooks_ask_once_when_they_start_together_and_after_an_outage(
     cells = {nb: nb.send(f"n = {n}") for n, nb in enumerate(notebooks)}
     answer_one_prompt(notebooks)
     for nb, cell in cells.items():
-        assert nb.wait(cell).status == "ok", nb.seen[cell].text
+        assert nb.wait(cell).status == "ok", nb.results[cell].text
     assert app.run(["kernel", "list", "--json"]) == 0
     assert [row["state"] for row in json.loads(capsys.readouterr().out)] == ["idle"] * N_NOTEBOOKS
     assert n_logins(lab, "shared") == 1

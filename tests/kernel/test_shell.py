@@ -8,9 +8,10 @@ from pathlib import Path
 
 import nbformat
 import pytest
-from kernel_front import GATE, processes_of
-from kernel_shell import STILL_RUNNING, finish, kernel, start, value_of
-from waiting import wait_until
+from support.cells import GATE
+from support.kernel_shell import STILL_RUNNING, finish, kernel, start, value_of
+from support.processes import processes_of
+from support.waiting import wait_until
 
 from lakeshore.cli import app
 from lakeshore.kernel.client.records import KernelRecord, all_records

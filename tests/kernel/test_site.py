@@ -11,10 +11,12 @@ import time
 from pathlib import Path
 
 import pytest
-from kernel_front import GATE, SECONDS, notebooks, restore_command
-from lab_machine import SYSTEM_PYTHON, LabMachine
-from pythons import OTHERS, interpreter
-from waiting import wait_until
+from support.cells import GATE
+from support.kernel import SECONDS
+from support.lab_machine import SYSTEM_PYTHON, LabMachine
+from support.notebook import notebooks, restore_command
+from support.pythons import OTHERS, interpreter
+from support.waiting import wait_until
 
 from lakeshore.cli import app
 from lakeshore.errors import DispatchError, PlaneUnavailable

@@ -10,11 +10,15 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
-from kernel_front import GATE, SECONDS, Seen, notebooks, restore_command
-from kernel_uses import use_lakeshore
-from lab_machine import ROOT, SYSTEM_PYTHON
-from slurm_cluster import needs_slurm
-from waiting import wait_until
+from support.cell_result import CellResult
+from support.cells import GATE
+from support.kernel import SECONDS
+from support.kernel_uses import use_lakeshore
+from support.lab_machine import SYSTEM_PYTHON
+from support.notebook import notebooks, restore_command
+from support.slurm_cluster import needs_slurm
+from support.standins import STANDINS
+from support.waiting import wait_until
 
 from lakeshore.agent.bridge import GateAddress
 from lakeshore.kernel.client.specs import Spec
@@ -79,9 +83,9 @@ def test_a_reopened_page_sees_why_its_cells_wait_and_can_interrupt_them(lab, on_
     nb.close()
     nb = on_cluster("--gres=gpu:1")
     assert [run["status"] for run in nb.recall()[0]] == ["open"]
-    nb.seen[cell] = Seen()
+    nb.results[cell] = CellResult()
     nb.read_until(cell, lambda seen: "the partition is down" in seen.text)
-    nb.manager.interrupt_kernel()
+    nb.interrupt()
     assert nb.read_until(cell, lambda seen: seen.is_idle).error == "KeyboardInterrupt"
     assert [run["status"] for run in nb.recall()[0]] == ["error"]
     lab.admin("scontrol update PartitionName=gpu State=UP")
@@ -128,7 +132,7 @@ def test_cells_run_through_files_if_a_firewall_hides_the_compute_nodes(lab, on_c
         assert nb.ok("x += 1", "x") == "2"
         cell = nb.send("import time\nprint('begun', flush=True)\ntime.sleep(600)")
         nb.read_until(cell, lambda seen: seen.stdout)
-        nb.manager.interrupt_kernel()
+        nb.interrupt()
         assert nb.wait(cell).error == "KeyboardInterrupt"
     finally:
         lab.admin(f"ip rule del dport {port} prohibit")
@@ -203,7 +207,7 @@ RESULTS = "model.weight.cpu().tolist(), optimizer.state[model.bias]['momentum_bu
 def test_a_training_leaves_the_laptop_crosses_a_time_limit_on_a_device_and_returns(
     readable_packages, lab, on_cluster, notebook, monkeypatch
 ):
-    monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests"))
+    monkeypatch.setenv("PYTHONPATH", str(STANDINS))
     monkeypatch.setenv("STANDIN_KERNEL_ONLY", "1")  # only the plain kernel has the device on this machine
     plain = notebook("plain.ipynb", "python3")
     laptop = notebook()
@@ -214,7 +218,7 @@ def test_a_training_leaves_the_laptop_crosses_a_time_limit_on_a_device_and_retur
     nb = on_cluster("--gres=gpu:1 --time=2", setup="export STANDIN_EVERYWHERE=1")
     first = nb.run("import sysconfig; print(sysconfig.get_path('purelib'))")
     packages = Path(first.stdout.strip())
-    shutil.copy(ROOT / "tests" / "standin.py", packages)
+    shutil.copy(STANDINS / "standin.py", packages)
     (packages / "zzz-torch.pth").write_text(readable_packages)
     cells = [nb.send(code) for code in (restore_command(first.text), TO_DEVICE, TRAIN, "len(places)")]
     *_, training, n_steps = map(nb.wait, cells)
@@ -222,7 +226,7 @@ def test_a_training_leaves_the_laptop_crosses_a_time_limit_on_a_device_and_retur
     assert nb.ok("model.weight.device.type") == "'gpu'"
     nb.close(now=False)
 
-    monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests"))
+    monkeypatch.setenv("PYTHONPATH", str(STANDINS))
     laptop = notebook()
     laptop.ok(restore_command(laptop.run("pass").text))
     assert laptop.ok("model.weight.device.type") == "'cpu'"

@@ -4,13 +4,14 @@ import os
 import random
 import re
 import time
-from pathlib import Path
 
 import ipykernel
 import pytest
-from kernel_front import GATE, notebooks
-from small_disk import mounted
-from waiting import wait_until
+from support.cells import GATE
+from support.notebook import notebooks
+from support.small_disk import mounted
+from support.standins import STANDINS
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 UNDO = "%lakeshore undo"
@@ -134,7 +135,7 @@ def test_a_training_step_on_a_device_is_undone(nb):
     pytest.importorskip("torch")
     step = "optimizer.zero_grad()\nmodel(torch.rand(3, device='gpu')).sum().backward()\noptimizer.step()"
     nb.ok(
-        f"import sys\nsys.path.append({str(Path(__file__).parents[1])!r})\nimport standin, torch",
+        f"import sys\nsys.path.append({str(STANDINS)!r})\nimport standin, torch",
         "model = torch.nn.Linear(3, 1).to('gpu')\nrow = model.weight.data[0]\n"
         "optimizer = torch.optim.SGD(model.parameters(), 0.5, momentum=0.9)",
         step,
@@ -307,7 +308,7 @@ def test_requests_wait_for_a_save_until_an_interrupt(notebook, folder):
     wait_until((folder / "saving").exists)
     cell = nb.send("x = 2")
     wait_until(lambda: nb.survey().n_cells)
-    nb.manager.interrupt_kernel()
+    nb.interrupt()
     assert nb.wait(cell).status != "ok"
     (folder / "saving").unlink()
     wait_until((folder / "saving").exists)

@@ -8,9 +8,10 @@ import uuid
 import ipywidgets
 import nbformat
 import pytest
-from jupyter_client import KernelManager
-from kernel_front import GATE, SECONDS, Notebook, Seen
-from waiting import wait_until
+from support.cells import GATE
+from support.kernel import Kernel
+from support.notebook import record_of
+from support.waiting import wait_until
 
 from lakeshore.kernel.client.records import all_records
 
@@ -26,21 +27,24 @@ except:
 PLAIN_QUESTIONS = ("import sys; print(sys.executable)", "import ipywidgets; print(ipywidgets.__version__)")
 
 
-class Editor(Notebook):
+class Editor(Kernel):
     """It never saves. With a `session`, it is version 2026.6 of the extension, or else an unknown one."""
 
     def __init__(self, path, session, kernel):
         self.path = path
-        self.seen = {}
-        self.manager = KernelManager(kernel_name=kernel)
-        if session:
-            self.manager.connection_file = str(path.parent.with_name(f"kernel-v3{uuid.uuid4().hex}.json"))
-        self.manager.start_kernel(cwd=str(path.parent))
-        self.client = self.manager.client()
-        self.client.session.session = session or uuid.uuid4().hex
-        self.client.start_channels()
-        self.client.wait_for_ready(SECONDS)
+        self._session = session
+        super().__init__(path.parent, spec=kernel)
         self.answers = [self.ask(code) for code in (QUESTIONS if session else PLAIN_QUESTIONS)]
+
+    def _start(self, **options):
+        if self._session:
+            self.manager.connection_file = str(self.folder.with_name(f"kernel-v3{uuid.uuid4().hex}.json"))
+        super()._start(**options)
+
+    def _connect(self):
+        session = self.manager.session.clone()
+        session.session = self._session or uuid.uuid4().hex
+        super()._connect(session=session)
 
     def ask(self, code):
         return self.run(code, store_history=False).stdout
@@ -51,13 +55,11 @@ class Editor(Notebook):
         return self
 
     def send(self, code, **options):
-        request = self.client.execute(code, stop_on_error=False, **options)
-        self.seen[request] = Seen()
-        return request
+        return super().send(code, allow_stdin=True, **options)
 
     def train(self):
         self.send(f"print('epoch', 1, flush=True)\n{GATE}")
-        wait_until(self.path.with_name("started").exists, timeout=SECONDS)
+        self.wait_for("started")
 
     def end(self):
         self.manager.provisioner.process.terminate()
@@ -89,7 +91,7 @@ def test_a_busy_kernel_is_reopened_at_once_and_interrupted(editor):
     assert "epoch 1" in second.set_up().run("%lakeshore kernel output").stdout
     cell = second.send("lr, n_starts")
     second.read_until(cell, lambda seen: seen.text)
-    second.manager.interrupt_kernel()
+    second.interrupt()
     assert second.wait(cell).value == "(0.1, 2)"
 
     process = second.process()
@@ -112,7 +114,7 @@ def test_a_slow_restart_ends_the_cell_of_a_notebook_that_was_never_saved(editor)
     assert second.set_up().run("'time' in dir(), n_starts").text == "(False, 1)"
     assert not process.is_running()
 
-    record = other.record
+    record = record_of(other)
     other.close()
     record.parent += 1  # Reload Window
     record.save()

@@ -7,9 +7,9 @@ import subprocess
 import sys
 
 import pytest
-from kernel_front import notebooks
-from lab_machine import SYSTEM_PYTHON
-from slurm_cluster import needs_slurm
+from support.lab_machine import SYSTEM_PYTHON
+from support.notebook import notebooks
+from support.slurm_cluster import needs_slurm
 
 import lakeshore
 from lakeshore.cli import app

@@ -7,9 +7,10 @@ import tarfile
 import zipfile
 
 import pytest
-from kernel_front import SECONDS, restore_command
-from waiting import wait_until
-from writer_kinds import HARMLESS, IMPORTS, UNSAVABLE, USE_HARMLESS, WRITERS, cell, contents
+from support.kernel import SECONDS
+from support.notebook import restore_command
+from support.waiting import wait_until
+from support.writer_kinds import HARMLESS, IMPORTS, UNSAVABLE, USE_HARMLESS, WRITERS, cell, contents
 
 from lakeshore.kernel.client.specs import Spec
 

@@ -6,7 +6,7 @@
 import importlib.util
 
 import pytest
-from running import project
+from support.projects import project
 
 LIBRARIES = "torch, transformers, accelerate, datasets, peft, lightning, keras, jax, polars, duckdb"
 

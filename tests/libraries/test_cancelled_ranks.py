@@ -4,8 +4,9 @@ import contextlib
 import importlib.util
 
 import pytest
-from running import RUN, project
-from started_programs import Programs
+from support.cells import RUN
+from support.projects import project
+from support.started_programs import Programs
 
 from lakeshore import Dispatch
 

@@ -3,8 +3,8 @@
 import os
 
 import pytest
-from long_cells import FRESH, long_cells
-from running import RUN
+from support.cells import RUN
+from support.long_cells import FRESH, long_cells
 
 pytest.importorskip("openai")
 pytestmark = pytest.mark.slow

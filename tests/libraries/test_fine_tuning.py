@@ -1,11 +1,11 @@
 """An unchanged fine-tuning notebook under `auto`, with the stand-in GPU on a remote worker."""
 
 import shutil
-from pathlib import Path
 
 import pytest
-import running
-from far_plane import FarPlane
+from support.far_plane import FarPlane
+from support.projects import project
+from support.standins import STANDINS
 
 IMPORTS = """
 import torch, standin
@@ -36,8 +36,8 @@ def test_the_weights_cross_the_link_only_for_a_local_cell(tmp_path):
     pytest.importorskip("accelerate")
     far = FarPlane(tmp_path / "far")
     try:
-        with running.project(tmp_path) as start:
-            shutil.copy(Path(running.__file__).with_name("standin.py"), tmp_path / "project")
+        with project(tmp_path) as start:
+            shutil.copy(STANDINS / "standin.py", tmp_path / "project")
             kernel = start(LAKESHORE_URL=far.url, LAKESHORE_LARGE_VARIABLE="2M", HF_HUB_OFFLINE="1")
             kernel.ok("%lakeshore auto q --allow-pickled", IMPORTS, *CELLS)
             generated = kernel.ok(GENERATE)

@@ -3,7 +3,8 @@
 import importlib.util
 
 import pytest
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
 
 LIBRARIES = ("jax", "keras", "polars", "torch")
 pytestmark = [

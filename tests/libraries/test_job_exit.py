@@ -5,8 +5,9 @@ import zipfile
 
 import psutil
 import pytest
-from running import RUN, project
-from waiting import wait_until
+from support.cells import RUN
+from support.projects import project
+from support.waiting import wait_until
 
 h5py = pytest.importorskip("h5py")
 parquet = pytest.importorskip("pyarrow.parquet")

@@ -5,7 +5,8 @@ import os
 from pathlib import Path
 
 import pytest
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
 
 START = """
 import keras, numpy as np
@@ -91,7 +92,7 @@ import sys; sys.path.append({str(Path(__file__).parents[1])!r})
 import datetime, time
 from unittest import mock
 from lakeshore.cells.pickling.states import Differ
-from round_trips import Trip
+from support.round_trips import Trip
 
 def tick(differ, obj, form=Differ.form):
     if isinstance(obj, keras.Model):

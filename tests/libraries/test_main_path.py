@@ -80,7 +80,7 @@ def k(kernel):
 
 def test_submit_runs_on_the_thread_worker_with_a_live_panel(k):
     k.ok("%lakeshore worker start gpu")
-    k.client.execute(SUBMITTED)
+    k.send(SUBMITTED, allow_stdin=True)
     # The job cannot finish yet, so a widget message with its last output comes from the live panel.
     deadline = time.monotonic() + 180
     while True:

@@ -4,7 +4,7 @@ import sys
 import types
 
 import pytest
-from round_trips import Trip
+from support.round_trips import Trip
 
 torch = pytest.importorskip("torch")
 

@@ -1,17 +1,16 @@
 """PyTorch, Transformers, Accelerate and Lightning on two gloo ranks, with the code of earlier cells."""
 
-import ast
 import contextlib
 import importlib.util
 import os
 
 import psutil
 import pytest
-from ddp_cells import DATA, DDP
-from job_curves import curves_of
-from running import project
-from started_programs import is_running
-from waiting import wait_until
+from support.ddp_cells import DATA, DDP
+from support.job_curves import curves_of
+from support.projects import project
+from support.started_programs import is_running
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, InvocationFailed, SyncQueue
 from lakeshore.worker import record
@@ -21,18 +20,17 @@ long_form = pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="another
 START_WORKER = "%lakeshore worker start gpu --detach"
 
 
-class Notebook:
+class Submitter:
     """A kernel that has run `DATA`, and the queue to which it submits."""
 
     def __init__(self, kernel, plane):
         self.kernel, self.q = kernel, SyncQueue("gpu", dispatch=plane)
         self.submitted = []
 
-    def value(self, *cells):
-        return ast.literal_eval(self.kernel.ok(*cells))
-
     def submit(self, call, flags="--retries 0"):
-        id = self.value(f"%%lakeshore submit gpu --ranks 2 --quiet --out job {flags}\n{call}", "str(job)")
+        id = self.kernel.literal(
+            f"%%lakeshore submit gpu --ranks 2 --quiet --out job {flags}\n{call}", "str(job)"
+        )
         self.submitted.append(id)
         return id
 
@@ -72,7 +70,7 @@ def notebook(tmp_path_factory):
         kernel = start(HF_HUB_OFFLINE="1")
         kernel.ok(START_WORKER, DATA)
         with contextlib.closing(Dispatch(str(kernel.home / "dispatch.sqlite"))) as plane:
-            yield Notebook(kernel, plane)
+            yield Submitter(kernel, plane)
 
 
 @pytest.fixture(autouse=True)
@@ -89,7 +87,7 @@ def free_worker(notebook):
 
 
 def test_ddp_gives_the_loss_of_one_process_after_its_worker_was_killed(notebook):
-    expected = notebook.value(DDP, "[each['loss'] for each in train()]")
+    expected = notebook.kernel.literal(DDP, "[each['loss'] for each in train()]")
     id = notebook.submit("train(at_third_epoch=wait_to_be_killed)", "")
     notebook.kill_worker(id)
     assert type(notebook.result(id)).__name__ == "Net"  # not its DDP wrapper
@@ -127,7 +125,7 @@ def tune(batch_size):
 def test_trainer_gives_the_loss_of_one_process_after_its_worker_was_killed(notebook):
     notebook.kernel.ok(TRAINER)
     id = notebook.submit("tune(8)", "")
-    _, expected = notebook.value("tune(16)")
+    _, expected = notebook.kernel.literal("tune(16)")
     notebook.kill_worker(id)
     n_ranks, losses = notebook.result(id)
     assert (n_ranks, losses) == (2, pytest.approx(expected, rel=1e-4))
@@ -162,7 +160,7 @@ def use_them():
 
 def test_the_objects_of_an_earlier_cell_train_together_or_are_refused(notebook):
     """Nothing tells the libraries to use the CPU here."""
-    expected = notebook.value(EARLIER_OBJECTS, "expected")
+    expected = notebook.kernel.literal(EARLIER_OBJECTS, "expected")
     id = notebook.submit("use_them()")
     assert next(notebook.q.stream(id, timeout=SECONDS)) == pytest.approx([2, *expected], rel=1e-4)
     with pytest.raises(InvocationFailed, match="Accelerator") as failure:
@@ -239,7 +237,7 @@ def accelerated(batch_size, is_killed=False):
 def test_a_library_trains_unchanged_and_only_rank_0_makes_curves(notebook, cell, call, plain, is_killed):
     notebook.kernel.ok(cell)
     id = notebook.submit(call.format(is_killed), "")
-    _, expected = notebook.value(plain)
+    _, expected = notebook.kernel.literal(plain)
     if is_killed:
         notebook.kill_worker(id)
     assert notebook.result(id) == (2, pytest.approx(expected, rel=1e-4))

@@ -1,8 +1,8 @@
 """The iterators of Accelerate and of Hugging Face's data sets continue after a crash."""
 
 import pytest
-from resuming import ALWAYS, same_as_plain, times_run
-from running import project
+from support.projects import project
+from support.resuming import ALWAYS, same_as_plain, times_run
 
 pytest.importorskip("accelerate")
 pytest.importorskip("datasets")

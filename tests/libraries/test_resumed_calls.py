@@ -3,7 +3,7 @@
 import importlib.util
 
 import pytest
-from long_cells import long_cells
+from support.long_cells import long_cells
 
 FRAME = """
 import numpy as np, pandas as pd

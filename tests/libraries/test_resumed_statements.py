@@ -1,7 +1,7 @@
 """Statements that call a model for each row keep their answers, whatever else the calls do."""
 
 import pytest
-from long_cells import long_cells
+from support.long_cells import long_cells
 
 pytest.importorskip("openai")
 pytest.importorskip("pandas")

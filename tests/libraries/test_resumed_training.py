@@ -6,8 +6,9 @@ import subprocess
 import sys
 
 import pytest
-from resuming import ALWAYS, CRASH, forget_steps, n_crashes, times_run
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
+from support.resuming import ALWAYS, CRASH, forget_steps, n_crashes, times_run
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

@@ -3,7 +3,8 @@
 # ruff: noqa: E501 - the cells are written as people write them
 
 import pytest
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

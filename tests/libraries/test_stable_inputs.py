@@ -8,7 +8,8 @@ import subprocess
 import sys
 
 import pytest
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
 
 pytestmark = pytest.mark.slow
 

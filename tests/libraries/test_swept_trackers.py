@@ -4,8 +4,8 @@ import ast
 import importlib.util
 
 import pytest
-from running import project
-from sweeping import WithIds, start_sweep
+from support.projects import project
+from support.sweeping import WithIds, start_sweep
 
 pytestmark = pytest.mark.skipif(
     not all(map(importlib.util.find_spec, ["mlflow", "alembic", "lightning"])),

@@ -5,8 +5,8 @@
 import importlib.util
 
 import pytest
-from running import project
-from sweeping import WithIds, run_all, same_as_run_all, start_sweep, typed
+from support.projects import project
+from support.sweeping import WithIds, run_all, same_as_run_all, start_sweep, typed
 
 pytestmark = pytest.mark.skipif(
     not all(map(importlib.util.find_spec, ["torch", "transformers", "accelerate"])),

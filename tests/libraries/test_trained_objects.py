@@ -5,8 +5,8 @@ import textwrap
 from typing import NamedTuple
 
 import pytest
-from running import project
-from two_processes import Processes
+from support.projects import project
+from support.two_processes import Processes
 
 from lakeshore.errors import CaptureError
 

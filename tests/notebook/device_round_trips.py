@@ -10,9 +10,8 @@ import weakref
 from unittest import mock
 
 import pytest
-import standin  # noqa: F401
-import standin_cuda  # noqa: F401
 import torch
+from support.standins import standin, standin_cuda  # noqa: F401
 from torch.testing._internal.two_tensor import TwoTensor
 
 from lakeshore.cells import generators
@@ -53,7 +52,7 @@ def evaluate(code, namespace):
     return eval(expression, namespace)
 
 
-class Notebook:
+class RoundTrips:
     """Jobs get all variables but those whose names end in an underscore. A cell returns its last value."""
 
     def __init__(self, laptop, host):
@@ -99,13 +98,13 @@ def state_on(device):
 @pytest.fixture
 def far():
     """A laptop without a GPU, and a host with one."""
-    return Notebook(CPU, GPU)
+    return RoundTrips(CPU, GPU)
 
 
 @pytest.fixture
 def one():
     """One machine with a GPU."""
-    return Notebook(GPU, GPU)
+    return RoundTrips(GPU, GPU)
 
 
 def test_a_subclass_of_parameter_returns_to_the_gpu(far):
@@ -131,7 +130,7 @@ def test_a_model_its_gradients_and_its_optimizer_return_to_the_gpu(far):
 def test_training_on_both_sides_gives_what_one_process_does(laptop, host):
     start = "torch.manual_seed(0)\n" + MODEL + "model.to('gpu')\n" + OPTIMIZER
     weights = "[t.tolist() for t in model.state_dict().values()]"
-    notebook = Notebook(laptop, host)
+    notebook = RoundTrips(laptop, host)
     (notebook.plain if laptop is GPU else notebook.run)(start)
     for cell in (
         notebook.plain if laptop is CPU else notebook.run,
@@ -140,12 +139,12 @@ def test_training_on_both_sides_gives_what_one_process_does(laptop, host):
         notebook.run,
     ):
         cell(TRAIN)
-    assert notebook.plain(weights) == Notebook(GPU, GPU).plain(start + TRAIN * 4 + weights)
+    assert notebook.plain(weights) == RoundTrips(GPU, GPU).plain(start + TRAIN * 4 + weights)
     assert (notebook.plain if laptop is GPU else notebook.run)(STATE) == state_on("gpu")
 
 
 def test_each_side_keeps_its_own_kind_of_gpu():
-    notebook = Notebook(GPU, CUDA)
+    notebook = RoundTrips(GPU, CUDA)
     notebook.plain(MODEL + "model.to('gpu')")
     assert notebook.run(TYPES) == {"cpu"}
     notebook.run("model.to('cuda')")
@@ -234,7 +233,7 @@ def test_sparse_and_wrapped_tensors_keep_the_records_of_their_parts(far):
 
 @pytest.mark.parametrize("laptop", [CPU, GPU])
 def test_views_stay_views_and_their_storage_is_sent_once(laptop):
-    notebook = Notebook(laptop, GPU)
+    notebook = RoundTrips(laptop, GPU)
     notebook.run(
         "replay = torch.zeros(100_000, 3).to('gpu')\nrewards = replay[:, 2]\nrows = list(replay[:50])"
     )
@@ -247,7 +246,7 @@ def test_views_stay_views_and_their_storage_is_sent_once(laptop):
 
 @pytest.mark.parametrize("laptop", [CPU, GPU])
 def test_a_move_returns_no_weights_and_ends_the_sharing_of_memory(laptop):
-    notebook = Notebook(laptop, GPU)
+    notebook = RoundTrips(laptop, GPU)
     notebook.plain("model = nn.Linear(500, 500)\nold = model.weight.detach()\ncopied = old.clone()")
     notebook.run("model.to('gpu')")
     assert notebook.returned.size < 5000
@@ -336,7 +335,7 @@ def test_a_generator_keeps_its_state_on_a_machine_without_its_device():
     state = (5, 8, torch.arange(16, dtype=torch.uint8))
     generator = reducers.make_generator("xpu:0", None)
     generator.__setstate__(state)
-    notebook = Notebook(CPU, CPU)
+    notebook = RoundTrips(CPU, CPU)
     notebook.names["g"] = generator
     _, arguments, sent = reducers.reduce_generator(notebook.run("g"), None)
     assert (arguments, sent[:2], sent[2].tolist()) == (("xpu:0", None), (5, 8), list(range(16)))
@@ -377,7 +376,7 @@ def test_the_default_device_outlasts_a_machine_without_it():
             sent = process_settings.read()[label]
         process_settings.write({label: sent})
         assert torch.ones(1).device.type == "gpu"
-        assert Notebook(GPU, GPU).run("x = torch.ones(1, requires_grad=True) * 2\nx.device.type") == "gpu"
+        assert RoundTrips(GPU, GPU).run("x = torch.ones(1, requires_grad=True) * 2\nx.device.type") == "gpu"
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,11 @@
 """`%lakeshore auto` in a real kernel: each cell is a job, and behaves as it does in a plain kernel."""
 
 import shutil
-from pathlib import Path
 
 import pytest
-from running import HOLD, project
+from support.cells import HOLD
+from support.projects import project
+from support.standins import STANDINS
 
 from lakeshore import Dispatch, wire
 
@@ -30,9 +31,9 @@ def k(shared, tmp_path):
 
 
 def send(k, code, **flags):
-    reply = k.client.execute_interactive(code, timeout=120, output_hook=bool, allow_stdin=False, **flags)
-    assert reply["content"]["status"] == "ok"
-    return reply["content"]
+    seen = k.run(code, **flags)
+    assert seen.status == "ok"
+    return seen.reply
 
 
 @pytest.mark.quick
@@ -94,7 +95,7 @@ def test_a_long_cell_shows_where_it_runs(k):
 
 
 def test_a_cell_that_awaits_can_be_interrupted(k):
-    seen = k.run("import asyncio\nawait asyncio.sleep(0)\n" + HOLD, then=k.manager.interrupt_kernel)
+    seen = k.run("import asyncio\nawait asyncio.sleep(0)\n" + HOLD, then=k.interrupt)
     (k.folder / "go").touch()
     assert seen.error == "Detached"
 
@@ -122,7 +123,7 @@ def test_a_whole_notebook_runs_on_the_workers_gpu(tmp_path):
     pytest.importorskip("torch")
     with project(tmp_path) as start:
         k = start()
-        shutil.copy(Path(__file__).parents[1] / "standin.py", k.folder)
+        shutil.copy(STANDINS / "standin.py", k.folder)
         k.ok(
             f"%unload_ext lakeshore\n%load_ext lakeshore\n{AUTO}\nimport torch, standin\n"
             "device = 'gpu' if torch.accelerator.is_available() else 'cpu'",

@@ -5,10 +5,10 @@ import os
 import signal
 
 import pytest
-import running
-from far_plane import FAR, FarPlane
-from running import COUNT, HOLD, RUN
-from waiting import wait_until
+from support.cells import COUNT, HOLD, RUN
+from support.far_plane import FAR, FarPlane
+from support.projects import project
+from support.waiting import wait_until
 
 BACKGROUND = "%%lakeshore run q --background\n"
 LOAD = "%lakeshore load _lakeshore"
@@ -36,7 +36,7 @@ STATE = "model.w.tolist(), opt.w is model.w, alias is model, weights is model.w,
 
 @pytest.fixture(scope="module")
 def start(tmp_path_factory):
-    with running.project(tmp_path_factory.mktemp("background")) as start:
+    with project(tmp_path_factory.mktemp("background")) as start:
         yield lambda **env: start(LAKESHORE_LARGE_VARIABLE="1M", **env)
 
 

@@ -4,8 +4,9 @@ import contextlib
 
 import psutil
 import pytest
-from running import HOLD, RUN, project
-from started_programs import N_SERVERS, N_WAYS, Programs
+from support.cells import HOLD, RUN
+from support.projects import project
+from support.started_programs import N_SERVERS, N_WAYS, Programs
 
 from lakeshore import Dispatch
 
@@ -61,7 +62,9 @@ def test_a_cancelled_cell_ends_its_programs_and_keeps_its_process(kernel, progra
 
 
 def test_the_ranks_of_a_killed_worker_do_not_run_beside_the_next_attempt(kernel, programs):
-    kernel.client.execute(RUN + "subprocess.run([sys.executable, 'launch.py', f'rank-{os.getpid()}'])")
+    kernel.send(
+        RUN + "subprocess.run([sys.executable, 'launch.py', f'rank-{os.getpid()}'])", allow_stdin=True
+    )
     rank, _ = programs.started("rank", 2)
     first = programs.running("rank")
     _, process, worker, *_ = rank.parents()

@@ -1,8 +1,8 @@
 """A cell sends and stores only the rows and columns of its variables that have changed."""
 
 import pytest
-import running
-from far_plane import FAR, FarPlane
+from support.far_plane import FAR, FarPlane
+from support.projects import project
 
 MB = 1_000_000
 TABLES = """
@@ -22,7 +22,7 @@ def far(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def k(far, tmp_path_factory):
-    with running.project(tmp_path_factory.mktemp("once")) as start:
+    with project(tmp_path_factory.mktemp("once")) as start:
         kernel = start(LAKESHORE_URL=far.url, LAKESHORE_LARGE_VARIABLE="10M")
         kernel.ok("import numpy as np, pandas as pd, polars as pl", "rng = np.random.default_rng(0)")
         yield kernel

@@ -7,8 +7,7 @@ import subprocess
 import sys
 
 import pytest
-
-from tests.running import project
+from support.projects import project
 
 TRAIN = """%%lakeshore
 for epoch in range(5):

@@ -7,12 +7,11 @@ import signal
 import sys
 
 import pytest
-import pythons
-import slurm_cluster
-from lab_machine import ROOT, LabMachine, install, make_laptop, needs_sshd
-from waiting import wait_until
+from support import pythons, slurm_cluster
+from support.kernel import Kernel
+from support.lab_machine import ROOT, LabMachine, install, make_laptop, needs_sshd
+from support.waiting import wait_until
 
-from tests.notebook.conftest import Kernel
 from tests.repository.test_docs import blocks, checked
 
 pytestmark = [pytest.mark.slow, needs_sshd, pytest.mark.timeout(900)]
@@ -56,7 +55,7 @@ def notebook(lab, laptop, home, tmp_path, monkeypatch):
     started = []
 
     def start(python=laptop):
-        started.append(Kernel(home, tmp_path, python))
+        started.append(Kernel(tmp_path, home, python=python, timeout=SECONDS))
         ok(started[-1], "%load_ext lakeshore")
         return started[-1]
 
@@ -66,14 +65,14 @@ def notebook(lab, laptop, home, tmp_path, monkeypatch):
 
 
 def ok(kernel, code):
-    reply = kernel.run(code, SECONDS)
+    reply = kernel.run(code)
     assert reply.status == "ok", reply.text
-    return reply.text
+    return reply.static_text
 
 
 def wait_for_output(kernel, words):
     """Wait until the kernel publishes something that contains these words."""
-    while words not in str((message := kernel.client.get_iopub_msg(timeout=SECONDS))["content"]):
+    while words not in str((message := kernel.receive())["content"]):
         assert message["msg_type"] != "error", message["content"]
 
 
@@ -104,7 +103,7 @@ def test_a_training_survives_the_link_and_the_kernel(lab, notebook, tmp_path):
     kernel = notebook()
     assert "connected to gpubox" in ok(kernel, "%lakeshore connect gpubox")
     ok(kernel, DATA)
-    pid = kernel.pid()
+    pid = kernel.process().pid
     kernel.begin(TRAINING)
     wait_for_output(kernel, "epoch 1")
     with lab.offline():
@@ -226,8 +225,8 @@ found = metadata.version("tomli-w"), getoutput("edited"), (resources.files("edit
         (info / "RECORD").write_text(f"{file},,\n")
         (packages / file).write_text("VALUE = 3\n")
     second = notebook(other)
-    refused = second.run("%%lakeshore submit gpu --plane ssh://gpubox\n1", SECONDS)
-    assert refused.ename == "PlaneUnavailable" and "connect gpubox" in refused.text
+    refused = second.run("%%lakeshore submit gpu --plane ssh://gpubox\n1")
+    assert refused.error == "PlaneUnavailable" and "connect gpubox" in refused.static_text
     output = ok(second, "%lakeshore connect offline")
     assert "this machine is downloading" in output
     assert "lakeshore-test-compiled 1.0 was not copied" in output and "lakeshore-test-pure" not in output
@@ -306,9 +305,7 @@ def test_a_loop_outlasts_the_time_limit_and_one_long_call_ends_at_it(lab, notebo
     expected = random.Random(0)
     assert kernel.value("total") == pytest.approx(sum(expected.random() for _ in range(n_epochs)), rel=1e-12)
 
-    while (reply := other.client.get_shell_msg(timeout=SECONDS))["parent_header"]["msg_id"] != stuck:
-        pass
-    assert re.search("TimeoutError.*60 s.*--time", reply["content"]["evalue"])
+    assert re.search("TimeoutError.*60 s.*--time", other.wait(stuck).reply["evalue"])
     assert other.value("before") == 1
     assert len(lab.admin("squeue -h -t all -n lakeshore-stuck -o %A").split()) == 1
     ok(kernel, "%lakeshore disconnect cluster --remove")

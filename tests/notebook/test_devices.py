@@ -7,7 +7,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from running import project
+from support.projects import project
+from support.standins import STANDINS
 
 pytestmark = pytest.mark.skipif(importlib.util.find_spec("torch") is None, reason="PyTorch is not installed")
 
@@ -36,7 +37,7 @@ def shared(tmp_path_factory):
     with project(tmp_path_factory.mktemp("devices")) as start:
         kernel = start()
         for name in ("standin.py", "standin_cuda.py"):
-            shutil.copy(HERE.parent / name, kernel.folder)
+            shutil.copy(STANDINS / name, kernel.folder)
         yield kernel
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from html.parser import HTMLParser
 
 import pytest
-from running import project
+from support.projects import project
 
 
 @pytest.fixture(scope="module")
@@ -178,10 +178,6 @@ class Typeset(HTMLParser):
 
 def test_dollar_signs_are_not_typeset(kernel):
     pages = []
-
-    def note(message):
-        pages.append(message["content"].get("data", {}).get("text/html", ""))
-
     for cell in (
         "%%lakeshore run --name '$1 or $2'\nraise ValueError('expected $5, got $10')",
         "%lakeshore ls",
@@ -190,7 +186,7 @@ def test_dollar_signs_are_not_typeset(kernel):
         "%lakeshore stream _lakeshore",
         "%lakeshore",
     ):
-        kernel.client.execute_interactive(cell, timeout=120, stop_on_error=False, output_hook=note)
+        pages += [each["content"].get("data", {}).get("text/html", "") for each in kernel.run(cell).messages]
     assert "expected $5, got $10" in "".join(pages)
     for page in pages:
         reader = Typeset()

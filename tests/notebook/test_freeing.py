@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import contextlib
 
-import running
-from far_plane import FarPlane
+from support.far_plane import FarPlane
+from support.projects import project
 
 # A front end passes the id of a cell in the same way.
 SET_UP = """import numpy as np
@@ -18,7 +18,7 @@ SCALE = "cell('a', 'W = np.arange(500_000.0) * {}; print(\"trained\")')"
 def test_superseded_variables_are_deleted(tmp_path_factory):
     with (
         contextlib.closing(FarPlane(tmp_path_factory.mktemp("far"))) as far,
-        running.project(tmp_path_factory.mktemp("freeing")) as start,
+        project(tmp_path_factory.mktemp("freeing")) as start,
     ):
         env = {"LAKESHORE_URL": far.url, "LAKESHORE_LARGE_VARIABLE": "1M"}
         k = start(**env)

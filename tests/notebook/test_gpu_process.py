@@ -2,12 +2,12 @@
 
 import importlib.util
 import shutil
-from pathlib import Path
 
 import pytest
-from far_plane import FAR, FarPlane
-from running import project
-from waiting import wait_until
+from support.far_plane import FAR, FarPlane
+from support.projects import project
+from support.standins import STANDINS
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(importlib.util.find_spec("torch") is None, reason="PyTorch is not installed")
 
@@ -37,7 +37,7 @@ def start(tmp_path_factory):
 
         def with_gpu(**env):
             kernel = start(STANDIN_EVERYWHERE="1", LAKESHORE_LARGE_VARIABLE="1M", **env)
-            shutil.copy(Path(__file__).parents[1] / "standin.py", kernel.folder)
+            shutil.copy(STANDINS / "standin.py", kernel.folder)
             (kernel.folder / "nets.py").write_text(NETS)
             return kernel
 

@@ -5,7 +5,7 @@
 import ast
 
 import pytest
-from running import project
+from support.projects import project
 
 pytestmark = pytest.mark.slow
 

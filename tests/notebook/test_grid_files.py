@@ -3,9 +3,9 @@
 import ast
 
 import pytest
-from running import project
-from sweeping import check_collected, check_leftovers
-from waiting import wait_until
+from support.projects import project
+from support.sweeping import check_collected, check_leftovers
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

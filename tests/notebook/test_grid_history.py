@@ -9,7 +9,7 @@ import re
 import threading
 
 import pytest
-from running import project
+from support.projects import project
 
 pytestmark = pytest.mark.slow
 

@@ -7,11 +7,11 @@ import subprocess
 import sys
 
 import pytest
-from generated_notebooks import generate
-from resuming import ALWAYS
-from running import project
-from sweeping import TRAINING, WithIds, check_jobs, run_all, start_sweep, typed, write_inputs
-from waiting import wait_until
+from support.generated_notebooks import generate
+from support.projects import project
+from support.resuming import ALWAYS
+from support.sweeping import TRAINING, WithIds, check_jobs, run_all, start_sweep, typed, write_inputs
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

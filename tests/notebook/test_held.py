@@ -4,10 +4,10 @@ import os
 
 import psutil
 import pytest
-import running
-from far_plane import FAR, FarPlane
-from running import COUNT, HOLD, RUN
-from waiting import wait_until
+from support.cells import COUNT, HOLD, RUN
+from support.far_plane import FAR, FarPlane
+from support.projects import project
+from support.waiting import wait_until
 
 LARGE = 4_000_000
 """The size of the array that `BIG` makes, in bytes."""
@@ -33,7 +33,7 @@ def far(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def start(far, tmp_path_factory):
-    with running.project(tmp_path_factory.mktemp("held")) as start:
+    with project(tmp_path_factory.mktemp("held")) as start:
 
         def with_numpy(**env):
             kernel = start(**{"LAKESHORE_URL": far.url, "LAKESHORE_LARGE_VARIABLE": "1M", **env})
@@ -266,7 +266,7 @@ def test_a_cancelled_cell_keeps_the_live_objects(k):
     k.ok(FAR + DATABASE)
     seen = k.run(
         FAR.replace("\n", " --on-interrupt cancel\n") + "db.execute('insert into t values (1)')\n" + HOLD,
-        then=k.manager.interrupt_kernel,
+        then=k.interrupt,
     )
     assert seen.error == "InvocationCancelled"
     assert k.ok(FAR + "db.execute('select count(*) from t').fetchone()") == "(1,)"
@@ -275,7 +275,7 @@ def test_a_cancelled_cell_keeps_the_live_objects(k):
 def test_attaching_again_keeps_the_live_objects(k):
     k.ok("rows = [1]", FAR + f"steps = iter(len(r) for r in [rows] * 9)\nbig = {BIG}")
     cell = FAR + "big += next(steps)\n" + HOLD
-    assert k.run(cell, then=k.manager.interrupt_kernel).error == "Detached"
+    assert k.run(cell, then=k.interrupt).error == "Detached"
     assert k.run(cell, then=(k.folder / "go").touch, once="attached to job").error is None
     assert k.ok("rows.append(2)", FAR + "next(steps), int(big[0])") == "(2, 1)"
     assert runs(k) == 1
@@ -374,8 +374,7 @@ def test_a_short_job_whose_objects_are_gone_runs_again_in_a_new_kernel(k, start)
     assert second.ok(FAR + COUNT + DATABASE, FAR + "db.execute('select 1').fetchone()") == "(1,)"
     assert runs(k) == 2
     pid = int(second.ok(FAR + "import os\nos.getpid()"))
-    second.client.stop_channels()
-    second.manager.shutdown_kernel()
+    second.close(now=False)
     wait_until(lambda: not psutil.pid_exists(pid))
 
 
@@ -415,7 +414,7 @@ def test_a_misspelled_name_after_keep_is_rejected(k):
 
 def test_a_job_says_that_it_lacks_the_changes_of_an_interrupted_one(k):
     k.ok("losses = []")
-    assert k.run(FAR + "losses.append(1)\n" + HOLD, then=k.manager.interrupt_kernel).error == "Detached"
+    assert k.run(FAR + "losses.append(1)\n" + HOLD, then=k.interrupt).error == "Detached"
     (k.folder / "go").touch()
     seen = k.run(FAR + "len(losses)")
     assert (seen.value, "gets `losses` from before job" in seen.text) == ("0", True)

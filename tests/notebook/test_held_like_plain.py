@@ -3,11 +3,11 @@
 import os
 import random
 import shutil
-from pathlib import Path
 
 import pytest
-import running
-from far_plane import FAR, FarPlane
+from support.far_plane import FAR, FarPlane
+from support.projects import project
+from support.standins import STANDINS
 
 IS_LONG = bool(os.environ.get("LONG_TESTS"))
 NAMES = "abcdef"
@@ -115,8 +115,8 @@ def far(tmp_path_factory):
 @pytest.fixture(scope="module")
 def kernels(far, tmp_path_factory):
     root = tmp_path_factory.mktemp("held")
-    with running.project(root) as start:
-        shutil.copy(Path(running.__file__).with_name("standin.py"), root / "project")
+    with project(root) as start:
+        shutil.copy(STANDINS / "standin.py", root / "project")
         yield start(), start(LAKESHORE_URL=far.url, LAKESHORE_LARGE_VARIABLE="8K")
 
 

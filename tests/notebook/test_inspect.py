@@ -1,10 +1,11 @@
 """The notebook's view of snapshots: the status line, `load --now`, and the variables of a killed job."""
 
 import pytest
-from far_plane import FAR, FarPlane
-from resuming import ALWAYS, CRASH, RETRIED
-from running import RUN, project
-from waiting import wait_until
+from support.cells import RUN
+from support.far_plane import FAR, FarPlane
+from support.projects import project
+from support.resuming import ALWAYS, CRASH, RETRIED
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -65,7 +66,7 @@ def interrupted(kernel, cell, once=None):
     def interrupt():
         if once is not None:
             await_status(kernel, once)
-        kernel.manager.interrupt_kernel()
+        kernel.interrupt()
 
     seen = kernel.run(cell, then=interrupt)
     assert seen.error == "Detached"

@@ -5,7 +5,8 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
 
 PAGE = (Path(__file__).parents[2] / "CONTRIBUTING.md").read_text("utf-8")
 LIBRARY, INTEGRATION, METADATA = re.findall(r"^```(?:py|toml)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)

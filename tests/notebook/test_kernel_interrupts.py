@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 
 import pytest
-from waiting import wait_until
+from support.cell_result import CellResult
+from support.kernel import Kernel
+from support.waiting import wait_until
 
 from lakeshore import Dispatch
-from tests.notebook.conftest import Kernel, Reply
 
 JOB = """
 import asyncio, time
@@ -42,8 +44,14 @@ def plane(kernel: Kernel, shared_plane: Dispatch) -> Dispatch:
     return shared_plane
 
 
-def interrupted(kernel: Kernel, cell: str) -> tuple[float, Reply]:
-    return kernel.interrupt(kernel.begin(cell), after=kernel.wait_until_blocked)
+def interrupted(kernel: Kernel, cell: str) -> tuple[float, CellResult]:
+    """Interrupt a cell once it waits. Return the seconds until it ended, and its result."""
+    request = kernel.begin(cell)
+    kernel.wait_until_blocked()
+    began = time.monotonic()
+    kernel.interrupt()
+    seen = kernel.wait(request)
+    return time.monotonic() - began, seen
 
 
 @pytest.mark.timing
@@ -67,13 +75,13 @@ def test_an_interrupt_takes_effect_promptly(kernel: Kernel) -> None:
 def test_an_interrupted_magic_names_the_running_jobs(kernel: Kernel, plane: Dispatch, cell: str) -> None:
     before = {row["id"] for row in plane.invocations(limit=100)}
     _, reply = interrupted(kernel, cell)
-    assert (reply.status, reply.ename) == ("error", "Detached")
+    assert (reply.status, reply.error) == ("error", "Detached")
     new = [row["id"] for row in plane.invocations(limit=100) if row["id"] not in before]
     for id in new or [kernel.value("slow")]:
-        assert id in reply.text
+        assert id in reply.error_text
         assert (plane.get(id) or {})["state"] in ("queued", "running")
-    assert "detached:" in reply.text
-    assert "%lakeshore cancel" in reply.text
+    assert "detached:" in reply.error_text
+    assert "%lakeshore cancel" in reply.error_text
     for id in new:
         plane.cancel(id)
     the_next_is_clean(kernel)
@@ -101,16 +109,16 @@ def test_an_interrupted_library_call_names_the_running_jobs(
 ) -> None:
     before = {row["id"] for row in plane.invocations(limit=100)}
     _, reply = interrupted(kernel, cell)
-    assert (reply.status, reply.ename) == ("error", ename)
+    assert (reply.status, reply.error) == ("error", ename)
     new = [row["id"] for row in plane.invocations(limit=100) if row["id"] not in before]
     if "none" not in cell:
         for id in new or [kernel.value("slow")]:
-            assert id in reply.text
-        assert "detached:" in reply.text
-        assert "%lakeshore cancel" in reply.text
-        assert reply.text.count("\n") < 3
+            assert id in reply.error_text
+        assert "detached:" in reply.error_text
+        assert "%lakeshore cancel" in reply.error_text
+        assert reply.error_text.count("\n") < 3
     elif "topic" in cell:
-        assert "topic 'none'" in reply.text and "since=-1" in reply.text
+        assert "topic 'none'" in reply.error_text and "since=-1" in reply.error_text
     for id in new:
         plane.cancel(id)
     assert (plane.get(kernel.value("slow")) or {})["state"] == "running"
@@ -127,17 +135,17 @@ def the_next_is_clean(kernel: Kernel) -> None:
 @pytest.mark.quick
 def test_on_interrupt_cancel(kernel: Kernel, plane: Dispatch) -> None:
     _, reply = interrupted(kernel, "%%lakeshore submit gpu --wait --on-interrupt cancel\nsilent()")
-    assert (reply.status, reply.ename) == ("error", "Detached")
+    assert (reply.status, reply.error) == ("error", "Detached")
     id = kernel.value("_lakeshore")
-    assert f"cancelled: {id}" in reply.text
+    assert f"cancelled: {id}" in reply.error_text
     assert (plane.get(id) or {})["state"] == "cancelled"
 
 
 def test_a_run_all_stops_there(kernel: Kernel) -> None:
-    first = kernel.begin("%lakeshore wait slow")
-    later = kernel.client.execute("ran = True", allow_stdin=False)
-    kernel.interrupt(first, after=kernel.wait_until_blocked)
-    while (answer := kernel.client.get_shell_msg(timeout=60))["parent_header"].get("msg_id") != later:
-        pass
-    assert answer["content"]["status"] in ("aborted", "error")
+    kernel.begin("%lakeshore wait slow", stop_on_error=True)
+    later = kernel.send("ran = True")
+    kernel.wait_until_blocked()
+    kernel.interrupt()
+    assert kernel.wait(later).status in ("aborted", "error")
+    wait_until(lambda: kernel.run("pass").status != "aborted")
     assert kernel.value("'ran' in globals()") is False

@@ -8,10 +8,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from waiting import wait_until
+from support.kernel import Kernel
+from support.processes import alive
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue
-from tests.notebook.conftest import Kernel, alive, daemon_once
+from tests.notebook.conftest import daemon_once
 
 
 def test_names_both_ways_and_a_daemon_elsewhere(
@@ -22,7 +24,7 @@ def test_names_both_ways_and_a_daemon_elsewhere(
     reply = kernel.run("%%lakeshore submit gpu\ndef crunch():\n    return helper(2.5)")
     assert reply.status == "ok"
     id = kernel.value("_lakeshore")
-    assert id in reply.text
+    assert id in reply.static_text
     assert kernel.value("crunch()") == 12
     kernel.run("%%lakeshore submit gpu\nK = 1\nclass Local:\n    y = helper(1.5)\n[Local.y, __name__]")
     whole = kernel.value("_lakeshore")
@@ -46,10 +48,10 @@ def test_every_rejection_is_an_error_of_one_line(shared_kernel: Kernel, shared_p
         ("%%lakeshore submit gpu\nx = f.read()\nx", "CaptureError", "'f'"),
     ]:
         reply = kernel.run(code)
-        assert (reply.status, reply.ename) == (("error", ename) if ename else ("ok", "")), reply.text
-        assert says in reply.text
+        assert (reply.status, reply.error) == (("error", ename) if ename else ("ok", None)), reply.text
+        assert says in reply.static_text
         if ename not in ("", "SyntaxError"):
-            assert len(reply.text.strip().splitlines()) == 1, reply.text
+            assert len(reply.static_text.strip().splitlines()) == 1, reply.text
     assert shared_plane.queues() == before
 
 
@@ -62,8 +64,7 @@ def test_tab_and_question_mark(shared_kernel: Kernel) -> None:
         reply = kernel.client.complete(text, len(text), reply=True, timeout=60)["content"]
         assert reply["matches"] == matches
         assert text[: reply["cursor_start"]] + matches[0] == text[: text.rindex(" ") + 1] + matches[0]
-    answer = kernel.client.execute_interactive("%lakeshore?", timeout=60, output_hook=lambda message: None)
-    (page,) = answer["content"]["payload"]
+    (page,) = kernel.run("%lakeshore?").reply["payload"]
     assert all(word in page["data"]["text/plain"] for word in ("submit", "--on-interrupt", "doctor"))
 
 
@@ -81,10 +82,10 @@ def test_reattach_after_a_kernel_restart(
         assert second.value(f"get_ipython().run_line_magic('lakeshore', 'result {ref}')") == "done"
     shown = second.run(f"%lakeshore stream {id}")
     assert shown.status == "ok"
-    assert id in shown.text
-    assert "succeeded" in shown.text
+    assert id in shown.static_text
+    assert "succeeded" in shown.static_text
     reply = second.run("%%lakeshore submit gpu -k train --text\n1")
-    assert f"exists: {id} (succeeded" in reply.text
+    assert f"exists: {id} (succeeded" in reply.static_text
 
 
 def test_worker_in_the_kernel_prints_into_no_cell(kernels: Callable[[], Kernel]) -> None:
@@ -95,11 +96,11 @@ def test_worker_in_the_kernel_prints_into_no_cell(kernels: Callable[[], Kernel])
         "print('and its stderr', file=sys.stderr)\ndisplay('shown')\n6 * 7"
     )
     assert reply.status == "ok", reply.text
-    assert "from the body" not in reply.text
+    assert "from the body" not in reply.static_text
     assert kernel.value("value") == 42
-    logs = kernel.run("%lakeshore logs _lakeshore").text
+    logs = kernel.run("%lakeshore logs _lakeshore").static_text
     assert all(word in logs for word in ("from the body", "and its stderr", "shown"))
-    pid = kernel.pid()
+    pid = kernel.process().pid
     kernel.client.shutdown()
     wait_until(lambda: not alive(pid))
 
@@ -114,9 +115,12 @@ def test_interrupt_ends_the_wait_and_not_the_worker(kernels: Callable[[], Kernel
     )
     slow = kernel.value("slow")
     wait_until(lambda: (plane.get(slow) or {})["state"] == "running")
-    _, reply = kernel.interrupt(kernel.begin("%lakeshore wait slow"), after=kernel.wait_until_blocked)
-    assert (reply.status, reply.ename) == ("error", "Detached")
-    assert f"%lakeshore cancel {slow}" in reply.text
+    request = kernel.begin("%lakeshore wait slow")
+    kernel.wait_until_blocked()
+    kernel.interrupt()
+    reply = kernel.wait(request)
+    assert (reply.status, reply.error) == ("error", "Detached")
+    assert f"%lakeshore cancel {slow}" in reply.error_text
     assert kernel.value("1 + 1") == 2
     assert (plane.get(slow) or {})["state"] == "running"
     (row,) = plane.workers("gpu")
@@ -125,7 +129,7 @@ def test_interrupt_ends_the_wait_and_not_the_worker(kernels: Callable[[], Kernel
     kernel.run("%%lakeshore submit gpu -q -w 60 -r value\n'still works'")
     assert kernel.value("value") == "still works"
     kernel.run("%lakeshore worker stop")
-    wait_until(lambda: kernel.run("%lakeshore worker status").text.startswith("no worker"))
+    wait_until(lambda: kernel.run("%lakeshore worker status").static_text.startswith("no worker"))
 
 
 @pytest.mark.parametrize("end", ["shutdown", "kill"])
@@ -138,7 +142,7 @@ def test_a_process_ends_with_its_kernel(kernels: Callable[[], Kernel], plane: Di
     kernel.run("%%lakeshore submit gpu -q -w 60\n1")
     assert alive(pid)
     if end == "kill":
-        os.kill(kernel.pid(), signal.SIGKILL)
+        os.kill(kernel.process().pid, signal.SIGKILL)
     kernel.close()
     wait_until(lambda: not alive(pid))
 
@@ -148,8 +152,8 @@ def test_a_remote_error_shows_the_users_lines(shared_kernel: Kernel, tmp_path: P
     kernel.run("%%lakeshore submit gpu -q\ndef ratio(d):\n    return 10 / d\ndef job():\n    return ratio(0)")
     daemon_once(home, tmp_path)
     reply = kernel.run("%lakeshore result _lakeshore")
-    assert (reply.status, reply.ename) == ("error", "InvocationFailed")
-    assert all(text in reply.text for text in ("ZeroDivisionError", "ratio", "return 10 / d", "line 3")), (
-        reply.text
-    )
-    assert "lakeshore/notebook" not in reply.text and "lakeshore/magics" not in reply.text
+    assert (reply.status, reply.error) == ("error", "InvocationFailed")
+    assert all(
+        text in reply.static_text for text in ("ZeroDivisionError", "ratio", "return 10 / d", "line 3")
+    ), reply.text
+    assert "lakeshore/notebook" not in reply.static_text and "lakeshore/magics" not in reply.static_text

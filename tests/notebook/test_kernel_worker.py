@@ -9,10 +9,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from waiting import wait_until
+from support.kernel import Kernel
+from support.processes import alive
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue
-from tests.notebook.conftest import Kernel, alive
 
 FRAMES = """%%lakeshore submit gpu -o slow --retries 2
 import os, time
@@ -38,7 +39,7 @@ def test_a_restart_in_mid_job_loses_no_frame(
     id = first.value("slow")
     seen = queue.stream(id, timeout=60)
     assert [next(seen)["n"] for _ in range(3)] == [0, 1, 2]
-    first.manager.shutdown_kernel(now=True)
+    first.close()
     (tmp_path / "proceed").touch()
     second = kernels()
     second.run("%lakeshore worker start gpu")
@@ -83,7 +84,7 @@ def test_a_process_drains_when_its_kernel_is_killed(
     kernel.run(FRAMES)
     first = min(row["id"] for row in plane.invocations())
     wait_until(lambda: running(plane, first))
-    kernel_pid = kernel.pid()
+    kernel_pid = kernel.process().pid
     os.kill(kernel_pid, signal.SIGKILL)
     wait_until(lambda: not alive(kernel_pid))  # the worker's stdin is closed now
     (tmp_path / "proceed").touch()
@@ -106,11 +107,11 @@ def test_job_output_and_progress_bars_appear_in_no_cell(kernels: Callable[[], Ke
     )
     said = ""
     while kernel.run("%lakeshore wait job --timeout 0.01").status != "ok":
-        said += kernel.run("import time; time.sleep(0.05); print('cell')").text
+        said += kernel.run("import time; time.sleep(0.05); print('cell')").static_text
     assert "BODY" not in said
     assert "%|" not in said
     kernel.run("from lakeshore import SyncQueue\nq = SyncQueue('gpu')")
-    logs = kernel.run("%lakeshore logs job").text
+    logs = kernel.run("%lakeshore logs job").static_text
     assert logs.count("BODY") >= 21
     assert len(logs.splitlines()) < 200
     progress = kernel.value("[v for v in q.topic(f'{job}.progress').listen(timeout=0.2)]")
@@ -125,10 +126,10 @@ def test_a_job_cannot_prompt_in_a_cell(kernels: Callable[[], Kernel]) -> None:
     )
     kernel.run("%load_ext lakeshore\n%lakeshore worker start gpu")
     ask = "%%lakeshore submit gpu -q --retries 0 -o {} {}\ninput('BODY')"
-    assert kernel.run(ask.format("in_a_cell", "--wait")).ename == "InvocationFailed"
+    assert kernel.run(ask.format("in_a_cell", "--wait")).error == "InvocationFailed"
     kernel.run(ask.format("between", ""))
     for job in ("in_a_cell", "between"):
-        said = kernel.run(f"%lakeshore result {job} --timeout 60").text
+        said = kernel.run(f"%lakeshore result {job} --timeout 60").static_text
         assert "InputRefused: input('BODY')" in said
     kernel.run("%lakeshore worker stop gpu")
     assert kernel.value("(input.__name__, type(get_ipython().kernel.raw_input)) == before")
@@ -138,26 +139,23 @@ def test_a_job_cannot_prompt_in_a_cell(kernels: Callable[[], Kernel]) -> None:
 def test_the_workers_line_is_kept_up_and_suggests_process(kernels: Callable[[], Kernel]) -> None:
     kernel = kernels()
     first = kernel.run("%lakeshore worker start gpu")
-    assert "running, 0 executed" in first.text
+    assert "running, 0 executed" in first.static_text
     came = kernel.run(
         "%%lakeshore submit gpu -q\nimport ctypes\nctypes.PyDLL(None).usleep(1_600_000)"
-    ).outputs
+    ).messages.copy()
     said = ""
     # The hint may arrive while the line still names the job, and may belong to any request.
     while "running, 1 executed\n" not in said or "GIL" not in said:
-        if not came:
-            message = kernel.client.get_iopub_msg(timeout=60)
-            came = [(message["msg_type"], message["content"])]
-        kind, content = came.pop(0)
-        if kind == "update_display_data":
-            said = content["data"]["text/plain"]
+        message = came.pop(0) if came else kernel.receive()
+        if message["msg_type"] == "update_display_data":
+            said = message["content"]["data"]["text/plain"]
     assert "--process" in said
     again = kernel.run("%lakeshore worker start gpu")
     places = [
-        content["transient"]["display_id"]
+        message["content"]["transient"]["display_id"]
         for reply in (first, again)
-        for kind, content in reply.outputs
-        if kind == "display_data"
+        for message in reply.messages
+        if message["msg_type"] == "display_data"
     ]
     assert len(places) == 2
     assert len(set(places)) == 1, "one panel, shown twice"
@@ -198,4 +196,4 @@ def test_two_kernels_share_the_work(kernels: Callable[[], Kernel]) -> None:
     assert reply.status == "ok", reply.text
     assert client.value("value") == 42
     assert "rate" not in server.value("[n for n in globals() if n == 'rate']")
-    assert "there" not in server.run("1").text
+    assert "there" not in server.run("1").static_text

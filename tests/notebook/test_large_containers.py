@@ -1,8 +1,9 @@
 """Large containers behave as in a plain kernel, also in a worker's live process and after a restart."""
 
 import pytest
-from running import HOLD, RUN, project
-from tangles import notebook_for
+from support.cells import HOLD, RUN
+from support.projects import project
+from support.tangles import notebook_for
 
 pytestmark = pytest.mark.slow
 
@@ -134,7 +135,7 @@ def test_aliases_survive_a_fetch_between_an_interrupt_and_the_attachment(kernel,
     for name in ("runs", "go"):
         (kernel.folder / name).unlink(missing_ok=True)
     cell = RUN + HOLD + "for row in rows: meta(row)['n'] += 1"
-    assert kernel.run(cell, then=kernel.manager.interrupt_kernel).error == "Detached"
+    assert kernel.run(cell, then=kernel.interrupt).error == "Detached"
     kernel.ok("late = rows[1]")
     seen = kernel.run(cell, then=(kernel.folder / "go").touch, once="attached")
     assert "`late` still holds the old object" in seen.text

@@ -1,7 +1,7 @@
 """After a restart, the magics find a notebook's latest sweep, and `load` takes the job that generalizes."""
 
 import pytest
-from running import project
+from support.projects import project
 
 pytestmark = pytest.mark.slow
 

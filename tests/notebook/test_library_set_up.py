@@ -1,8 +1,9 @@
 """What a notebook sets up in libraries reaches its jobs and returns from them, or a note names it."""
 
 import pytest
-from resuming import ALWAYS, CRASH, RETRIED, times_run
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
+from support.resuming import ALWAYS, CRASH, RETRIED, times_run
 
 pytestmark = pytest.mark.slow
 

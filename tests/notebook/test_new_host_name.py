@@ -6,8 +6,9 @@ import subprocess
 import sys
 
 import pytest
-from running import COUNT, RUN, project
-from waiting import wait_until
+from support.cells import COUNT, RUN
+from support.projects import project
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -51,7 +52,7 @@ def test_a_new_container_continues_where_the_old_one_stopped(tmp_path, release):
         k = start(**first)
         (k.folder / "data.txt").write_text("3 4")
         k.ok(set_up, WAITS, WRITES)
-        k.client.execute(LOOP)
+        k.send(LOOP, allow_stdin=True)
         k.wait_for("reached")
         k.close()
         command(tmp_path, first, "worker", "stop", "--now")

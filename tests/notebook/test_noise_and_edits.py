@@ -5,7 +5,8 @@
 from typing import NamedTuple
 
 import pytest
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
 
 pytestmark = pytest.mark.slow
 

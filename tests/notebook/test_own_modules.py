@@ -4,7 +4,8 @@ import os
 import time
 
 import pytest
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
 
 CONFIG = """
 import argparse, collections, dataclasses, enum, logging, pathlib, random, re, sqlite3, threading, types

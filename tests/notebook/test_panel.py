@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import os
-import queue
 import subprocess
 import sys
 import textwrap
@@ -16,6 +15,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.cell_result import CellResult, Message
+from support.kernel import Kernel
 
 from lakeshore.notebook.panels.surface import HTML_SECONDS
 from lakeshore.notebook.render.panel import BLANK
@@ -48,81 +49,50 @@ def start(total, rate, block=50):
 """
 
 
-class Kernel:
-    """A kernel that records every message that it publishes, with its arrival time."""
+class Recording:
+    """A kernel, and the messages that it has published for the cells of a test."""
 
-    def __init__(self, *extra: str) -> None:
-        from jupyter_client.manager import KernelManager
+    def __init__(self, kernel: Kernel) -> None:
+        self._kernel = kernel
+        self.messages: list[Message] = []
 
-        self.manager = KernelManager(kernel_name="python3")
-        self.manager.start_kernel(extra_arguments=list(extra))
-        self.client = self.manager.client()
-        self.client.start_channels()
-        self.client.wait_for_ready(timeout=60)
-        self.messages: list[tuple[float, dict[str, Any]]] = []
+    def run(self, code: str) -> CellResult:
+        seen = self._kernel.run(textwrap.dedent(code), allow_stdin=True)
+        self.messages += seen.messages
+        return seen
 
-    def run(self, code: str, timeout: float = 60) -> dict[str, Any]:
-        """Run a cell. Retry if the kernel aborts it because of an earlier error."""
-        content: dict[str, Any] = {"status": "aborted"}
-        while content["status"] == "aborted":
-            reply = self.client.execute_interactive(
-                textwrap.dedent(code), timeout=timeout, output_hook=self._keep, allow_stdin=True
-            )
-            content = reply["content"]
-        return content
+    def ok(self, code: str) -> str:
+        """Run a cell that must succeed, and return what it has written to both streams."""
+        seen = self.run(code)
+        assert seen.status == "ok", seen.reply
+        return "".join(content["text"] for kind, content in seen.outputs if kind == "stream")
 
-    def ok(self, code: str, timeout: float = 60) -> str:
-        """Run a cell that must succeed; returns what it printed."""
-        before = len(self.messages)
-        content = self.run(code, timeout)
-        assert content["status"] == "ok", content
-        return "".join(m["content"]["text"] for _, m in self.messages[before:] if m["msg_type"] == "stream")
-
-    def listen(self, done: Callable[[dict[str, Any]], bool], timeout: float = 60) -> dict[str, Any]:
-        """Return the first message for which `done` is true, waiting for it if necessary."""
-        for _, message in self.messages:
-            if done(message):
+    def listen(self, is_wanted: Callable[[Message], bool]) -> Message:
+        """Return the first message that is wanted, waiting for it if necessary."""
+        for message in self.messages:
+            if is_wanted(message):
                 return message
-        end = time.monotonic() + timeout
-        while time.monotonic() < end:
-            try:
-                message = self.client.get_iopub_msg(timeout=0.2)
-            except queue.Empty:
-                continue
-            self._keep(message)
-            if done(message):
-                return message
-        raise AssertionError(f"no matching message in {Counter(m['msg_type'] for _, m in self.messages)}")
+        while True:
+            self.messages.append(self._kernel.receive())
+            if is_wanted(self.messages[-1]):
+                return self.messages[-1]
 
-    def of(self, *kinds: str) -> list[tuple[float, dict[str, Any]]]:
+    def of(self, *kinds: str) -> list[Message]:
         """Return the messages of these types."""
-        return [(at, m) for at, m in self.messages if m["msg_type"] in kinds]
-
-    def stop(self) -> int:
-        """Shut the kernel down like a front end, and return its exit code."""
-        process = self.manager.provisioner.process
-        self.manager.shutdown_wait_time = 120  # after half of this, the manager sends SIGTERM
-        self.client.stop_channels()
-        self.manager.shutdown_kernel(now=False)
-        return process.wait()
-
-    def _keep(self, message: dict[str, Any]) -> None:
-        self.messages.append((time.monotonic(), message))
+        return [message for message in self.messages if message["msg_type"] in kinds]
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[Kernel]:
-    kernel = Kernel()
-    kernel.ok(SETUP)
-    yield kernel
-    kernel.stop()
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kernel]:
+    with Kernel(tmp_path_factory.mktemp("panels")) as kernel:
+        kernel.ok(SETUP)
+        yield kernel
 
 
 @pytest.fixture
-def kernel(shared: Kernel) -> Kernel:
+def kernel(shared: Kernel) -> Recording:
     shared.ok("fresh()")
-    shared.messages.clear()
-    return shared
+    return Recording(shared)
 
 
 def html_in(message: dict[str, Any]) -> str:
@@ -138,25 +108,25 @@ def is_record(message: dict[str, Any]) -> bool:
     return is_update and "lk-record" in html_in(message) and not is_stand_in(message)
 
 
-def test_ten_thousand_frames_cost_few_messages_and_few_bytes(kernel: Kernel) -> None:
+def test_ten_thousand_frames_cost_few_messages_and_few_bytes(kernel: Recording) -> None:
     began = time.monotonic()
     kernel.ok("id = q.submit({'x': 1}); panel = show_jobs(plane, id, name='train'); start(10_000, 5_000)")
     record = kernel.listen(is_record)["content"]["data"]
     seconds = time.monotonic() - began
     panel = kernel.of("comm_open", "comm_msg", "display_data", "update_display_data")
-    size = sum(len(json.dumps(m["content"])) for _, m in panel)
-    assert len(panel) <= 80 + 24 * seconds, Counter(m["msg_type"] for _, m in panel)
+    size = sum(len(json.dumps(m["content"])) for m in panel)
+    assert len(panel) <= 80 + 24 * seconds, Counter(m["msg_type"] for m in panel)
     assert size <= 100_000 + 180_000 * seconds
     assert len(json.dumps(record)) <= 44_000  # with 14,000 for the script of the plots
     assert "10,000 frames" in record["text/html"] and "epoch=9999" in record["text/plain"]
     assert "application/vnd.jupyter.widget-view+json" not in record
 
 
-def test_the_first_bundle_serves_every_reader(kernel: Kernel) -> None:
+def test_the_first_bundle_serves_every_reader(kernel: Recording) -> None:
     id = kernel.ok("id = q.submit({'x': 1}); panel = show_jobs(plane, id, name='train'); print(id)").split()[
         -1
     ]
-    (_, message), (_, stand_in), *rest = kernel.of("display_data")
+    message, stand_in, *rest = kernel.of("display_data")
     data = message["content"]["data"]
     assert not rest and message["content"]["transient"]["display_id"]
     assert stand_in["content"]["data"] == BLANK
@@ -169,11 +139,11 @@ def test_the_first_bundle_serves_every_reader(kernel: Kernel) -> None:
     assert update["content"]["transient"] == message["content"]["transient"]
 
 
-def test_a_live_panel_has_a_record_to_be_saved_with(kernel: Kernel) -> None:
+def test_a_live_panel_has_a_record_to_be_saved_with(kernel: Recording) -> None:
     id = kernel.ok("id = q.submit({'x': 1}); panel = show_jobs(plane, id, name='train'); print(id)").split()[
         -1
     ]
-    (opened,) = [m for _, m in kernel.of("display_data") if m["content"]["data"] == BLANK]
+    (opened,) = [m for m in kernel.of("display_data") if m["content"]["data"] == BLANK]
     began = time.monotonic()
     kernel.ok("plane.claim('gpu', 'w')")
     stand_in = kernel.listen(lambda m: is_stand_in(m) and "running" in m["content"]["data"]["text/plain"])
@@ -184,29 +154,29 @@ def test_a_live_panel_has_a_record_to_be_saved_with(kernel: Kernel) -> None:
     kernel.listen(is_record)
     last = kernel.listen(lambda m: m["content"].get("data") == BLANK and m != opened)
     assert last["content"]["transient"] == stand_in["content"]["transient"]
-    n_stand_ins = len([m for _, m in kernel.of("update_display_data") if is_stand_in(m)])
+    n_stand_ins = len([m for m in kernel.of("update_display_data") if is_stand_in(m)])
     assert n_stand_ins <= 3 + (time.monotonic() - began) / HTML_SECONDS
 
 
-def test_a_finished_job_is_a_record_without_a_widget(kernel: Kernel) -> None:
+def test_a_finished_job_is_a_record_without_a_widget(kernel: Recording) -> None:
     kernel.ok("id = q.submit({'x': 1}); work(50, 1e6); q.stream(id)")
     kernel.messages.clear()
     kernel.ok("q.stream(id)")
-    (_, message), *rest = kernel.of("comm_open", "comm_msg", "display_data", "update_display_data")
+    message, *rest = kernel.of("comm_open", "comm_msg", "display_data", "update_display_data")
     assert not rest and set(message["content"]["data"]) == {"text/html", "text/plain"}
     assert "succeeded" in message["content"]["data"]["text/plain"]
 
 
-def test_a_failed_job_keeps_its_view_beside_one_record(kernel: Kernel) -> None:
+def test_a_failed_job_keeps_its_view_beside_one_record(kernel: Recording) -> None:
     kernel.ok("id = q.submit({'x': 1}); plane.claim('gpu', 'w')")
     kernel.ok("plane.nack(id, 'w', error='ValueError: bad', retry=False); panel = show_jobs(plane, id)")
-    view, stand_in = (m["content"]["data"] for _, m in kernel.of("update_display_data"))
+    view, stand_in = (m["content"]["data"] for m in kernel.of("update_display_data"))
     assert "application/vnd.jupyter.widget-view+json" in view and view["text/plain"] == ""
     assert "lk-record" in stand_in["text/html"] and "ValueError: bad" in stand_in["text/plain"]
     assert kernel.ok("print(panel.state)").strip() == "failed"
 
 
-def test_a_panel_that_a_job_displays_is_one_display_of_its_log(kernel: Kernel) -> None:
+def test_a_panel_that_a_job_displays_is_one_display_of_its_log(kernel: Recording) -> None:
     shown = kernel.ok(
         """
         from lakeshore import run_worker, thunk
@@ -222,7 +192,7 @@ def test_a_panel_that_a_job_displays_is_one_display_of_its_log(kernel: Kernel) -
 
 
 @pytest.mark.quick
-def test_the_panel_advances_while_the_main_thread_is_busy(kernel: Kernel) -> None:
+def test_the_panel_advances_while_the_main_thread_is_busy(kernel: Recording) -> None:
     kernel.ok("id = q.submit({'x': 1}); panel = show_jobs(plane, id); plane.claim('gpu', 'w')")
     kernel.ok(
         """
@@ -234,7 +204,7 @@ def test_the_panel_advances_while_the_main_thread_is_busy(kernel: Kernel) -> Non
     kernel.listen(lambda m: m["msg_type"] == "comm_msg" and "mark-4" in str(m["content"]))
 
 
-def test_an_idle_panel_sends_next_to_nothing(kernel: Kernel) -> None:
+def test_an_idle_panel_sends_next_to_nothing(kernel: Recording) -> None:
     kernel.ok("id = q.submit({'x': 1}); panel = show_jobs(plane, id)")
     kernel.messages.clear()
     began = time.monotonic()
@@ -243,7 +213,7 @@ def test_an_idle_panel_sends_next_to_nothing(kernel: Kernel) -> None:
     kernel.ok("panel.freeze(); plane.cancel(id)")
 
 
-def test_twenty_panels_at_once_share_the_budget(kernel: Kernel) -> None:
+def test_twenty_panels_at_once_share_the_budget(kernel: Recording) -> None:
     kernel.ok(
         """
         ids = [q.submit({'n': n}) for n in range(20)]
@@ -260,9 +230,9 @@ def test_twenty_panels_at_once_share_the_budget(kernel: Kernel) -> None:
     assert kernel.ok("print(states.count('succeeded'))").strip() == "20"
 
 
-def test_an_interrupt_ends_a_wait_and_the_next_cell_runs(kernel: Kernel) -> None:
+def test_an_interrupt_ends_a_wait_and_the_next_cell_runs(kernel: Recording) -> None:
     kernel.ok("id = q.submit({'x': 1}); panel = show_jobs(plane, id)")
-    content = kernel.run(
+    seen = kernel.run(
         """
         import signal
         def interrupt_once(deadline):
@@ -271,22 +241,22 @@ def test_an_interrupt_ends_a_wait_and_the_next_cell_runs(kernel: Kernel) -> None
         panel.wait()
         """
     )
-    assert content["ename"] == "Detached"
-    assert "lakeshore cancel" in "".join(content["traceback"])
+    assert seen.error == "Detached"
+    assert "lakeshore cancel" in "".join(seen.reply["traceback"])
     assert kernel.ok("print(plane.get(id)['state'])").strip() == "queued"
     kernel.ok("plane.cancel(id)")
     kernel.listen(is_record)
 
 
-def test_updates_carry_the_request_that_is_current(kernel: Kernel) -> None:
+def test_updates_carry_the_request_that_is_current(kernel: Recording) -> None:
     kernel.ok("id = q.submit({'x': 1}); panel = show_jobs(plane, id)")
     kernel.ok("plane.cancel(id); print(panel.wait(60))")
     update = kernel.listen(is_record)
-    shown = next(m for _, m in kernel.of("display_data"))
+    shown = next(m for m in kernel.of("display_data"))
     assert update["parent_header"]["msg_id"] != shown["parent_header"]["msg_id"]
 
 
-def test_views_of_ended_jobs_do_not_pile_up(kernel: Kernel) -> None:
+def test_views_of_ended_jobs_do_not_pile_up(kernel: Recording) -> None:
     kernel.ok(
         """
         from lakeshore.notebook.panels import surface
@@ -295,12 +265,12 @@ def test_views_of_ended_jobs_do_not_pile_up(kernel: Kernel) -> None:
             id = q.submit(n); panel = show_jobs(plane, id); plane.cancel(id); panel.wait(60)
         """
     )
-    closed = {m["content"]["comm_id"] for _, m in kernel.of("comm_close")}
-    opened = {m["content"]["comm_id"] for _, m in kernel.of("comm_open")}
+    closed = {m["content"]["comm_id"] for m in kernel.of("comm_close")}
+    opened = {m["content"]["comm_id"] for m in kernel.of("comm_open")}
     assert len(closed) >= 3 * 10 and len(opened) > len(closed)
 
 
-def test_a_fan_out_is_one_panel(kernel: Kernel) -> None:
+def test_a_fan_out_is_one_panel(kernel: Recording) -> None:
     kernel.ok("ids = q.submit_many([1, 2, 3]); group = show_jobs(plane, ids, name='grid')")
     kernel.ok("c = plane.claim('gpu', 'w'); plane.ack(c.id, 'w'); [plane.cancel(i) for i in ids]")
     assert kernel.ok("print(group.wait(60))").strip() == "cancelled"
@@ -310,9 +280,9 @@ def test_a_fan_out_is_one_panel(kernel: Kernel) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["text=True", "widget"])
-def test_without_ipywidgets_the_display_is_replaced_once_a_second(how: str) -> None:
-    kernel = Kernel()
-    try:
+def test_without_ipywidgets_the_display_is_replaced_once_a_second(how: str, tmp_path: Path) -> None:
+    with Kernel(tmp_path) as started:
+        kernel = Recording(started)
         option = "" if how == "widget" else how
         if how == "widget":
             kernel.ok("import sys; sys.modules['ipywidgets'] = None")
@@ -325,23 +295,18 @@ def test_without_ipywidgets_the_display_is_replaced_once_a_second(how: str) -> N
         # The final record is sent for two cells.
         assert 2 <= len(updates) <= 2 + (time.monotonic() - began) / HTML_SECONDS
         assert not kernel.of("comm_open")
-        assert not [m for _, m in updates if is_stand_in(m)], "a replaced display needs no stand-in"
-        last = updates[-1][1]["content"]["data"]
+        assert not [m for m in updates if is_stand_in(m)], "a replaced display needs no stand-in"
+        last = updates[-1]["content"]["data"]
         assert "epoch=299" in last["text/plain"]
         assert ("text/html" in last) == (how == "widget")
-    finally:
-        kernel.stop()
 
 
 @pytest.mark.slow
-def test_a_kernel_with_live_panels_exits_by_itself() -> None:
-    kernel = Kernel()
-    try:
+def test_a_kernel_with_live_panels_exits_by_itself(tmp_path: Path) -> None:
+    with Kernel(tmp_path) as kernel:
         kernel.ok(SETUP)
         kernel.ok("ids = [q.submit(n) for n in range(3)]\npanels = [show_jobs(plane, id) for id in ids]")
-    finally:
-        exit_code = kernel.stop()
-    assert exit_code == 0
+        assert kernel.shut_down() == 0
 
 
 SUBMIT = """
@@ -473,7 +438,7 @@ def test_a_flood_of_finished_frames_is_bounded_in_a_shell(home: Path) -> None:
     assert len(answer["text"]) < 20_000
 
 
-def test_after_many_submits_all_widgets_are_closed_and_the_ui_thread_is_gone(kernel: Kernel) -> None:
+def test_after_many_submits_all_widgets_are_closed_and_the_ui_thread_is_gone(kernel: Recording) -> None:
     kernel.ok(
         """
         from ipywidgets.widgets import widget

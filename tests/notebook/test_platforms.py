@@ -2,10 +2,11 @@
 
 import importlib.util
 import shutil
-from pathlib import Path
 
 import pytest
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
+from support.standins import STANDINS
 
 from lakeshore.planes import place
 
@@ -64,7 +65,7 @@ def test_a_job_is_reused_in_the_interactive_window_of_vs_code(tmp_path):
 def test_a_job_chooses_its_gpus_after_other_cells_have_used_pytorch(tmp_path):
     with project(tmp_path) as start:
         k = start()
-        shutil.copy(Path(__file__).parents[1] / "cuda_driver.py", k.folder)
+        shutil.copy(STANDINS / "cuda_driver.py", k.folder)
         k.ok("import os, torch, cuda_driver\ndevice = torch.device('cuda')\ntorch.manual_seed(0)")
         k.ok(RUN + "x = torch.rand(2)\ndevice")
         choice = "os.environ['CUDA_VISIBLE_DEVICES'] = ''\ntorch.cuda.is_available(), device.type, len(x)"

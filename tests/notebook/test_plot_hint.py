@@ -1,18 +1,11 @@
 """A cell that prints numbers gets a plot, or a hint that says why it has none."""
 
-from running import project
+from support.projects import project
 
 
 def last_status(kernel, cell):
-    pages = []
-
-    def keep(message):
-        page = message["content"].get("data", {}).get("text/html", "")
-        if "lakeshore-run" in page:
-            pages.append(page)
-
-    kernel.client.execute_interactive(cell, timeout=120, output_hook=keep)
-    return pages[-1]
+    pages = [each["content"].get("data", {}).get("text/html", "") for each in kernel.run(cell).messages]
+    return [page for page in pages if "lakeshore-run" in page][-1]
 
 
 def test_a_cell_without_a_plot_says_why(tmp_path):

@@ -3,11 +3,10 @@
 import re
 
 import pytest
-from jupyter_client import BlockingKernelClient
+from support.cells import HOLD, RUN
+from support.projects import project
 
 from lakeshore import Dispatch
-from tests import running
-from tests.running import HOLD, RUN, Seen
 
 pytestmark = pytest.mark.slow
 
@@ -23,34 +22,18 @@ while not os.path.exists('go'):
 
 @pytest.fixture
 def start(tmp_path):
-    with running.project(tmp_path) as start:
+    with project(tmp_path) as start:
         yield start
 
 
 def stop_at(k, code, text, *, cell_id=None, answer=None):
     """Run a cell as a front end does, and interrupt it once it has shown `text`. Return its job and text."""
-    content = {"code": code, "silent": False, "allow_stdin": answer is not None, "stop_on_error": False}
-    metadata = {} if cell_id is None else {"cellId": cell_id}
-    request = k.client.session.msg("execute_request", content, metadata=metadata)
-    k.client.shell_channel.send(request)
-    seen = Seen()
-    if answer is not None:
-        seen.text += k.client.get_stdin_msg(timeout=90)["content"]["prompt"]
-        k.client.input(answer)
-    while text not in seen.text:
-        seen.note(k.client.get_iopub_msg(timeout=120))
-    k.manager.interrupt_kernel()
-    assert k.client.get_shell_msg(timeout=90)["content"]["ename"] == "Detached"
-    return k.ok("str(_lakeshore)").strip("'"), seen.text
-
-
-def reopen(k):
-    """Replace the client, as when the notebook is closed and opened again."""
-    k.client.stop_channels()
-    k.client = BlockingKernelClient()
-    k.client.load_connection_info(k.manager.get_connection_info())
-    k.client.start_channels()
-    k.client.wait_for_ready(90)
+    request = k.send(code, cell_id=cell_id, allow_stdin=answer is not None)
+    prompt = "" if answer is None else k.answer(answer)["prompt"]
+    shown = prompt + k.read_until(request, lambda seen: text in prompt + seen.text).text
+    k.interrupt()
+    assert k.wait(request).error == "Detached"
+    return k.ok("str(_lakeshore)").strip("'"), shown
 
 
 def states(k, *ids):
@@ -120,11 +103,11 @@ def test_a_job_that_finished_after_its_page_was_closed_is_offered_once(start):
         "earlier_cells.WORTH_ASKING_SECONDS = 0\nlosses = []"
     )
     cell = RUN + HOLD + "losses.append(len(losses))\nprint('trained')"
-    k.client.execute(cell)
+    k.send(cell, allow_stdin=True)
     k.wait_for("runs")
     k.client.stop_channels()
     (k.folder / "go").touch()
-    reopen(k)
+    k.reload()
     first = k.ok("str(_lakeshore)").strip("'")
     seen = k.run(cell, answer="y")
     assert f"attached to job {first}" in seen.text and "changed `losses`" in seen.text
@@ -133,6 +116,6 @@ def test_a_job_that_finished_after_its_page_was_closed_is_offered_once(start):
     assert first not in k.run(cell).text
     assert k.ok("losses") == "[0, 1]"
     second = k.ok("str(_lakeshore)").strip("'")
-    reopen(k)
+    k.reload()
     assert f"--attach {second}" in k.run(cell).text
     assert (k.folder / "runs").read_text() == "xxx"

@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from running import project
+from support.projects import project
 
 SET_UP = """
 import dataclasses, os

@@ -1,7 +1,8 @@
 """After a restart, some short cells run again, and the cells below them still find their jobs."""
 
 import pytest
-from running import COUNT, HOLD, RUN, project
+from support.cells import COUNT, HOLD, RUN
+from support.projects import kill_in, project
 
 pytestmark = pytest.mark.slow
 
@@ -80,7 +81,7 @@ def test_a_cell_that_records_the_time_attaches_to_its_running_job(start):
     cell = f"{RUN}import time\nbegan = time.time()\nprint('started', flush=True)\n{HOLD}"
     first = start()
     first.ok(RUN + "!echo ready")
-    first.kill_in(cell)
+    kill_in(first, cell)
     second = start()
     second.ok(RUN + "!echo ready")  # a new job would wait for the running one
     seen = second.run(cell, once="started", then=(second.folder / "go").touch)

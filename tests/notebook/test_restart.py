@@ -14,8 +14,10 @@ def test_run_all_in_a_new_kernel_notes_its_duplicates(kernels):
         for code in (*["pass"] * n_earlier_cells, DEFINE):
             kernel.run(code)
         if repeats:
-            shown = kernel.run("%lakeshore stream sweep --text").text
+            shown = kernel.run("%lakeshore stream sweep --text").static_text
             assert "'sweep'" in shown and "2 jobs of train" in shown
         for code in CELLS:
-            assert ("duplicate" in kernel.run(f"%%lakeshore submit gpu --text\n{code}").text) is repeats
+            assert (
+                "duplicate" in kernel.run(f"%%lakeshore submit gpu --text\n{code}").static_text
+            ) is repeats
         kernel.close()

@@ -1,8 +1,8 @@
 """The files of a cell that is killed before its first snapshot."""
 
 import pytest
-from resuming import CRASH, RETRIED, forget_steps, same_as_plain, times_run
-from running import project
+from support.projects import project
+from support.resuming import CRASH, RETRIED, forget_steps, same_as_plain, times_run
 
 START = """
 import glob, json, logging, shutil, numpy as np
@@ -115,10 +115,9 @@ reached(0, 0)
     edits = {"new": "mine", "count": "2", "log": "1job\nmine\n"}
 
     def edit():
-        if not (k.folder / "edited").exists():
-            for name, text in edits.items():
-                (out / name).write_text(text)
-            (k.folder / "edited").mkdir()
+        for name, text in edits.items():
+            (out / name).write_text(text)
+        (k.folder / "edited").mkdir()
 
     k.ok(CRASH, START)
     seen = k.run(RETRIED + cell, then=edit, once="written")

@@ -4,9 +4,10 @@ import contextlib
 import re
 
 import pytest
-from far_plane import FAR, FarPlane
-from resuming import ALWAYS, CRASH, RETRIED, forget_steps, same_as_plain, times_run
-from running import RUN, project
+from support.cells import RUN
+from support.far_plane import FAR, FarPlane
+from support.projects import project
+from support.resuming import ALWAYS, CRASH, RETRIED, forget_steps, same_as_plain, times_run
 
 
 @pytest.fixture(scope="module")

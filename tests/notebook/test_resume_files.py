@@ -4,8 +4,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from resuming import ALWAYS, CRASH, RETRIED, forget_steps, n_crashes, same_as_plain, times_run
-from running import project
+from support.projects import project
+from support.resuming import ALWAYS, CRASH, RETRIED, forget_steps, n_crashes, same_as_plain, times_run
 
 
 @pytest.fixture(scope="module")

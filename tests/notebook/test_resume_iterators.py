@@ -1,8 +1,9 @@
 """Cells continue within the iterators and `with` blocks of real training loops."""
 
 import pytest
-from resuming import ALWAYS, same_as_plain, times_run
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
+from support.resuming import ALWAYS, same_as_plain, times_run
 
 
 @pytest.fixture(scope="module")

@@ -9,9 +9,10 @@ import threading
 import time
 
 import pytest
-from generated_loops import RESULT, START, generate
-from resuming import ALWAYS
-from running import RUN, project
+from support.cells import RUN
+from support.generated_loops import RESULT, START, generate
+from support.projects import project
+from support.resuming import ALWAYS
 
 SEEDS = [random.randrange(10**9) for _ in range(60)] if os.environ.get("LONG_TESTS") else range(3)
 EFFECTS = (

@@ -1,11 +1,11 @@
 """A resumed cell has the state that its skipped statements left outside of its variables."""
 
 import shutil
-from pathlib import Path
 
 import pytest
-from resuming import ALWAYS, same_as_plain, times_run
-from running import project
+from support.projects import project
+from support.resuming import ALWAYS, same_as_plain, times_run
+from support.standins import STANDINS
 
 
 @pytest.fixture
@@ -117,7 +117,7 @@ def test_training_on_a_device_continues_with_its_gradients_hooks_and_stale_graph
     pytest.importorskip("torch")
     with project(tmp_path) as start:
         notebook = start(**ALWAYS, STANDIN_EVERYWHERE="1")
-        shutil.copy(Path(__file__).parents[1] / "standin.py", notebook.folder)
+        shutil.copy(STANDINS / "standin.py", notebook.folder)
         result = "[each.tolist() for each in weights], total.item(), settings"
         seen = same_as_plain(notebook, MODEL, TRAINING, result)
         assert [times_run(notebook, step) for step in ("before", 2, 3)] == [1, 1, 2], seen.text

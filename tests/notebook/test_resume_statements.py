@@ -1,7 +1,7 @@
 """A job that is killed within one long statement keeps its finished items."""
 
 import pytest
-from long_cells import long_cells
+from support.long_cells import long_cells
 
 
 @pytest.fixture(scope="module")

@@ -5,8 +5,9 @@ import subprocess
 import sys
 
 import pytest
-from resuming import ALWAYS, CRASH, RETRIED, times_run
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
+from support.resuming import ALWAYS, CRASH, RETRIED, times_run
 
 from lakeshore import Dispatch
 from lakeshore.operations.metrics import JobMetrics

@@ -1,7 +1,7 @@
 """Pools and asyncio tasks keep their finished calls when their job is killed."""
 
 import pytest
-from long_cells import long_cells
+from support.long_cells import long_cells
 
 START = """
 import asyncio, multiprocessing, shutil

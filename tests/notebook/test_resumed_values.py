@@ -1,7 +1,7 @@
 """The values of a job are the same after it has resumed."""
 
-from resuming import ALWAYS, same_as_plain, times_run
-from running import project
+from support.projects import project
+from support.resuming import ALWAYS, same_as_plain, times_run
 
 START = """
 import pandas as pd

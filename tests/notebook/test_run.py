@@ -7,7 +7,8 @@ import textwrap
 import warnings
 
 import pytest
-from running import COUNT, HOLD, RUN, project
+from support.cells import COUNT, HOLD, RUN
+from support.projects import project
 
 from lakeshore import Dispatch, SyncQueue
 
@@ -292,7 +293,7 @@ def test_a_cell_that_is_run_twice_in_one_kernel_runs_twice(k):
 
 def test_an_interrupt_detaches_and_the_cell_attaches_again(k):
     cell = RUN + "print('early')\n" + HOLD + "done = True"
-    seen = k.run(cell, then=k.manager.interrupt_kernel)
+    seen = k.run(cell, then=k.interrupt)
     assert (seen.error, "%lakeshore cancel" in seen.text) == ("Detached", True)
     seen = k.run(cell, then=(k.folder / "go").touch, once="attached to job")
     assert ("early" in seen.text, "attached" in seen.text, k.ok("done")) == (True, True, "True")
@@ -304,7 +305,7 @@ def test_a_cancelled_cell_gives_its_variables(k, by_interrupt):
     k.ok("losses = []")
     cell = "%%lakeshore run q --on-interrupt cancel\nlosses.append(1); epoch = 1\n"
     cell += "try:\n" + textwrap.indent(HOLD, "    ") + "finally:\n    print('last words')"
-    seen = k.run(cell, then=k.manager.interrupt_kernel if by_interrupt else lambda: cancel_running(k))
+    seen = k.run(cell, then=k.interrupt if by_interrupt else lambda: cancel_running(k))
     assert (seen.error, k.ok("losses, epoch")) == ("InvocationCancelled", "([1], 1)")
     assert "last words" in seen.text
 

@@ -6,10 +6,11 @@ import os
 import subprocess
 import sys
 
-import postgres_server
 import pytest
 from integration import served
-from running import COUNT, HOLD, RUN, project
+from support import postgres_server
+from support.cells import COUNT, HOLD, RUN
+from support.projects import kill_in, project
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +31,7 @@ def test_after_a_kill_the_same_cell_attaches_to_its_job(start):
     cell = RUN + "print('before', model['init'])\n" + HOLD + "print('after'); model['lr'] = lr"
     first = start()
     init = first.ok("%lakeshore worker start q", setup, "model['init']")
-    first.kill_in(cell)
+    kill_in(first, cell)
     second = start()
     second.ok(setup)
     seen = second.run(cell, then=(second.folder / "go").touch, once="attached to job")
@@ -184,7 +185,7 @@ def test_where_it_cannot_tell_the_user_chooses(start):
     setup, body = "import time; stamp = [time.time()]", HOLD + "copy = stamp[0]"
     first = start()
     stamp = first.ok(setup, "stamp[0]")
-    first.run(RUN + body, then=first.manager.interrupt_kernel)
+    first.run(RUN + body, then=first.interrupt)
     job = first.ok("_lakeshore").strip("'")
     second = start()
     second.ok(setup)
@@ -235,7 +236,7 @@ def test_on_a_shared_plane_consent_is_given_once_before_the_job(start, shared_pl
             assert runs(k) == 1
             (k.folder / "runs").unlink()
             cell = "%%lakeshore run q --on-interrupt cancel\nepoch = 1\n" + HOLD
-            assert k.run(cell, then=k.manager.interrupt_kernel).error == "InvocationCancelled"
+            assert k.run(cell, then=k.interrupt).error == "InvocationCancelled"
             assert k.ok("epoch") == "1"
         finally:
             worker.terminate()

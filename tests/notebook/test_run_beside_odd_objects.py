@@ -1,7 +1,8 @@
 """`%%lakeshore run` works whatever other libraries have put into the kernel and into the job's process."""
 
 import pytest
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
 
 ODD = """
 import importlib.util, logging, sys, types, warnings

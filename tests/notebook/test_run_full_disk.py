@@ -3,10 +3,10 @@
 import threading
 
 import pytest
-import running
-import small_disk
-from running import COUNT, RUN
-from waiting import wait_until
+from support import small_disk
+from support.cells import COUNT, RUN
+from support.projects import project
+from support.waiting import wait_until
 
 from lakeshore import Dispatch
 from lakeshore.operations.metrics import status_of
@@ -27,7 +27,7 @@ def mounted(root):
 
 @pytest.fixture(scope="module")
 def k(root, mounted):
-    with running.project(root) as start:
+    with project(root) as start:
         kernel = start()
         kernel.ok("import numpy as np")
         yield kernel

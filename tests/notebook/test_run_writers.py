@@ -4,9 +4,10 @@ import dbm.dumb
 import json
 
 import pytest
-from resuming import ALWAYS, CRASH, RETRIED, n_crashes
-from running import RUN, project
-from writer_kinds import IMPORTS
+from support.cells import RUN
+from support.projects import project
+from support.resuming import ALWAYS, CRASH, RETRIED, n_crashes
+from support.writer_kinds import IMPORTS
 
 pytestmark = pytest.mark.slow
 OPEN = "shelf = shelve.Shelf(dbm.dumb.open('shelf'))\ncache = Cache('cache.json')\n"
@@ -57,9 +58,7 @@ def test_the_notebooks_copy_leaves_what_a_killed_job_has_written(tmp_path):
         k.ok(IMPORTS, OPEN + ADD.format("'a'"))
         seen = k.run("%%lakeshore run q --retries 0\n" + ADD.format("'b'") + "os.kill(os.getpid(), 9)")
         assert "shelf.dir" in seen.text
-        k.client.stop_channels()
-        k.manager.shutdown_wait_time = 60
-        k.manager.shutdown_kernel()
+        k.shut_down()
     assert stored(k.folder) == (["a", "b"], ["a"])
 
 

@@ -5,7 +5,8 @@ import time
 
 import psutil
 import pytest
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs signals")
 

@@ -1,7 +1,8 @@
 """String hashes and the order of sets, in kernels with a random secret and with a fixed one."""
 
 import pytest
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
 
 pytestmark = pytest.mark.slow
 

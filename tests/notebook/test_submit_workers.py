@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 
 import pytest
-from running import HOLD, project
+from support.cells import HOLD
+from support.projects import project
 
 
 @pytest.fixture

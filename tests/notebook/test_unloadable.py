@@ -1,7 +1,8 @@
 """Results that the notebook's kernel cannot load stay usable in later jobs."""
 
 import pytest
-from running import COUNT, RUN, project
+from support.cells import COUNT, RUN
+from support.projects import project
 
 LAB = """
 import sys

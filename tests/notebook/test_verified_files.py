@@ -3,7 +3,8 @@
 import sys
 
 import pytest
-from running import HOLD, RUN, project
+from support.cells import HOLD, RUN
+from support.projects import kill_in, project
 
 pytestmark = pytest.mark.slow
 
@@ -85,7 +86,7 @@ def test_a_running_job_whose_log_was_emptied_is_not_attached_to_silently(tmp_pat
     with project(tmp_path) as start:
         first = start()
         first.ok(header)
-        first.kill_in(cell)
+        kill_in(first, cell)
 
         second = start()
         second.ok(header)

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from support.kernel import Kernel
 
 from lakeshore import Dispatch
-from tests.notebook.conftest import Kernel
 
 
 class VSCode:

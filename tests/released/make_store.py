@@ -21,8 +21,8 @@ import tempfile
 from pathlib import Path
 
 import numpy as np
-import postgres_server
 from IPython.core.interactiveshell import InteractiveShell
+from support import postgres_server
 
 from lakeshore import Dispatch, Plane, SyncQueue, run, run_worker, thunk, udf
 from lakeshore.planes.postgres import PostgresDispatch

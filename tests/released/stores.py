@@ -13,8 +13,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-import postgres_server
 import pytest
+from support import postgres_server
 
 FIRST = Path(__file__).parent
 SECOND = FIRST / "6d95d64"

@@ -11,9 +11,9 @@ import subprocess
 import sys
 
 import numpy as np
-import postgres_server
 import pytest
 from integration.served import Process
+from support import postgres_server
 
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, run, run_worker, thunk
 from lakeshore.server import Options, create_app

@@ -44,8 +44,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from kernel_front import notebooks
 from released.stores import FIFTH, SIXTH, runs_stored_functions
+from support.notebook import notebooks
 
 CELLS = {
     "classes": "scale = 4\nconfig.scaled(), isinstance(config, Config)",

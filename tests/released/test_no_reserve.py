@@ -6,7 +6,7 @@ import os
 
 import pytest
 from released import stores
-from small_disk import mounted
+from support.small_disk import mounted
 
 from lakeshore.cli.app import run
 

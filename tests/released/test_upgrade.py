@@ -6,11 +6,12 @@ import subprocess
 import sys
 
 import pytest
-from kernel_front import GATE, notebooks
-from lab_machine import LabMachine, install, needs_sshd
 from released.releases import RELEASES, ROOT, unpacked
-from running import Kernel
-from waiting import wait_until
+from support.cells import GATE
+from support.lab_machine import LabMachine, install, needs_sshd
+from support.notebook import notebooks
+from support.projects import kernel_with_extension
+from support.waiting import wait_until
 
 from lakeshore import __version__
 
@@ -117,7 +118,7 @@ def notebook(laptop, folder, home):
 @pytest.fixture
 def kernel(notebook, folder, home):  # the teardown of `notebook` also ends the workers of these kernels
     with contextlib.ExitStack() as stack:
-        yield lambda: stack.enter_context(contextlib.closing(Kernel(folder, home)))
+        yield lambda: stack.enter_context(kernel_with_extension(folder, home))
 
 
 @pytest.fixture

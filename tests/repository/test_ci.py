@@ -9,9 +9,9 @@ import tomllib
 from pathlib import Path
 
 import pytest
-import pythons
 import suites
 import yaml
+from support import pythons
 
 ROOT = Path(__file__).parents[2]
 VERSIONS = [f"3.{minor}" for minor in pythons.MINORS]

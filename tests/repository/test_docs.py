@@ -23,10 +23,10 @@ from pathlib import Path
 
 import pytest
 import typer
-from guide import guide_page
-from jupyter_client.manager import KernelManager
-from kernel_front import notebooks
-from running import stop_workers
+from support.guide import guide_page
+from support.kernel import Kernel
+from support.notebook import notebooks
+from support.processes import stop_workers
 
 from lakeshore import daemon
 from lakeshore.cli import app as cli
@@ -73,16 +73,10 @@ def checked(cell):
 
 @pytest.fixture
 def kernel(tmp_path, home):
-    manager = KernelManager(kernel_name="python3")
-    manager.start_kernel(cwd=str(tmp_path), extra_arguments=["--HistoryManager.enabled=False"])
-    client = manager.client()
-    client.start_channels()
     try:
-        client.wait_for_ready(timeout=60)
-        yield client
+        with Kernel(tmp_path, extra_arguments=["--HistoryManager.enabled=False"]) as started:
+            yield started
     finally:
-        client.stop_channels()
-        manager.shutdown_kernel(now=True)
         stop_workers(home)  # a page may have started a worker that outlives the kernel
 
 
@@ -101,17 +95,8 @@ def test_the_python_blocks_of_the_guide_run(page, kernel):
     if "import torch" in "".join(cells(page)) and find_spec("torch") is None:
         pytest.skip("PyTorch is not installed")
     for number, cell in enumerate(cells(page), 1):
-        output = []
-        reply = kernel.execute_interactive(
-            checked(cell),
-            timeout=120,
-            allow_stdin=False,
-            output_hook=lambda message: output.append(str(message["content"].get("text", ""))),
-        )["content"]
-        assert reply["status"] == "ok", (
-            f"{page.name}, block {number}:\n{cell}\n{reply.get('ename')}: {reply.get('evalue')}\n"
-            + "".join(output)
-        )
+        seen = kernel.run(checked(cell))
+        assert seen.status == "ok", f"{page.name}, block {number}:\n{cell}\n{seen.error}: {seen.text}"
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import psutil
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore.agent.control import running_workers
 from lakeshore.agent.environments import WorkerSpec

@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.waiting import wait_until
 from unit.planes_http.legacy_server import LegacyServer
 from unit.planes_http.real_server import RealServer
 from unit.planes_http.scripted_server import TOKEN
-from waiting import wait_until
 
 from lakeshore import (
     Detached,

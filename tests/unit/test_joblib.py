@@ -14,7 +14,6 @@ from typing import Any
 
 import joblib
 import numpy as np
-import postgres_server
 import pytest
 from sklearn.datasets import make_classification
 from sklearn.ensemble import RandomForestClassifier
@@ -22,9 +21,10 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.model_selection import GridSearchCV, RandomizedSearchCV, cross_val_score
 from sklearn.pipeline import make_pipeline
 from sklearn.svm import SVC
+from support import postgres_server
+from support.waiting import wait_until
 from unit.planes_http.real_server import RealServer
 from unit.planes_http.scripted_server import TOKEN
-from waiting import wait_until
 
 import lakeshore.joblib
 from lakeshore import Dispatch, HttpDispatch, Plane, SyncQueue

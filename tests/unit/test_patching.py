@@ -10,7 +10,7 @@ import threading
 import types
 
 import pytest
-from job_logs import joined
+from support.job_logs import joined
 
 from lakeshore import Dispatch, SyncQueue, run, thunk
 from lakeshore.base import patching

@@ -3,8 +3,8 @@
 import contextlib
 
 import pytest
-from kernel_front import notebooks
-from running import Kernel
+from support.notebook import notebooks
+from support.projects import kernel_with_extension
 
 
 @pytest.fixture
@@ -24,4 +24,4 @@ def notebook(folder, home):
 @pytest.fixture
 def kernel(folder, home, notebook):  # the teardown of `notebook` also ends the workers of these kernels
     with contextlib.ExitStack() as stack:
-        yield lambda **env: stack.enter_context(contextlib.closing(Kernel(folder, home, **env)))
+        yield lambda **env: stack.enter_context(kernel_with_extension(folder, home, **env))

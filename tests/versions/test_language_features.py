@@ -3,10 +3,10 @@
 import sys
 import textwrap
 
-from language_cases import CASES, PRELUDE
-from pythons import since
-from resuming import ALWAYS, same_as_plain, times_run
-from running import RUN
+from support.cells import RUN
+from support.language_cases import CASES, PRELUDE
+from support.pythons import since
+from support.resuming import ALWAYS, same_as_plain, times_run
 
 DEFINITIONS = [PRELUDE, *(case.code for case in CASES)]
 CHECKS = "\n".join(["found = {}", *(f"found[{case.name!r}] = repr(({case.check}))" for case in CASES)])

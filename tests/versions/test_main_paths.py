@@ -1,7 +1,7 @@
 """A short test of `submit`, `run` and the durable kernel. CI runs it on every supported Python."""
 
 import pytest
-from resuming import ALWAYS, same_as_plain, times_run
+from support.resuming import ALWAYS, same_as_plain, times_run
 
 pytestmark = pytest.mark.quick
 

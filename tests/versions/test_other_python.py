@@ -9,10 +9,10 @@ import sys
 from fractions import Fraction
 
 import pytest
-from kernel_front import GATE
-from pythons import MINORS, OTHERS, interpreter, mainly_on
 from released.stores import FIFTH, SIXTH
-from waiting import wait_until
+from support.cells import GATE
+from support.pythons import MINORS, OTHERS, interpreter, mainly_on
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue
 from lakeshore.errors import RuntimeMismatch

@@ -1,7 +1,7 @@
 """Iterators and sets behave alike on every Python. With the fallbacks, they are right or named."""
 
-from resuming import ALWAYS, CRASH, RETRIED, forget_steps, same_as_plain, times_run
-from running import RUN
+from support.cells import RUN
+from support.resuming import ALWAYS, CRASH, RETRIED, forget_steps, same_as_plain, times_run
 
 FALLBACKS = {"LAKESHORE_NO_INTERNALS": "1"}
 ITERATORS = """

@@ -5,11 +5,11 @@ import re
 
 import pandas as pd
 import pytest
-import table_views
-from pythons import MINORS, mainly_on
-from resuming import ALWAYS, same_as_plain
-from running import RUN
-from table_views import SETUP, STATE
+from support import table_views
+from support.cells import RUN
+from support.pythons import MINORS, mainly_on
+from support.resuming import ALWAYS, same_as_plain
+from support.table_views import SETUP, STATE
 
 pytestmark = mainly_on(12, MINORS[-1])  # CI has the old libraries on 3.12
 without_copy_on_write = pytest.mark.skipif(not pd.__version__.startswith("2."), reason="needs pandas 2")

@@ -7,10 +7,11 @@ from importlib import metadata
 from pathlib import Path
 
 import pytest
-from pythons import MINORS, OTHERS, interpreter, mainly_on, since
-from resuming import ALWAYS, CRASH, RETRIED, forget_steps, n_crashes, times_run
-from running import RUN, project
-from waiting import wait_until
+from support.cells import RUN
+from support.projects import project
+from support.pythons import MINORS, OTHERS, interpreter, mainly_on, since
+from support.resuming import ALWAYS, CRASH, RETRIED, forget_steps, n_crashes, times_run
+from support.waiting import wait_until
 
 JSON = "type Json = dict[str, Json] | list[Json] | int"
 NODE = (

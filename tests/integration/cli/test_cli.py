@@ -13,8 +13,8 @@ from datetime import date
 
 import numpy as np
 import pytest
-from job_logs import joined
-from waiting import wait_until
+from support.job_logs import joined
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, WorkerThread, run_worker, thunk
 from lakeshore import run as run_context

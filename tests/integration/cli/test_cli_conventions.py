@@ -12,7 +12,7 @@ import threading
 from dataclasses import dataclass
 
 import pytest
-from on_terminal import on_terminal
+from support.on_terminal import on_terminal
 
 from lakeshore import Dispatch, HttpDispatch, PlaneUnavailable, SyncQueue, run_worker, thunk
 from lakeshore.cli import jobs, options

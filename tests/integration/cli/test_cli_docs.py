@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 import typer
+from support.waiting import wait_until
 from unit.planes_http.real_server import RealServer
-from waiting import wait_until
 
 from lakeshore import Dispatch, conformance
 from lakeshore.cli.app import app, run

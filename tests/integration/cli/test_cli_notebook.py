@@ -11,8 +11,8 @@ from pathlib import Path
 import nbformat
 import pytest
 from nbformat.v4 import new_code_cell, new_notebook
-from on_terminal import on_terminal
-from waiting import wait_until
+from support.on_terminal import on_terminal
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue
 from lakeshore.planes.workers import is_gone

@@ -10,7 +10,7 @@ import sys
 import time
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, thunk
 from lakeshore.cli.app import run

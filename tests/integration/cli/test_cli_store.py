@@ -13,7 +13,7 @@ from pathlib import Path
 
 import apsw
 import pytest
-from on_terminal import on_terminal
+from support.on_terminal import on_terminal
 
 from lakeshore import Dispatch, conformance
 from lakeshore.cli.app import run

@@ -8,7 +8,7 @@ import sys
 
 import psutil
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, thunk
 from lakeshore.worker.cores import usable_cores

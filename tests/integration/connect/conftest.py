@@ -1,7 +1,7 @@
 """A lab machine that this process connects to. It uses the host's own Python, so little is installed."""
 
 import pytest
-from lab_machine import SYSTEM_PYTHON, LabMachine, missing
+from support.lab_machine import SYSTEM_PYTHON, LabMachine, missing
 
 import lakeshore
 from lakeshore.planes.default import set_default_plane

@@ -13,8 +13,8 @@ from contextlib import closing
 
 import psutil
 import pytest
-from lab_machine import SYSTEM_PYTHON
-from waiting import wait_until
+from support.lab_machine import SYSTEM_PYTHON
+from support.waiting import wait_until
 
 import lakeshore
 from lakeshore import PlaneUnavailable, Queue, SshDispatch, SyncQueue, thunk

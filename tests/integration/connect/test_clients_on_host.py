@@ -1,11 +1,8 @@
 """The notebook's clients in jobs on a host."""
 
-import contextlib
-
-from lab_machine import SYSTEM_PYTHON
-from running import RUN
-
-from tests.notebook.conftest import Kernel
+from support.cells import RUN
+from support.kernel import Kernel
+from support.lab_machine import SYSTEM_PYTHON
 
 SERVICES = """
 import httpx, sqlite3
@@ -32,19 +29,19 @@ def test_a_database_goes_there_and_back_and_credentials_need_the_environment(lab
     folder.mkdir()
     (folder / "services.py").write_text(SERVICES)
     start = ["%load_ext lakeshore", f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}", START]
-    with contextlib.closing(Kernel(home, folder)) as kernel:
+    with Kernel(folder, home) as kernel:
         for cell in [*start, RUN + "add(1)", "add(2)", RUN + "add(3)", RUN + "add(4)"]:
-            reply = kernel.run(cell, 300)
+            reply = kernel.run(cell)
             assert reply.status == "ok", reply.text
         assert kernel.value("[a for (a,) in db.execute('select a from t')]") == [1, 2, 3, 4]
-        assert "CaptureError" in kernel.run(RUN + "literal.auth", 300).text
+        assert "CaptureError" in kernel.run(RUN + "literal.auth").static_text
         cell = "n = len(client.headers['Authorization'])"
-        assert "TEAM_TOKEN is not set" in kernel.run(RUN + cell, 300).text
-        reply = kernel.run(RUN.replace("\n", " --env TEAM_TOKEN\n") + cell, 300)
+        assert "TEAM_TOKEN is not set" in kernel.run(RUN + cell).static_text
+        reply = kernel.run(RUN.replace("\n", " --env TEAM_TOKEN\n") + cell)
         assert kernel.value("n") == 31, reply.text
-        reply = kernel.run(RUN + "n = len(services.client.headers['X-Api-Key']), services.one()", 300)
+        reply = kernel.run(RUN + "n = len(services.client.headers['X-Api-Key']), services.one()")
         assert kernel.value("list(n)") == [7, 1], reply.text
-        reply = kernel.run(RUN + "own = httpx.Client(auth=('me', 'in-the-job'))", 300)
-        assert kernel.run(RUN + "own.auth", 300).status == "ok", reply.text
-        kernel.run("%lakeshore auto q", 300)
-        assert kernel.run("n = len(literal.headers)", 300).status == "ok"  # it runs in the kernel
+        reply = kernel.run(RUN + "own = httpx.Client(auth=('me', 'in-the-job'))")
+        assert kernel.run(RUN + "own.auth").status == "ok", reply.text
+        kernel.run("%lakeshore auto q")
+        assert kernel.run("n = len(literal.headers)").status == "ok"  # it runs in the kernel

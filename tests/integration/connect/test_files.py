@@ -1,6 +1,5 @@
 """Modules and files follow jobs to the host, and the files that they write come back."""
 
-import contextlib
 import importlib
 import json
 import os
@@ -8,22 +7,22 @@ import subprocess
 import sys
 
 import pytest
-from lab_machine import SYSTEM_PYTHON
+from support.kernel import Kernel
+from support.lab_machine import SYSTEM_PYTHON
 
 import lakeshore
 from lakeshore.shipping.manifest import Manifest
-from tests.notebook.conftest import Kernel
 
 SECONDS = 300
 
 
-class Notebook:
+class ConnectedFolder:
     """A directory on the laptop, and a connected kernel in it."""
 
     def __init__(self, home, folder):
         self.folder = folder
         folder.mkdir()
-        self.kernel = Kernel(home, folder)
+        self.kernel = Kernel(folder, home, timeout=SECONDS)
 
     def connect(self, flags=""):
         self.ok(f"%lakeshore connect gpubox --python {SYSTEM_PYTHON} {flags}")
@@ -34,18 +33,15 @@ class Notebook:
             (self.folder / name).write_text(text)
 
     def ok(self, code):
-        reply = self.kernel.run(code, SECONDS)
+        reply = self.kernel.run(code)
         assert reply.status == "ok", reply.text
-        return reply.text
+        return reply.static_text
 
     def run(self, code):
         """Run a cell on the host, and return its output with all versions of its status line."""
-        messages = []
-        reply = self.kernel.client.execute_interactive(
-            f"%%lakeshore run gpu\n{code}", timeout=SECONDS, output_hook=messages.append
-        )
-        output = str([each["content"] for each in messages if each["msg_type"] != "execute_input"])
-        assert reply["content"]["status"] == "ok", output
+        seen = self.kernel.run(f"%%lakeshore run gpu\n{code}", allow_stdin=True)
+        output = str([each["content"] for each in seen.messages if each["msg_type"] != "execute_input"])
+        assert seen.status == "ok", output
         return output.replace("\\'", "'")
 
     def forget(self):
@@ -58,8 +54,8 @@ class Notebook:
 
 @pytest.fixture
 def notebook(lab, home, tmp_path):
-    opened = Notebook(home, tmp_path / "project")
-    with contextlib.closing(opened.kernel):
+    opened = ConnectedFolder(home, tmp_path / "project")
+    with opened.kernel:
         opened.ok("%load_ext lakeshore")
         opened.connect()
         yield opened
@@ -120,8 +116,8 @@ def test_modules_and_files_follow_and_an_edit_makes_a_new_job(notebook):
 
     (notebook.folder / "data/a.csv").unlink()
     notebook.forget()
-    reply = notebook.kernel.run(f"%%lakeshore run gpu\n{READING}", SECONDS)
-    assert reply.ename == "FileNotFoundError" and "--cd" in reply.text
+    reply = notebook.kernel.run(f"%%lakeshore run gpu\n{READING}")
+    assert reply.error == "FileNotFoundError" and "--cd" in reply.static_text
 
 
 WRITING = """\
@@ -147,7 +143,7 @@ def test_written_files_are_listed_kept_and_fetched(notebook, connect):
     assert [(notebook.folder / name).read_text() for name in names] == ["trained", "mine", "notes"]
     notebook.ok(f"%lakeshore fetch {job} out --force")
     assert (notebook.folder / "out/log.txt").read_text() == "log\n"
-    assert notebook.kernel.run(f"%lakeshore fetch {job} other.pt").ename == "KeyNotFound"
+    assert notebook.kernel.run(f"%lakeshore fetch {job} other.pt").error == "KeyNotFound"
     assert lakeshore.SyncQueue("gpu", dispatch=connect()).fetch(job, "model.pt").read_text() == "trained"
     notebook.forget()
     assert "attached to job" in notebook.run(WRITING)
@@ -193,8 +189,8 @@ def test_jobs_run_in_the_given_directory_and_leave_its_files_alone(notebook, lab
     notebook.write({"a.csv": "mine", "b.csv": "b"})
     notebook.connect("--cd ~/given")
     for name in ("'a.csv'", "'VSC.A'[::-1].lower()"):
-        reply = notebook.kernel.run(f"%%lakeshore run gpu\nopen({name}).read()", SECONDS)
-        assert reply.status == "error" and "host's version of a.csv" in reply.text
+        reply = notebook.kernel.run(f"%%lakeshore run gpu\nopen({name}).read()")
+        assert reply.status == "error" and "host's version of a.csv" in reply.static_text
     assert "host's version of a.csv" in notebook.run("!cat $(echo VSC.A | rev | tr A-Z a-z)")
     notebook.write({".lakeshoreinclude": "!a.csv"})
     assert "a.csv on the host differs" in notebook.run("found = open('a.csv').read() + open('b.csv').read()")

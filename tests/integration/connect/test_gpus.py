@@ -6,9 +6,9 @@ import time
 
 import psutil
 import pytest
-from lab_machine import SYSTEM_PYTHON
-from running import project
-from waiting import wait_until
+from support.lab_machine import SYSTEM_PYTHON
+from support.projects import project
+from support.waiting import wait_until
 
 from lakeshore import SyncQueue, thunk
 from lakeshore.agent.workers import _FRESH_SECONDS

@@ -5,7 +5,7 @@ import subprocess
 
 import psutil
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import DispatchError, SyncQueue, thunk
 

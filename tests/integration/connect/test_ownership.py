@@ -8,8 +8,8 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from lab_machine import LabMachine
-from waiting import wait_until
+from support.lab_machine import LabMachine
+from support.waiting import wait_until
 
 import lakeshore
 from lakeshore import HttpDispatch, PlaneUnavailable, SshDispatch, SyncQueue, thunk

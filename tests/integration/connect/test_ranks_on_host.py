@@ -1,7 +1,7 @@
 """A job with two ranks on a lab machine: its modules, its files, its end and its GPUs."""
 
 import pytest
-from started_programs import Programs
+from support.started_programs import Programs
 
 import lakeshore
 from tests.integration.connect.test_files import SECONDS, notebook  # noqa: F401 - a fixture
@@ -104,8 +104,8 @@ hold()
 
 def test_the_advice_for_too_few_gpus_works_and_cancel_ends_all_ranks(connected, lab, connect):
     def refusal(code):
-        reply = connected.kernel.run(code, SECONDS)
-        assert reply.ename == "InvocationFailed" and "TooFewGPUs" in reply.text
+        reply = connected.kernel.run(code)
+        assert reply.error == "InvocationFailed" and "TooFewGPUs" in reply.static_text
         return connected.ok("%lakeshore stream few")
 
     connected.connect("--queue ranks --gpus-per-worker 1")

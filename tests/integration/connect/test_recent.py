@@ -1,11 +1,8 @@
 """`%lakeshore` alone lists the jobs on a connected host, in a new kernel."""
 
-import contextlib
-
-from lab_machine import SYSTEM_PYTHON
-from waiting import wait_until
-
-from tests.notebook.conftest import Kernel
+from support.kernel import Kernel
+from support.lab_machine import SYSTEM_PYTHON
+from support.waiting import wait_until
 
 SECONDS = 300
 START = f"%load_ext lakeshore\n%lakeshore connect gpubox --python {SYSTEM_PYTHON}"
@@ -19,16 +16,16 @@ view = live._surface._view
 
 
 def ok(kernel, code):
-    reply = kernel.run(code, SECONDS)
+    reply = kernel.run(code)
     assert reply.status == "ok", reply.text
 
 
 def test_a_new_kernel_loads_and_cancels_jobs_on_the_host(lab, home, tmp_path):
-    with contextlib.closing(Kernel(home, tmp_path)) as evening:
+    with Kernel(tmp_path, home) as evening:
         ok(evening, START)
         ok(evening, "%%lakeshore submit gpu -q --wait\nanswer = 6 * 7")
         ok(evening, "%%lakeshore submit gpu -q --delay 1h\nlater = 1")
-    with contextlib.closing(Kernel(home, tmp_path)) as morning:
+    with Kernel(tmp_path, home) as morning:
         ok(morning, START)
         ok(morning, SHOW)
         buttons = morning.value("[list(row[2]) for row in view.rows]")
@@ -49,12 +46,12 @@ def test_the_stored_copies_of_a_host_s_files_are_shown_and_freed_at_once(lab, ho
         ok(kernel, "status = %lakeshore status")
         return round(kernel.value("status['size_bytes']") / 1e6)
 
-    with contextlib.closing(Kernel(home, tmp_path)) as kernel:
+    with Kernel(tmp_path, home) as kernel:
         ok(kernel, START)
         before = megabytes()
         for _ in range(3):
             ok(kernel, cell)
         assert megabytes() - before >= 9  # more, if the file that came back was sent with the next job
-        assert "MiB freed" in kernel.run("%lakeshore delete _lakeshore").text
+        assert "MiB freed" in kernel.run("%lakeshore delete _lakeshore").static_text
         ok(kernel, "%lakeshore prune --older-than 0")
         assert megabytes() <= before + 1

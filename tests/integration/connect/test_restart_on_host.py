@@ -1,10 +1,7 @@
 """Restart and Run All, with every cell on the host."""
 
-import contextlib
-
-from lab_machine import SYSTEM_PYTHON
-
-from tests.notebook.conftest import Kernel
+from support.kernel import Kernel
+from support.lab_machine import SYSTEM_PYTHON
 
 CELLS = [
     "%load_ext lakeshore",
@@ -25,9 +22,9 @@ def test_training_is_reused_and_the_other_cells_show_the_present(lab, home, tmp_
     folder.mkdir()
     results = []
     for _ in range(2):
-        with contextlib.closing(Kernel(home, folder)) as kernel:
-            replies = {cell: kernel.run(cell, 300) for cell in CELLS}
-            assert [reply.text for reply in replies.values() if reply.status != "ok"] == []
+        with Kernel(folder, home) as kernel:
+            replies = {cell: kernel.run(cell) for cell in CELLS}
+            assert [reply.static_text for reply in replies.values() if reply.status != "ok"] == []
             results.append(kernel.value("(run, w)"))
     assert results[0] == results[1]
     assert "model.txt" in replies["!ls"].text

@@ -3,7 +3,7 @@
 import contextlib
 import os
 
-from tests.integration.connect.test_files import SECONDS, Notebook, notebook  # noqa: F401 - a fixture
+from tests.integration.connect.test_files import SECONDS, ConnectedFolder, notebook  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - as above
 
@@ -37,7 +37,7 @@ def test_changes_come_back_however_the_job_ends(notebook):
     cancel = "lakeshore.SyncQueue('gpu').cancel(lakeshore.run.invocation_id); time.sleep(600)"
     for n, ending in enumerate(("1 / 0", cancel, "os.kill(os.getpid(), 9)")):
         cell = f"import lakeshore, os, time\n!echo {n} >scores.csv\n{ending}"
-        assert notebook.kernel.run(f"%%lakeshore run gpu\n{cell}", SECONDS).status == "error"
+        assert notebook.kernel.run(f"%%lakeshore run gpu\n{cell}").status == "error"
         assert (notebook.folder / "scores.csv").read_text() == f"{n}\n"
     notebook.ok("%%lakeshore submit gpu --cell -w\nopen('scores.csv', 'w').write('submitted')")
     assert (notebook.folder / "scores.csv").read_text() == "submitted"
@@ -74,12 +74,12 @@ def test_a_large_file_is_downloaded_when_a_cell_needs_it(notebook, home):
     notebook.forget()
     assert "attached to job" in notebook.run(LARGE)
 
-    restarted = Notebook(home, notebook.folder.parent / "other")
+    restarted = ConnectedFolder(home, notebook.folder.parent / "other")
     with contextlib.closing(restarted.kernel):
         restarted.ok("%load_ext lakeshore")
-        reply = restarted.kernel.run("open('../project/d.bin')", SECONDS)
-        assert reply.ename == "FileNotFoundError"
-        assert f"%lakeshore fetch {notebook.value('_lakeshore')}" in reply.text
+        reply = restarted.kernel.run("open('../project/d.bin')")
+        assert reply.error == "FileNotFoundError"
+        assert f"%lakeshore fetch {notebook.value('_lakeshore')}" in reply.static_text
         restarted.ok("open('../project/d.bin', 'w').write('mine')")
     assert "--force" in notebook.ok("%lakeshore fetch _lakeshore")
     assert (pending(), (notebook.folder / "d.bin").read_text()) == ("", "mine")

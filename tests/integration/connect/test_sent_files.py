@@ -60,8 +60,8 @@ def test_a_job_finds_the_files_that_it_does_not_name(notebook):
         assert notebook.value("found") == 9 * 2**20
 
     assert "looked for .env" in notebook.run(f"found = os.path.exists({backwards('.env')})")
-    reply = notebook.kernel.run(f"%%lakeshore run gpu\nopen({backwards('credentials.json')})", SECONDS)
-    assert reply.ename == "TransportError" and "credentials.json" in reply.text
+    reply = notebook.kernel.run(f"%%lakeshore run gpu\nopen({backwards('credentials.json')})")
+    assert reply.error == "TransportError" and "credentials.json" in reply.static_text
     notebook.run(f"import subprocess\nsubprocess.run('echo new >' + {backwards('big/y.bin')}, shell=True)")
     notebook.run(f"found = open({backwards('big/y.bin')}).read()")
     assert notebook.value("found") == "new\n"
@@ -111,8 +111,8 @@ def test_an_edit_is_used_in_a_given_directory_or_stops_the_job(notebook, lab):
     cell = "lr = float(open('lr.txt').read())"
     notebook.run(cell)
     notebook.write({"lr.txt": "0.2"})
-    reply = notebook.kernel.run(f"%%lakeshore run gpu\n{cell}", SECONDS)
-    assert reply.status == "error" and "host's version of lr.txt" in reply.text
+    reply = notebook.kernel.run(f"%%lakeshore run gpu\n{cell}")
+    assert reply.status == "error" and "host's version of lr.txt" in reply.static_text
     assert lab.run("cat copied/lr.txt; rm copied/lr.txt") == "0.1"
     notebook.run(cell)
     assert notebook.value("lr") == 0.2
@@ -146,7 +146,7 @@ def test_large_data_is_sent_once_and_then_only_where_it_has_changed(notebook):
     large = notebook.folder / "set/large.bin"
     large.write_bytes(os.urandom(56 * 2**20))
     notebook.ok(COUNTING)
-    assert notebook.kernel.run(f"%%lakeshore run gpu\n{HASHING}", SECONDS).status == "error"
+    assert notebook.kernel.run(f"%%lakeshore run gpu\n{HASHING}").status == "error"
     notebook.ok("stop_at = None")
     assert 56 < sent_mebibytes() < 58  # including what was sent before the interrupt
     notebook.write({"set/7.txt": "edited"})

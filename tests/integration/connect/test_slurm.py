@@ -11,9 +11,9 @@ import time
 from pathlib import Path
 
 import pytest
-from lab_machine import ROOT, SYSTEM_PYTHON
-from slurm_cluster import Cluster, needs_slurm
-from waiting import wait_until
+from support.lab_machine import ROOT, SYSTEM_PYTHON
+from support.slurm_cluster import Cluster, needs_slurm
+from support.waiting import wait_until
 
 import lakeshore
 from lakeshore import DispatchError, InvocationFailed, NotSupported, SyncQueue, thunk
@@ -432,7 +432,7 @@ def test_the_array_script_works_with_a_time_limit_of_one_minute(lab, home, tmp_p
 TRAINING = r'''
 import os, re
 from pathlib import Path
-from running import Kernel
+from support.projects import kernel_with_extension
 
 START = """
 import os, time, torch
@@ -463,7 +463,7 @@ metrics.poll()
 [len(curve.points) for curve in metrics.curves.values()]
 """
 
-kernel = Kernel(Path.cwd(), Path(os.environ["LAKESHORE_HOME"]))
+kernel = kernel_with_extension(Path.cwd(), Path(os.environ["LAKESHORE_HOME"]))
 try:
     kernel.ok(START, "pause = 0")
     plain = kernel.run(LOOP)
@@ -493,11 +493,11 @@ def test_an_unchanged_pytorch_loop_finishes_in_several_allocations(lab, home, tm
 ON_RANKS = r"""
 import ast, os, psutil, pytest
 from pathlib import Path
-from ddp_cells import DATA, DDP
-from running import Kernel
-from waiting import wait_until
+from support.ddp_cells import DATA, DDP
+from support.projects import kernel_with_extension
+from support.waiting import wait_until
 
-kernel = Kernel(Path.cwd(), Path(os.environ["LAKESHORE_HOME"]))
+kernel = kernel_with_extension(Path.cwd(), Path(os.environ["LAKESHORE_HOME"]))
 try:
     kernel.ok("import lakeshore\nlakeshore.connect(slurm='--gres=gpu:2', gpus_per_worker=2)", DATA, DDP)
     kernel.ok("%%lakeshore submit gpu --ranks 2 --quiet --out job\ntrain(wait_to_be_killed)")

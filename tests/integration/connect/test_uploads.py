@@ -6,7 +6,7 @@ import time
 import uuid
 
 import pytest
-from lab_machine import ROOT, SYSTEM_PYTHON
+from support.lab_machine import ROOT, SYSTEM_PYTHON
 
 from tests.integration.connect.test_files import SECONDS, notebook  # noqa: F401 - a fixture
 
@@ -68,8 +68,8 @@ def test_a_cell_gets_the_outside_files_that_it_opens(study, lab):
     study.run("found.append(open('1/ddo/..'[::-1]).read())")
     assert study.value("found") == [True, "c", ["cat", "salaries.bin"], "o"]
     assert not is_on_host(lab, private)
-    reply = study.kernel.run("%%lakeshore run gpu\nopen('../missing.txt')", SECONDS)
-    assert reply.ename == "FileNotFoundError"
+    reply = study.kernel.run("%%lakeshore run gpu\nopen('../missing.txt')")
+    assert reply.error == "FileNotFoundError"
 
 
 def test_the_program_of_the_upgrade_page_lists_what_was_sent(study):

@@ -15,9 +15,9 @@ from collections import OrderedDict
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
-import postgres_server
 import pytest
-from waiting import wait_until
+from support import postgres_server
+from support.waiting import wait_until
 
 from lakeshore import (
     Dispatch,

@@ -10,8 +10,8 @@ import shutil
 import tracemalloc
 
 import numpy as np
-import postgres_server
 import pytest
+from support import postgres_server
 
 from lakeshore import Dispatch, DispatchError, PlaneUnavailable, SyncQueue, run_worker, thunk
 from lakeshore.cli.app import run

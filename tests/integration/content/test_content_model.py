@@ -23,7 +23,7 @@ from hypothesis.stateful import (
     rule,
     run_state_machine_as_test,
 )
-from small_disk import SmallDisk, mounted
+from support.small_disk import SmallDisk, mounted
 
 from lakeshore import Dispatch, DispatchError
 from lakeshore.errors import ContentError

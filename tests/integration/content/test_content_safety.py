@@ -11,7 +11,7 @@ import sys
 
 import numpy as np
 import pytest
-from small_disk import SmallDisk, mounted
+from support.small_disk import SmallDisk, mounted
 
 from lakeshore import Dispatch, HttpDispatch, PlaneUnavailable, SyncQueue, run_worker, thunk
 from lakeshore.cli.app import run

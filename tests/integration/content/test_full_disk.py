@@ -11,10 +11,9 @@ from collections import namedtuple
 from pathlib import Path
 
 import numpy as np
-import postgres_server
 import pytest
-import small_disk
-from waiting import wait_until
+from support import postgres_server, small_disk
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, HttpDispatch, InvocationFailed, SyncQueue, run, run_worker, thunk
 from lakeshore.operations.metrics import status_of

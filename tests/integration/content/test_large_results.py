@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import numpy as np
-import postgres_server
 import pytest
+from support import postgres_server
 
 from lakeshore import (
     Dispatch,

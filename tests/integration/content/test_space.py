@@ -7,8 +7,8 @@ import hashlib
 import io
 
 import numpy as np
-import postgres_server
 import pytest
+from support import postgres_server
 
 from lakeshore import Dispatch, DispatchError, HttpDispatch, SyncQueue, UnknownInvocation, thunk
 from lakeshore.operations import space

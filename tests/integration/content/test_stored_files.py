@@ -8,8 +8,8 @@ import io
 import shutil
 import time
 
-import postgres_server
 import pytest
+from support import postgres_server
 
 from lakeshore import Dispatch, HttpDispatch
 from lakeshore.cli.app import run

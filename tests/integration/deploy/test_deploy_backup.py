@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import postgres_server
 import pytest
 from integration.deploy.deployed import BIN, ROOT, until
+from support import postgres_server
 
 from lakeshore import Dispatch, HttpDispatch
 from lakeshore.server import create_app

@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-import postgres_server
 import pytest
 from integration.deploy.deployed import (
     DEPLOY,
@@ -29,6 +28,7 @@ from integration.deploy.deployed import (
     of_systemd,
     until,
 )
+from support import postgres_server
 
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, thunk
 from lakeshore.server import create_app

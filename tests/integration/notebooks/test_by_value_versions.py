@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from pythons import OTHERS, interpreter
+from support.pythons import OTHERS, interpreter
 
 from lakeshore import Dispatch, InvocationFailed, SyncQueue
 

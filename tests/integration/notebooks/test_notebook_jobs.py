@@ -14,12 +14,12 @@ from fractions import Fraction
 
 import nbformat
 import numpy
-import postgres_server
 import pytest
 from integration.served import Process
-from job_curves import curves_of
 from nbformat.v4 import new_code_cell, new_markdown_cell, new_notebook
-from waiting import wait_until
+from support import postgres_server
+from support.job_curves import curves_of
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, HttpDispatch, InvocationFailed, SyncQueue, notebook_job, result_of, thunk
 from lakeshore.functions.capture import LargeCaptureWarning

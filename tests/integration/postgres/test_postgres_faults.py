@@ -13,11 +13,11 @@ import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
-import postgres_server
 import pytest
 from integration.served import Process
-from postgres_load import Load
-from waiting import wait_until
+from support import postgres_server
+from support.postgres_load import Load
+from support.waiting import wait_until
 
 from lakeshore import ClaimLost, DispatchError, PlaneUnavailable
 

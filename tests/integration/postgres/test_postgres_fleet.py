@@ -13,10 +13,10 @@ import sys
 import textwrap
 import time
 
-import postgres_server
 import pytest
 from integration.served import Process
-from waiting import wait_until
+from support import postgres_server
+from support.waiting import wait_until
 
 from lakeshore import HttpDispatch, Submission, SyncQueue, thunk
 

@@ -12,9 +12,9 @@ import sys
 import textwrap
 import time
 
-import postgres_server
 import pytest
-from waiting import wait_until
+from support import postgres_server
+from support.waiting import wait_until
 
 psycopg = pytest.importorskip("psycopg", reason="needs the extra lakeshore[postgres]")
 from lakeshore.planes.postgres import PostgresDispatch  # noqa: E402 - after the skip

@@ -9,10 +9,9 @@ import threading
 import time
 import uuid
 
-import postgres_server
-import proxied
 import pytest
-from postgres_load import Load
+from support import postgres_server, proxied
+from support.postgres_load import Load
 
 psycopg = pytest.importorskip("psycopg", reason="needs the extra lakeshore[postgres]")
 from lakeshore.planes.postgres import PostgresDispatch, connection  # noqa: E402 - after the skip

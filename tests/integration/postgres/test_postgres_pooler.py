@@ -19,9 +19,9 @@ import threading
 import time
 import uuid
 
-import postgres_server
 import pytest
-from waiting import wait_until
+from support import postgres_server
+from support.waiting import wait_until
 
 from lakeshore import PlaneUnavailable, Submission
 from lakeshore.conformance import check, rules

@@ -16,10 +16,10 @@ import traceback
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
-import postgres_server
 import pytest
-from proxied import Line
-from waiting import wait_until
+from support import postgres_server
+from support.proxied import Line
+from support.waiting import wait_until
 
 from lakeshore import PlaneUnavailable, Submission
 

@@ -9,9 +9,9 @@ import random
 import secrets
 from datetime import UTC, datetime
 
-import postgres_server
 import pytest
 from integration.queues.features_model import ENDED, RETRIES, Model, Plan
+from support import postgres_server
 
 from lakeshore import (
     Dispatch,

@@ -7,9 +7,9 @@ import subprocess
 import sys
 import uuid
 
-import postgres_server
 import pytest
-from waiting import wait_until
+from support import postgres_server
+from support.waiting import wait_until
 
 from lakeshore import ClaimLost, Dispatch, SyncQueue, thunk
 from lakeshore.planes.workers import id_prefix

@@ -9,8 +9,8 @@ import random
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import postgres_server
 import pytest
+from support import postgres_server
 
 from lakeshore import ClaimLost, Dispatch
 from lakeshore.planes.base import capabilities

@@ -18,7 +18,7 @@ import time
 import httpx
 import pytest
 from integration.served import Process
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import DispatchError, HttpDispatch, SyncQueue, thunk
 from lakeshore.cli.app import run

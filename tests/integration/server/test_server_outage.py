@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 from integration.served import Process
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import HttpDispatch, SyncQueue, run, thunk, wire
 

@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import httpx
 import msgpack
-import postgres_server
 import pytest
-from waiting import wait_until
+from support import postgres_server
+from support.waiting import wait_until
 
 from lakeshore import HttpDispatch
 from lakeshore.conformance import check

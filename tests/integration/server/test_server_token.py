@@ -5,7 +5,6 @@ The long form (``LONG_TESTS=1``) runs more commands, and also runs jobs inline i
 
 from __future__ import annotations
 
-import contextlib
 import os
 import subprocess
 import sys
@@ -148,12 +147,11 @@ def test_a_full_run_never_prints_the_token(tmp_path: Path, monkeypatch: pytest.M
 def notebook(monkeypatch: pytest.MonkeyPatch, env: dict[str, str], folder: Path) -> list[str]:
     """Run the cells in a kernel, and return everything that it published."""
     pytest.importorskip("jupyter_client")
-    from tests.notebook.conftest import Kernel
+    from support.kernel import Kernel
 
     for name, value in env.items():
         monkeypatch.setenv(name, value)
-    kernel = Kernel(folder, folder)
-    with contextlib.closing(kernel):
+    with Kernel(folder, folder) as kernel:
         replies = [kernel.run(cell) for cell in CELLS]
     assert "internal error" in replies[7].text
-    return [f"{reply.text}{reply.outputs}" for reply in replies]
+    return [f"{reply.text}{[each['content'] for each in reply.messages]}" for reply in replies]

@@ -14,11 +14,10 @@ import textwrap
 from contextlib import closing
 
 import apsw
-import moved_store
-import postgres_server
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from support import moved_store, postgres_server
 
 from lakeshore import Dispatch, DispatchError, LakeshoreError, PlaneUnavailable, SyncQueue, thunk
 from lakeshore.cli.app import run

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
-from waiting import wait_until, within
+from support.waiting import wait_until, within
 
 from lakeshore import ClaimLost, Dispatch, DispatchError
 from lakeshore.planes.contract import Submission

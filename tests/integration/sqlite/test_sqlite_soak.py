@@ -12,7 +12,7 @@ from pathlib import Path
 
 import apsw
 import pytest
-from waiting import wait_until, within
+from support.waiting import wait_until, within
 
 from lakeshore import Dispatch, WaitTimeout
 from lakeshore.planes.notifier import FifoSubscription

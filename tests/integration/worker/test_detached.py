@@ -8,12 +8,12 @@ import sys
 import time
 from dataclasses import replace
 
-import postgres_server
 import psutil
 import pytest
 from integration import served
-from jupyter_client.manager import start_new_kernel
-from waiting import wait_until
+from support import postgres_server
+from support.kernel import Kernel
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, DispatchError, HttpDispatch, SyncQueue, thunk, wire
 from lakeshore.notebook import detached_workers, kernel_workers
@@ -320,16 +320,11 @@ def test_a_detached_worker_of_a_control_plane_has_no_token_in_sight(home, tmp_pa
     assert started.state == "stopped"
 
 
-def test_the_workers_of_a_real_kernel(plane):
+def test_the_workers_of_a_real_kernel(plane, tmp_path):
     """Those that end with the kernel pass over a cell's job; the automatic one takes it, and survives."""
-    manager, client = start_new_kernel()
+    kernel = Kernel(tmp_path)
     try:
-
-        def execute(code):
-            reply = client.execute_interactive(code, timeout=60, output_hook=lambda message: None)
-            assert reply["content"]["status"] == "ok", reply["content"]
-
-        execute(
+        kernel.ok(
             f"import os; os.environ.update(LAKESHORE_HOME={str(plane.path.parent)!r})\n"
             "from lakeshore import Dispatch, SyncQueue\n"
             "from lakeshore.notebook import detached_workers, kernel_workers\n"
@@ -341,10 +336,9 @@ def test_the_workers_of_a_real_kernel(plane):
         job = submit(plane, "__import__('os').getppid()", is_run=True)
         assert result(plane, submit(plane, "1")) == 1
         assert plane.get(job)["state"] == "queued"
-        execute("assert detached_workers.ensure(plane, 'q')")
+        kernel.ok("assert detached_workers.ensure(plane, 'q')")
     finally:
-        client.stop_channels()
-        manager.shutdown_kernel()
+        kernel.close(now=False)
     assert result(plane, job) == pid_of(plane)
     assert result(plane, submit(plane, "2")) == 2
 

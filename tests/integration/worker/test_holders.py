@@ -8,9 +8,9 @@ import sys
 import time
 import uuid
 
-import postgres_server
 import pytest
-from waiting import wait_until
+from support import postgres_server
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, run, thunk
 from lakeshore.errors import JobCancelled, PlaneUnavailable

@@ -5,9 +5,9 @@ import threading
 import uuid
 from dataclasses import replace
 
-import postgres_server
 import pytest
-from waiting import wait_until
+from support import postgres_server
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, run_worker, thunk
 from lakeshore.inventory import current_inventory

@@ -12,10 +12,10 @@ import time
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-import postgres_server
 import psutil
 import pytest
-from waiting import wait_until
+from support import postgres_server
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, run_worker, thunk
 from lakeshore.cli.app import run

@@ -7,9 +7,9 @@ import sys
 
 import psutil
 import pytest
-import simulated_macos
-from started_programs import N_SERVERS, N_WAYS, Programs, is_running
-from waiting import wait_until
+from support import simulated_macos
+from support.started_programs import N_SERVERS, N_WAYS, Programs, is_running
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, run, thunk
 

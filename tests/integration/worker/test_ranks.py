@@ -13,11 +13,11 @@ from pathlib import Path
 import numpy as np
 import psutil
 import pytest
-import simulated_macos
-from job_curves import curves_of
 from released.releases import RELEASES, unpacked
-from started_programs import is_running
-from waiting import wait_until
+from support import simulated_macos
+from support.job_curves import curves_of
+from support.started_programs import is_running
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, Executor, InvocationFailed, SyncQueue, result_of, run, thunk, udf
 

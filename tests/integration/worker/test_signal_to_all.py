@@ -9,7 +9,7 @@ import time
 
 import psutil
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import run, thunk
 from lakeshore.worker import time_limit

@@ -14,7 +14,7 @@ from pathlib import Path
 import apsw
 import psutil
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import InvocationFailed, run, thunk
 from lakeshore.worker.reporting.log_buffer import LOG_LIMIT, LOG_TAIL

@@ -16,8 +16,9 @@ import nbformat
 import psutil
 import websocket
 from jupyter_client.session import Session
-from kernel_front import SECONDS, Seen
-from waiting import wait_until
+from support.cell_result import CellResult
+from support.kernel import SECONDS
+from support.waiting import wait_until
 
 UNSHARE = ["unshare", "--uts", "--pid", "--fork", "--mount-proc", "--kill-child"]
 SFTP_SERVER = Path("/usr/lib/openssh/sftp-server")
@@ -65,7 +66,7 @@ class Page:
 
     def run(self, code):
         request = self.send(code)
-        seen = Seen()
+        seen = CellResult()
         while not (seen.is_idle and seen.status):
             data = self._socket.recv()
             message = json.loads(data) if isinstance(data, str) else None
@@ -87,16 +88,10 @@ class Page:
 def _note(seen, message):
     kind, content = message["msg_type"], message["content"]
     assert kind != "input_request", seen.text + content["prompt"]
-    seen.messages.append(message)
-    seen.is_idle = seen.is_idle or content.get("execution_state") == "idle"
     if kind == "execute_reply":
-        seen.status = content["status"]
-        seen.error = content.get("ename")
-        seen.text += content.get("evalue", "")
-    elif not kind.startswith("comm"):
-        plain = content.get("data", {}).get("text/plain", "")
-        seen.text += content.get("text", "") + plain
-        seen.value = plain if kind == "execute_result" else seen.value
+        seen.add_reply(message)
+    else:
+        seen.add_message(message)
 
 
 class Hub:

@@ -10,8 +10,8 @@ import time
 from pathlib import Path
 
 import pytest
-from guide import guide_page
-from waiting import wait_until
+from support.guide import guide_page
+from support.waiting import wait_until
 
 pytest.importorskip("websocket")
 from tests.platforms.hub.real_hub import SECONDS, has_namespaces, has_sshfs

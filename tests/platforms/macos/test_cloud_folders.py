@@ -6,10 +6,11 @@ import sys
 from pathlib import Path
 
 import pytest
-import simulated_macos
-from kernel_front import notebooks
-from resuming import ALWAYS
-from running import RUN, project
+from support import simulated_macos
+from support.cells import RUN
+from support.notebook import notebooks
+from support.projects import project
+from support.resuming import ALWAYS
 
 from tests.repository.test_docs import cells, checked
 

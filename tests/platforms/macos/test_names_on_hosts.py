@@ -8,10 +8,10 @@ import sqlite3
 import unicodedata
 
 import pytest
-from folding_disk import folding
-from lab_machine import SYSTEM_PYTHON
-from unusual_names import SCREENSHOT
-from waiting import wait_until
+from support.folding_disk import folding
+from support.lab_machine import SYSTEM_PYTHON
+from support.unusual_names import SCREENSHOT
+from support.waiting import wait_until
 
 from lakeshore.base.file_names import ignores_case
 from lakeshore.shipping.moved_paths import Move

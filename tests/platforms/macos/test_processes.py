@@ -6,7 +6,7 @@ import sys
 
 import psutil
 import pytest
-import simulated_macos
+from support import simulated_macos
 
 from lakeshore.kernel.saving import programs
 

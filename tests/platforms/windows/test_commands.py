@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from windows_python import needs_windows, run_python
+from support.windows_python import needs_windows, run_python
 
 pytestmark = needs_windows
 

@@ -4,8 +4,8 @@ import contextlib
 import sys
 
 import pytest
-from far_plane import FAR, FarPlane
-from windows_python import IS_NATIVE, kernel_in, needs_windows
+from support.far_plane import FAR, FarPlane
+from support.windows_python import IS_NATIVE, WindowsKernel, needs_windows
 
 pytestmark = [needs_windows, pytest.mark.skipif(IS_NATIVE, reason="the worker needs Linux")]
 
@@ -94,8 +94,8 @@ def kernel(tmp_path_factory, far):
     for name, text in FILES.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text, "utf-8")
-    with kernel_in(folder) as kernel, contextlib.ExitStack() as stack:
-        if kernel.ok("import sys; sys.version_info[:2]") != sys.version_info[:2]:
+    with WindowsKernel(folder) as kernel, contextlib.ExitStack() as stack:
+        if kernel.literal("import sys; sys.version_info[:2]") != sys.version_info[:2]:
             pytest.skip("the worker needs the same version of Python as WINDOWS_PYTHON")
         with contextlib.chdir(far):
             plane = FarPlane(far.with_name("linux-home"))
@@ -106,26 +106,29 @@ def kernel(tmp_path_factory, far):
 
 @pytest.mark.parametrize("expression", ON_LINUX)
 def test_a_function_follows_the_rules_of_its_worker(kernel, expression):
-    assert kernel.ok(f"call(lambda: {expression})") == ON_LINUX[expression]
+    assert kernel.literal(f"call(lambda: {expression})") == ON_LINUX[expression]
 
 
 @pytest.mark.parametrize("header", [FAR, "%%lakeshore submit q --wait\n"])
 def test_a_cell_follows_the_rules_of_its_worker(kernel, header):
     kernel.ok(f"{header}found = [{', '.join(ON_LINUX)}]\nfound")
-    assert kernel.ok("found" if header == FAR else "q.result(_lakeshore)") == list(ON_LINUX.values())
+    assert kernel.literal("found" if header == FAR else "q.result(_lakeshore)") == list(ON_LINUX.values())
     assert (
-        kernel.ok("[osp is ntpath is os.path, join is os.path.join, MANY[0] == DATA / '0.txt']") == [True] * 3
+        kernel.literal("[osp is ntpath is os.path, join is os.path.join, MANY[0] == DATA / '0.txt']")
+        == [True] * 3
     )
 
 
 def test_paths_in_arguments_name_the_same_files(kernel, far):
     kernel.ok("call(lambda out: open(out / 'model.txt', 'w').close(), Path('out'))")
     assert (far / "out" / "model.txt").exists()
-    assert kernel.ok("[call(os.listdir, DATA), call(osp.join, 'a', 'b')]") == [["x.txt"], "a/b"]
-    assert kernel.ok("call(lambda a: [str(x) for x in a['k']], {'k': (DATA / 'a', Path('/b/c'), PURE)})") == [
-        *("data/a", "/b/c", r"C:\a\b")
-    ]
-    assert kernel.ok("call(lambda c, f: c.file.read_text() + f.name, config, folders[0])") == "3 4 5x.txt"
+    assert kernel.literal("[call(os.listdir, DATA), call(osp.join, 'a', 'b')]") == [["x.txt"], "a/b"]
+    assert kernel.literal(
+        "call(lambda a: [str(x) for x in a['k']], {'k': (DATA / 'a', Path('/b/c'), PURE)})"
+    ) == [*("data/a", "/b/c", r"C:\a\b")]
+    assert (
+        kernel.literal("call(lambda c, f: c.file.read_text() + f.name, config, folders[0])") == "3 4 5x.txt"
+    )
 
 
 @pytest.mark.parametrize(
@@ -158,20 +161,22 @@ def test_a_path_with_a_drive_is_refused(kernel, far, cell):
     ],
 )
 def test_paths_come_back_as_paths(kernel, expression):
-    assert kernel.ok(f"call(lambda: {expression}) == {expression}") is True
+    assert kernel.literal(f"call(lambda: {expression}) == {expression}") is True
 
 
 def test_a_name_that_windows_would_misread_comes_back_as_a_pure_path(kernel):
     names = r"['out/a\\b', 'out/a:b', 'c:d']"
-    assert kernel.ok(f"call(lambda: list(map(Path, {names}))) == list(map(PurePosixPath, {names}))") is True
+    assert (
+        kernel.literal(f"call(lambda: list(map(Path, {names}))) == list(map(PurePosixPath, {names}))") is True
+    )
 
 
 def test_the_variables_of_a_cell_come_back(kernel):
     cell = "from os import scandir\nmade = [Path('out', str(n)) for n in range(3000)]\nconfig.file = made[1]"
     kernel.ok(f"{FAR}{cell}\nMANY.append(made[2])")
     checks = "[made[7] == Path('out/7'), config.file == made[1], MANY[-1] == made[2], scandir is os.scandir]"
-    assert kernel.ok(checks) == [True] * 4
-    assert kernel.ok(f"{FAR}names = [str(made[-1]), str(config.file)]", "names") == ["out/2999", "out/1"]
+    assert kernel.literal(checks) == [True] * 4
+    assert kernel.literal(f"{FAR}names = [str(made[-1]), str(config.file)]", "names") == ["out/2999", "out/1"]
     kernel.ok("MANY.pop()\nconfig = Config()")
 
 
@@ -179,10 +184,10 @@ def test_jobs_use_the_users_packages(kernel):
     kernel.ok("import pkg.inner.deep, space.part.leaf\nfrom pkg.util import read, triple")
     values = "[triple(2), pkg.inner.deep.nine(), space.part.leaf.VALUE, read()]"
     expected = [6, (9, "é数"), 5, "3 4 5"]
-    assert kernel.ok(f"{FAR}y = {values}", "y") == expected
-    assert kernel.ok(f"call(lambda: {values})") == expected
+    assert kernel.literal(f"{FAR}y = {values}", "y") == expected
+    assert kernel.literal(f"call(lambda: {values})") == expected
     assert "Windows drive" in kernel.run("call(lambda: os.path.exists(pkg.util.HERE))").text
 
 
 def test_large_values_go_both_ways(kernel):
-    assert kernel.ok("import numpy as np\nint(call(lambda a: a * 2, np.ones(2**19)).sum())") == 2**20
+    assert kernel.literal("import numpy as np\nint(call(lambda a: a * 2, np.ones(2**19)).sum())") == 2**20

@@ -3,8 +3,8 @@
 import re
 
 import pytest
-from guide import guide_page
-from windows_python import kernel_in, needs_windows
+from support.guide import guide_page
+from support.windows_python import WindowsKernel, needs_windows
 
 pytestmark = needs_windows
 
@@ -29,7 +29,7 @@ def folder(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def kernel(folder):
-    with kernel_in(folder) as kernel:
+    with WindowsKernel(folder) as kernel:
         kernel.ok(START)
         yield kernel
 
@@ -38,27 +38,27 @@ def test_the_quickstart_runs_until_its_first_run_cell(kernel):
     page = guide_page("start.md").partition("## Run a cell as a job")[0]
     cells = re.findall(r"```ipython\n(.*?)```", page, re.DOTALL)
     assert any(cell.startswith("%%lakeshore submit\n") for cell in cells)
-    assert kernel.ok(*cells) == 3.0
+    assert kernel.literal(*cells) == 3.0
 
 
 def test_the_next_submit_replaces_a_stopped_worker(kernel):
     for _ in range(2):
         kernel.ok("%lakeshore worker stop", "%%lakeshore submit --wait\nx = 6\nx * 7")
-    assert kernel.ok("SyncQueue('default').result(_lakeshore)") == 42
+    assert kernel.literal("SyncQueue('default').result(_lakeshore)") == 42
 
 
 def test_the_automatic_worker_leaves_the_jobs_of_other_directories(kernel, folder):
     submit = "%%lakeshore submit {}\ndef where():\n    return os.path.basename(os.getcwd())\n\njob = where()"
-    with kernel_in(folder.with_name("other")) as other:
+    with WindowsKernel(folder.with_name("other")) as other:
         other.ok("%load_ext lakeshore\nimport os\nfrom lakeshore import SyncQueue", submit.format("default"))
-        assert kernel.ok(submit.format("--wait"), "SyncQueue('default').result(job)") == folder.name
+        assert kernel.literal(submit.format("--wait"), "SyncQueue('default').result(job)") == folder.name
         other.ok("first = job", submit.format("--wait"))
-        assert other.ok("SyncQueue('default').result(first)") == "other"
+        assert other.literal("SyncQueue('default').result(first)") == "other"
 
 
 def test_an_explicit_worker_also_takes_what_the_automatic_one_leaves(kernel):
     kernel.ok("%%lakeshore submit --wait\n1", "%lakeshore worker start default")
-    assert kernel.ok("SyncQueue('default').call(thunk(pow, 2, 10))") == 1024
+    assert kernel.literal("SyncQueue('default').call(thunk(pow, 2, 10))") == 1024
     kernel.ok("%lakeshore worker stop")
 
 
@@ -77,7 +77,7 @@ def test_an_explicit_worker_also_takes_what_the_automatic_one_leaves(kernel):
     ],
 )
 def test_values_reach_a_thread_and_come_back(kernel, check):
-    assert kernel.ok(f"bool({check})") is True
+    assert kernel.literal(f"bool({check})") is True
 
 
 def test_a_second_attempt_gets_a_large_checkpoint(kernel):
@@ -88,7 +88,7 @@ def train():
     run.checkpoint(os.urandom(2**21))
     raise RuntimeError("started from the beginning")
 """
-    assert kernel.ok(train, "call(train)") == 2**21
+    assert kernel.literal(train, "call(train)") == 2**21
 
 
 def test_threads_store_one_value_at_once(kernel):
@@ -98,7 +98,7 @@ with ThreadPoolExecutor(4) as pool:
     sizes = [list(pool.map(call, [len] * 4, [os.urandom(2**22)] * 4)) for _ in range(3)]
 sizes
 """
-    assert kernel.ok(cell) == [[2**22] * 4] * 3
+    assert kernel.literal(cell) == [[2**22] * 4] * 3
 
 
 def test_a_copy_of_a_writer_is_dropped_without_writing(kernel, folder):
@@ -109,7 +109,7 @@ class Saver:
 saver = Saver()
 call(lambda: type(saver).__name__)
 """
-    assert kernel.ok(cell, "import gc; gc.collect(); Path('saved.txt').exists()") is False
+    assert kernel.literal(cell, "import gc; gc.collect(); Path('saved.txt').exists()") is False
 
 
 @pytest.mark.parametrize(
@@ -130,20 +130,22 @@ call(lambda: type(saver).__name__)
 )
 def test_what_needs_posix_is_refused_and_changes_nothing(kernel, cell):
     count = "sum(len(SyncQueue(name).invocations()) for name in ('default', 'gpu'))"
-    before = kernel.ok(count)
+    before = kernel.literal(count)
     seen = kernel.run(cell)
     assert seen.error is not None
     assert "WSL" in seen.text
     assert "worker start" in cell or "worker start" not in seen.text
-    assert kernel.ok("%lakeshore ls", count) == before
+    assert kernel.literal("%lakeshore ls", count) == before
 
 
 def test_a_job_without_a_worker_recommends_a_thread(kernel):
-    assert kernel.ok("idle = SyncQueue('idle')\nidle.why(idle.submit(thunk(int))).command") == "q.worker()"
+    assert (
+        kernel.literal("idle = SyncQueue('idle')\nidle.why(idle.submit(thunk(int))).command") == "q.worker()"
+    )
 
 
 def test_each_cell_of_the_durable_kernel_shows_the_refusal(tmp_path):
-    with kernel_in(tmp_path / "project", ("lakeshore.kernel", "relay")) as kernel:
+    with WindowsKernel(tmp_path / "project", ("lakeshore.kernel", "relay")) as kernel:
         seen = kernel.run("open('ran', 'w')")
     assert seen.error == "NotSupported"
     assert "WSL" in seen.text

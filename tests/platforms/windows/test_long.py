@@ -4,8 +4,8 @@ import os
 from pathlib import Path
 
 import pytest
-from waiting import wait_until
-from windows_python import IS_NATIVE, kernel_in, needs_windows, run_python
+from support.waiting import wait_until
+from support.windows_python import IS_NATIVE, WindowsKernel, needs_windows, run_python
 
 pytestmark = [needs_windows, pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="set LONG_TESTS=1")]
 
@@ -50,12 +50,14 @@ if not os.path.exists("started"):
     open("started", "w").close()
     time.sleep(600)
 7"""
-    with kernel_in(folder) as kernel:
-        job = kernel.ok(start, submit, "_lakeshore")
+    with WindowsKernel(folder) as kernel:
+        job = kernel.literal(start, submit, "str(_lakeshore)")
         wait_until((folder / "started").exists)
-        kernel.client.execute("os._exit(1)")
-    with kernel_in(folder) as kernel:
+        kernel.send("os._exit(1)")
+    with WindowsKernel(folder) as kernel:
         assert (
-            kernel.ok(start, "%%lakeshore submit\n1", f"SyncQueue('default').result({job!r}, timeout=200)")
+            kernel.literal(
+                start, "%%lakeshore submit\n1", f"SyncQueue('default').result({job!r}, timeout=200)"
+            )
             == 7
         )

@@ -4,7 +4,7 @@
 
 import pytest
 from blake3 import blake3
-from round_trips import Trip, same_as_plain
+from support.round_trips import Trip, same_as_plain
 
 from lakeshore.cells.arrays import Anchors
 from lakeshore.cells.bulks.columns import ids_of

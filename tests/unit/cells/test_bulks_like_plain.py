@@ -3,8 +3,8 @@
 import os
 
 import pytest
-from round_trips import Trip, same_as_plain
-from tangles import notebook_for
+from support.round_trips import Trip, same_as_plain
+from support.tangles import notebook_for
 
 from lakeshore.cells.bulks import reading
 from lakeshore.cells.pickling import picklers

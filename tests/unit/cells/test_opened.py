@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from round_trips import Trip, carried, same_as_plain
+from support.round_trips import Trip, carried, same_as_plain
 
 from lakeshore.cells.parcel import Packer, unpack
 from lakeshore.cells.pickling.picklers import digest_of, probe

@@ -1,7 +1,7 @@
 """A panic of a library that is written in Rust costs at most the value that has caused it."""
 
 import pytest
-from round_trips import carried
+from support.round_trips import carried
 
 from lakeshore import wire
 from lakeshore.analysis.parts import CONTENTS

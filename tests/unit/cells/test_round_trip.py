@@ -6,7 +6,7 @@ import random
 import textwrap
 
 import pytest
-from round_trips import Trip, same_as_plain
+from support.round_trips import Trip, same_as_plain
 
 from lakeshore.cells.parcel import PROGRESS_BAR
 from lakeshore.cells.pickling.picklers import digest_of

@@ -3,8 +3,8 @@
 import os
 
 import pytest
-from round_trips import carried
-from tangles import notebook_for
+from support.round_trips import carried
+from support.tangles import notebook_for
 
 from lakeshore.cells.bulks import slices
 from lakeshore.cells.parcel import unpack

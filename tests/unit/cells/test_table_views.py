@@ -7,8 +7,8 @@ import warnings
 import numpy as np
 import pandas as pd
 import pytest
-import table_views
-from round_trips import Trip, carried, same_as_plain
+from support import table_views
+from support.round_trips import Trip, carried, same_as_plain
 
 from lakeshore.cell_jobs.client.linked import linked_variables
 from lakeshore.cells import arrays

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import apsw
-import postgres_server
 import pytest
+from support import postgres_server
 
 from lakeshore import Dispatch
 from lakeshore.cli.app import run

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from on_terminal import on_terminal
+from support.on_terminal import on_terminal
 
 from lakeshore import Dispatch, SyncQueue, result_of, thunk, wire
 from lakeshore.base.text import visible

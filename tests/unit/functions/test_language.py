@@ -7,8 +7,8 @@ import sys
 import types
 
 import pytest
-from language_cases import CASES, PRELUDE
-from pythons import since
+from support.language_cases import CASES, PRELUDE
+from support.pythons import since
 
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer, unpack

@@ -1,7 +1,7 @@
 """The hooks that run when a by-value class is created see what the class declares."""
 
 import pytest
-from round_trips import same_as_plain
+from support.round_trips import same_as_plain
 
 import lakeshore.analysis.modules
 from lakeshore.functions import pickler

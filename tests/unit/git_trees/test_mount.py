@@ -9,7 +9,7 @@ import time
 import types
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore.shipping.git_trees import mount
 from lakeshore.shipping.git_trees.archive import ArchiveRefused

@@ -4,7 +4,7 @@ import os
 import sysconfig
 
 import pytest
-from small_disk import mounted
+from support.small_disk import mounted
 
 from lakeshore.cells.parcel import Parcel
 from lakeshore.errors import DispatchError

@@ -10,8 +10,8 @@ import sys
 from collections import Counter
 
 import pytest
-from pythons import MINORS, mainly_on
-from unusual_names import UNUSUAL
+from support.pythons import MINORS, mainly_on
+from support.unusual_names import UNUSUAL
 
 from lakeshore.kernel.files import pruning
 from lakeshore.kernel.files.channel import Channel

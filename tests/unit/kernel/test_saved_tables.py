@@ -8,7 +8,7 @@ import tracemalloc
 import numpy as np
 import pandas as pd
 import pytest
-from round_trips import same_as_plain
+from support.round_trips import same_as_plain
 
 from lakeshore.cells.parcel import unpack
 from lakeshore.cells.pickling.table import Table

@@ -3,8 +3,8 @@
 import contextlib
 
 import pytest
+from support.waiting import wait_until
 from unit.planes_http.real_server import PROTOCOL_HEADERS, RealServer
-from waiting import wait_until
 
 from lakeshore import HttpDispatch, WaitTimeout
 from lakeshore.cell_jobs.client.job_reader import job_reader

@@ -12,7 +12,7 @@ import pytest
 from IPython.core.completer import provisionalcompleter
 from IPython.core.error import UsageError
 from IPython.core.interactiveshell import InteractiveShell
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, thunk, wire
 from lakeshore.errors import InvocationFailed, PlaneUnavailable, UnknownInvocation, WaitTimeout

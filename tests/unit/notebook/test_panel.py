@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, wire
 from lakeshore.errors import Detached, PlaneUnavailable, UnknownInvocation, WaitTimeout

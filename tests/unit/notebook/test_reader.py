@@ -8,10 +8,10 @@ from contextlib import ExitStack, closing, suppress
 from typing import Any
 
 import pytest
+from support.waiting import wait_until
 from unit.planes_http.legacy_server import LegacyServer
 from unit.planes_http.real_server import PROTOCOL_HEADERS, RealServer
 from unit.planes_http.scripted_server import status
-from waiting import wait_until
 
 from lakeshore import HttpDispatch, PlaneUnavailable, SyncQueue, wire
 from lakeshore.notebook.panels import reader as notebook_reader

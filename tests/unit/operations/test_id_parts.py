@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import ExitStack
 
 import pytest
-from postgres_server import shared_dsn
+from support.postgres_server import shared_dsn
 
 from lakeshore import thunk
 from lakeshore.errors import UnknownInvocation

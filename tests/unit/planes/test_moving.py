@@ -7,10 +7,10 @@ import shutil
 import time
 
 import apsw
-import moved_store
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from support import moved_store
 
 from lakeshore import Dispatch, DispatchError, PlaneUnavailable
 from lakeshore.planes.sqlite.transfer import SqliteEndpoint

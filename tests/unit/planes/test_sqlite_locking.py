@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore.planes.sqlite import locking
 from lakeshore.planes.sqlite.locking import WriteLock, write_lock_for

@@ -18,9 +18,9 @@ from contextlib import closing
 from dataclasses import replace
 
 import pytest
+from support.waiting import within
 from unit.planes_http.real_server import RealServer
 from unit.planes_http.scripted_server import TOKEN, drop, status, stream
-from waiting import within
 
 from lakeshore import (
     Dispatch,

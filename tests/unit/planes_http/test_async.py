@@ -5,8 +5,8 @@ import random
 import threading
 
 import pytest
+from support.waiting import wait_until, within
 from unit.planes_http.scripted_server import status
-from waiting import wait_until, within
 
 from lakeshore import (
     Dispatch,

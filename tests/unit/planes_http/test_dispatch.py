@@ -3,8 +3,8 @@
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.waiting import wait_until, within
 from unit.planes_http.real_server import RealServer
-from waiting import wait_until, within
 
 from lakeshore import (
     DispatchError,

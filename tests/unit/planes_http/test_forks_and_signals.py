@@ -8,8 +8,8 @@ import threading
 import time
 
 import pytest
+from support.waiting import wait_until
 from unit.planes_http.scripted_server import status
-from waiting import wait_until
 
 from lakeshore.planes.protocol import HOLD_SECONDS
 

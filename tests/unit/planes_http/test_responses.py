@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import msgpack
 import pytest
+from support.waiting import within
 from unit.planes_http.scripted_server import status
-from waiting import within
 
 from lakeshore import DispatchError, InvocationFailed, PlaneUnavailable, UnknownInvocation, WaitTimeout
 from lakeshore.planes.http import connection

@@ -8,9 +8,9 @@ import itertools
 import time
 
 import pytest
+from support.waiting import wait_until, within
 from unit.planes_http.real_server import RealServer
 from unit.planes_http.scripted_server import drop, status
-from waiting import wait_until, within
 
 from lakeshore import PlaneUnavailable, SyncQueue, WaitTimeout
 from lakeshore.planes import protocol

@@ -6,9 +6,9 @@ import time
 from contextlib import aclosing
 
 import pytest
-from slow_link import distant
+from support.slow_link import distant
+from support.waiting import wait_until
 from unit.planes_http.real_server import PROTOCOL_HEADERS
-from waiting import wait_until
 
 from lakeshore import PlaneUnavailable, WaitTimeout
 from lakeshore.planes.http import connection, stream

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import msgpack
 import pytest
+from support.waiting import within
 from unit.planes_http.legacy_server import frame
 from unit.planes_http.real_server import PROTOCOL_HEADERS
 from unit.planes_http.scripted_server import drop, status, stream
-from waiting import within
 
 from lakeshore import DispatchError, InvocationFailed, PlaneUnavailable, SyncQueue, WaitTimeout, wire
 from lakeshore.planes.http import stream as http_stream

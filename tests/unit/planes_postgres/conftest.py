@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-import postgres_server
 import pytest
+from support import postgres_server
 
 
 def pytest_pycollect_makemodule() -> None:

@@ -160,7 +160,7 @@ def test_a_database_that_is_migrated_is_one_that_is_made(first: str, postgres: s
 @pytest.fixture
 def postgres() -> str:
     """Another database of the test's own."""
-    import postgres_server
+    from support import postgres_server
 
     return postgres_server.shared().fresh()
 

@@ -12,7 +12,7 @@ import uuid
 
 import psycopg
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import CaptureError, DispatchError, PlaneUnavailable, Submission
 from lakeshore.planes import notifier

@@ -8,7 +8,7 @@ import uuid
 
 import psycopg
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import ClaimLost, Submission
 from lakeshore.planes.contract import ClaimSpec, Ending

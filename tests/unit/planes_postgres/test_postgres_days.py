@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore.planes.postgres import PostgresDispatch
 

@@ -7,7 +7,7 @@ import time
 import uuid
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Submission
 from lakeshore.conformance import check, rules

@@ -10,10 +10,10 @@ import sys
 import threading
 import time
 
-import postgres_server
 import psycopg
 import pytest
-from waiting import wait_until
+from support import postgres_server
+from support.waiting import wait_until
 
 from lakeshore.operations import doctor as checks
 from lakeshore.planes import health

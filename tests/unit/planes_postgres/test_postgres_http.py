@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 
-import postgres_server
 import pytest
+from support import postgres_server
 
 from lakeshore import HttpDispatch
 from lakeshore.conformance import check, rules

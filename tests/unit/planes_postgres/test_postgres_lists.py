@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import uuid
 
-import postgres_server
 import psycopg
 import pytest
+from support import postgres_server
 
 from lakeshore import State
 from lakeshore.planes.postgres import PostgresDispatch

@@ -14,7 +14,7 @@ import uuid
 
 import psycopg
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Queue, Submission
 from lakeshore.planes.postgres import PostgresDispatch

@@ -6,7 +6,7 @@ import asyncio
 import threading
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, InvocationFailed, Queue, SyncQueue, UnknownInvocation, WaitTimeout, wire
 

@@ -11,7 +11,7 @@ import traceback
 from collections.abc import Callable, Iterator
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Detached, Dispatch, Queue, SyncQueue, thunk, udf
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, run, thunk, wire
 from lakeshore.errors import NotSupported, UnknownInvocation

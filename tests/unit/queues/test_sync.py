@@ -8,7 +8,7 @@ import signal
 import threading
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import (
     ClaimLost,

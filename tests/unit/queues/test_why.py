@@ -3,7 +3,7 @@
 import os
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, InvocationFailed, SyncQueue, UnknownInvocation, result_of, thunk, wire
 

@@ -6,7 +6,7 @@ import time
 
 import msgpack
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore.planes.protocol import MSGPACK
 

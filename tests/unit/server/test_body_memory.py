@@ -9,7 +9,7 @@ import time
 from typing import Any
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore.planes.protocol import digest_header
 from lakeshore.server import Options, context

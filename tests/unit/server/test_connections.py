@@ -13,7 +13,7 @@ import urllib.request
 import httpx
 import msgpack
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore.server.run import server_of
 

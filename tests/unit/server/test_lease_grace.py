@@ -10,7 +10,7 @@ from typing import Any
 import httpx
 import msgpack
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, HttpDispatch, PlaneUnavailable
 from lakeshore.server import Options, context, create_app

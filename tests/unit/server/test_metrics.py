@@ -9,11 +9,11 @@ import weakref
 from collections.abc import Iterator
 
 import httpx
-import postgres_server
 import pytest
-from guide import guide_page
 from prometheus_client.parser import text_string_to_metric_families
-from waiting import wait_until
+from support import postgres_server
+from support.guide import guide_page
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, PlaneUnavailable
 from lakeshore.planes.default import open_postgres

@@ -8,7 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import HttpDispatch, StoreMoved
 from lakeshore.planes.sqlite.transfer import SqliteEndpoint

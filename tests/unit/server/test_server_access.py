@@ -9,7 +9,7 @@ import types
 
 import httpx
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import (
     ClaimLost,

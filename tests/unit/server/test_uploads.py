@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import PlaneUnavailable
 from lakeshore.server import blobs, context

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import msgpack
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, HttpDispatch, PlaneUnavailable, wire
 from lakeshore.planes.protocol import FINISHED, FRAMES, KEEPALIVE, MSGPACK, ROWS

@@ -4,7 +4,7 @@ import sys
 from types import SimpleNamespace
 
 import pytest
-from unusual_names import UNUSUAL
+from support.unusual_names import UNUSUAL
 
 from lakeshore import inventory
 from lakeshore.base import file_names

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from job_logs import joined
+from support.job_logs import joined
 
 from lakeshore import Dispatch, SyncQueue, Thunk, run_worker, thunk
 from lakeshore.worker.loop import Worker

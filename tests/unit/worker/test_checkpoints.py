@@ -10,8 +10,8 @@ import time
 from dataclasses import dataclass
 
 import pytest
-from small_disk import mounted
-from waiting import wait_until
+from support.small_disk import mounted
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, InvocationFailed, SyncQueue, WaitTimeout, run, run_worker, thunk
 from lakeshore.errors import PlaneUnavailable

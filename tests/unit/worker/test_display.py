@@ -3,7 +3,7 @@
 import os
 
 import pytest
-from job_logs import joined
+from support.job_logs import joined
 
 from lakeshore import InvocationFailed, run, thunk
 from lakeshore.worker.display import abridged, bounded

@@ -7,7 +7,7 @@ import threading
 import time
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, InvocationFailed, PlaneUnavailable, SyncQueue, WorkerThread, run, thunk
 from lakeshore.worker.heartbeat import Heartbeat

@@ -4,7 +4,7 @@ import contextlib
 import time
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import ClaimLost, Dispatch, PlaneUnavailable, WaitTimeout, wire
 from lakeshore.queues.stream import Stream

@@ -11,7 +11,7 @@ import threading
 import time
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import WorkerThread, run, run_worker, thunk
 from lakeshore.worker.loop import Worker

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import numpy
 import pytest
-from job_curves import curves_of
-from waiting import wait_until
+from support.job_curves import curves_of
+from support.waiting import wait_until
 
 from lakeshore import run, thunk, wire
 from lakeshore.metrics import memory

@@ -5,8 +5,8 @@ import random
 from functools import partial
 
 import pytest
+from support.waiting import wait_until
 from unit.planes_http.real_server import RealServer
-from waiting import wait_until
 
 from lakeshore import HttpDispatch, SyncQueue, WaitTimeout, run, thunk, wire
 from lakeshore.errors import DispatchError, NotSupported

@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, WorkerThread, run, thunk
 from lakeshore.planes.workers import id_prefix

@@ -10,7 +10,7 @@ import time
 
 import psutil
 import pytest
-from waiting import wait_until, within
+from support.waiting import wait_until, within
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk, wire
 from lakeshore.operations.metrics import status_of

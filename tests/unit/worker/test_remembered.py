@@ -8,7 +8,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import InvocationFailed, run, thunk
 from lakeshore.worker import output

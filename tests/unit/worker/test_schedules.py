@@ -3,7 +3,7 @@
 import time
 from pathlib import Path
 
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, thunk
 

@@ -9,7 +9,7 @@ import textwrap
 import threading
 
 import pytest
-from waiting import wait_until, within
+from support.waiting import wait_until, within
 
 from lakeshore import Dispatch, JobCancelled, WorkerThread, thunk
 from lakeshore.base import locks

@@ -7,7 +7,7 @@ import threading
 import time
 
 import pytest
-from waiting import wait_until
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, WorkerThread, run_worker, thunk
 from lakeshore.states import State

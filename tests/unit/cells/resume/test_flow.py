@@ -6,8 +6,8 @@ import traceback
 import weakref
 
 import pytest
-from flow_attempts import Attempt, define, fresh
-from generated_loops import RESULT, START, generate
+from support.flow_attempts import Attempt, define, fresh
+from support.generated_loops import RESULT, START, generate
 
 
 @pytest.fixture(autouse=True)

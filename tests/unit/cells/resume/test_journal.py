@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from flow_attempts import Killed, define, fresh
+from support.flow_attempts import Killed, define, fresh
 
 from lakeshore.cells.resume.journal import entries, outcomes, series
 from lakeshore.cells.resume.journal.aspect import Journal, open_series

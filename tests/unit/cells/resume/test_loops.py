@@ -6,7 +6,7 @@ import traceback
 import weakref
 
 import pytest
-from flow_attempts import Attempt, define, fresh
+from support.flow_attempts import Attempt, define, fresh
 
 from lakeshore.cells.resume.loops import base
 from lakeshore.cells.resume.loops.applied import Applied

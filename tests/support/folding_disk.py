@@ -17,7 +17,8 @@ from importlib.util import find_spec
 def folding(folder):
     """Make an empty directory ignore case and normalization during the block. On a Mac, it already does."""
     import pytest
-    from waiting import wait_until
+
+    from support.waiting import wait_until
 
     if sys.platform == "darwin":
         yield

@@ -3,7 +3,8 @@
 import contextlib
 
 import psutil
-from waiting import wait_until
+
+from support.waiting import wait_until
 
 WAIT = 'echo $$ >"$1.new"; mv "$1.new" "$1.pid"; exec sleep 600\n'
 POLITE = 'trap \'sleep 0.1; touch "$1.cleaned"; exit\' TERM; echo $$ >"$1.pid"; sleep 600 & wait\n'

@@ -14,8 +14,9 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import NamedTuple
 
-from resuming import ALWAYS
-from running import RUN, project
+from support.cells import RUN
+from support.projects import project
+from support.resuming import ALWAYS
 
 FRESH = RUN.replace("\n", " --fresh\n")
 WORK = """

@@ -13,11 +13,12 @@ import shutil
 import subprocess
 from pathlib import Path
 
-import lab_machine
 import psutil
 import pytest
-from lab_machine import LabMachine
-from waiting import wait_until
+
+from support import lab_machine
+from support.lab_machine import LabMachine
+from support.waiting import wait_until
 
 NODES = ("n1", "n2")
 _ADDRESSES = {"login": "10.77.0.1", "n1": "10.77.0.2", "n2": "10.77.0.3"}

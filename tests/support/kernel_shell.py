@@ -6,7 +6,7 @@ import subprocess
 import sys
 from typing import NamedTuple
 
-from kernel_front import SECONDS
+from support.kernel import SECONDS
 
 LAKESHORE = [sys.executable, "-m", "lakeshore.cli"]
 STILL_RUNNING = 4

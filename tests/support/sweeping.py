@@ -30,7 +30,7 @@ class Outcome(NamedTuple):
 
 
 class WithIds:
-    """A `running.Kernel` whose cells have ids, as in JupyterLab."""
+    """A `Kernel` whose cells have ids, as in JupyterLab."""
 
     def __init__(self, kernel):
         self._kernel = kernel

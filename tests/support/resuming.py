@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 
-from running import RUN
+from support.cells import RUN
 
 CRASH = """
 import os, signal, sys

@@ -5,10 +5,9 @@ from __future__ import annotations
 import threading
 import uuid
 
-from waiting import wait_until
-
 from lakeshore.planes.contract import ClaimSpec
 from lakeshore.planes.postgres import PostgresDispatch
+from support.waiting import wait_until
 
 
 class Load:

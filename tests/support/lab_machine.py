@@ -22,11 +22,12 @@ from pathlib import Path
 
 import psutil
 import pytest
-from waiting import wait_until
+
+from support.waiting import wait_until
 
 SSHD = "/usr/sbin/sshd"
 SBATCH = "/usr/bin/sbatch"
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 # The far side uses this machine's package index, and never downloads a Python.
 PASSED_ON = (
     "SSL_CERT_FILE",
@@ -170,7 +171,8 @@ class LabMachine:
 
     def distant_ssh(self, round_trip: float) -> str:
         """Return an ssh command with which each round trip to gpubox takes this many seconds."""
-        proxy = f"{sys.executable} {ROOT}/tests/slow_link.py {round_trip} sh {self.folder}/gpubox/login"
+        link = Path(__file__).with_name("slow_link.py")
+        proxy = f"{sys.executable} {link} {round_trip} sh {self.folder}/gpubox/login"
         return f"{self.ssh} -o {shlex.quote(f'ProxyCommand={proxy}')}"
 
     def run(self, command: str, host: str = "gpubox") -> str:

@@ -10,7 +10,8 @@ import sys
 import threading
 
 import psutil
-from waiting import wait_until
+
+from support.waiting import wait_until
 
 CLI = [sys.executable, "-m", "lakeshore.cli"]
 FAR = "%%lakeshore run q --allow-pickled\n"

@@ -1,0 +1,1 @@
+"""What the tests of several directories share. `support.kernel` drives all kernels."""
