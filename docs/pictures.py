@@ -1,6 +1,6 @@
 """Take the screenshots of the README and the guide, from real jobs in JupyterLab.
 
-The README's pictures show its own cells. Some of them train on scikit-learn's copy of "Optical Recognition
+The README's first picture shows its own cell. Others train on scikit-learn's copy of "Optical Recognition
 of Handwritten Digits" by E. Alpaydin and C. Kaynak (https://doi.org/10.24432/C50P49, CC BY 4.0). The picture
 of a reopened notebook needs root and sshd, like the tests of `connect`.
 """
@@ -26,6 +26,25 @@ from lakeshore.kernel.client.specs import Spec  # noqa: E402
 from tests.browser.conftest import CHROMIUM_ARGS, Front, jupyter_server  # noqa: E402
 from tests.browser.reopening import Jupyter  # noqa: E402
 
+SETUP = """\
+from sklearn.datasets import load_digits
+from sklearn.metrics import log_loss
+from sklearn.model_selection import train_test_split
+from sklearn.neural_network import MLPClassifier
+
+images, labels = load_digits(return_X_y=True)
+X, X_val, y, y_val = train_test_split(images / 16, labels, random_state=0)
+lr = 2e-4
+"""
+TRAINING = """\
+%%lakeshore run gpu
+model = MLPClassifier([256], batch_size=16, learning_rate_init=lr, random_state=0)
+for epoch in range(1, 41):
+    model.partial_fit(X, y, classes=range(10))
+    val_loss = log_loss(y_val, model.predict_proba(X_val))
+    print(f"epoch {epoch}/40  loss={model.loss_:.3f}  val_loss={val_loss:.3f}  "
+          f"acc={model.score(X, y):.3f}  val_acc={model.score(X_val, y_val):.3f}")
+"""
 TRAIN = """\
 def train(lr, width):
     model = MLPClassifier([width], learning_rate_init=lr, random_state=0)
@@ -57,6 +76,9 @@ HOLD = """output => {
 STYLE = """
 .jp-cell-toolbar, .jp-Collapser, .jp-InputPrompt, .jp-OutputPrompt { display: none !important }
 .jp-Cell { outline: none !important; box-shadow: none !important; padding: 10px !important }
+.jp-InputArea-editor { border-color: var(--jp-border-color2) !important; box-shadow: none !important }
+.jp-OutputArea-output .lakeshore-view.lakeshore-view { margin-right: 0 !important }
+.lakeshore-view:not(.lakeshore-ended) > .lakeshore-content { height: 256px !important }
 .jp-OutputArea * { animation-play-state: paused !important }
 .jp-RenderedText pre { max-height: 3lh; overflow: hidden }"""
 """Hides JupyterLab's controls and most printed lines. Keeps a copied status from showing that it is old."""
@@ -65,20 +87,21 @@ STYLE = """
 def take(front: Front) -> None:
     """Run the cells, and save their pictures."""
     readme = (DOCS.parent / "README.md").read_text("utf-8")
-    start, submit, _, stop, setup, training, *_ = re.findall(r"```ipython\n(.*?)```", readme, re.DOTALL)
+    blocks = re.findall(r"```ipython\n(.*?)```", readme, re.DOTALL)
+    submit = next(block for block in blocks if block.startswith("%%lakeshore submit gpu"))
     page = front.page
     cell = page.locator(".jp-Notebook .jp-Cell").last
-    front.write("digits.ipynb", start)
+    front.write("digits.ipynb", "%load_ext lakeshore\n%lakeshore worker start gpu")
     front.open("digits.ipynb")
     page.add_style_tag(content=STYLE)
     front.run(0)
     try:
         output = front.cell(submit)
         page.wait_for_function(HOLD, arg=output.element_handle())
-        output.last.screenshot(path=DOCS / "submit.png")
-        front.execute(f"%lakeshore wait inv\n{stop}{setup}")
+        cell.screenshot(path=DOCS / "submit.png")
+        front.execute(f"%lakeshore wait inv\n%lakeshore worker stop\n{SETUP}")
         front.clear()
-        output = front.cell(training, wait=False)
+        output = front.cell(TRAINING, wait=False)
         page.wait_for_function(HOLD, arg=output.element_handle())
         front.wait_idle(600)
         cell.screenshot(path=DOCS / "panel.png")
@@ -120,7 +143,7 @@ def main() -> None:
     ):
         path = os.environ.get("CHROMIUM") or shutil.which("chromium")
         browser = driver.chromium.launch(executable_path=path, args=CHROMIUM_ARGS)
-        page = browser.new_page(viewport={"width": 1040, "height": 1000}, device_scale_factor=2)
+        page = browser.new_page(viewport={"width": 1006, "height": 1000}, device_scale_factor=2)
         page.set_default_timeout(120_000)
         expect.set_options(timeout=120_000)
         with jupyter_server(Path(root), Path(home)) as url:

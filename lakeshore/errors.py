@@ -40,6 +40,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar, Final
 
+from lakeshore.base.short_ids import shorten_ids
+
 __all__ = [
     "CaptureError",
     "CaptureTooLarge",
@@ -384,11 +386,9 @@ class Detached(KeyboardInterrupt):
     @classmethod
     def of(cls, *ids: str) -> Detached:
         """Create an exception which says that these jobs continue, and how to cancel them."""
-        shown = " ".join(ids[:8]) + (" …" if len(ids) > 8 else "")
-        verb, them = ("is", "it") if len(ids) == 1 else ("are", "them")
-        return cls(
-            f"detached: {shown} {verb} still queued or running. To cancel {them}: {cls.command} {shown}"
-        )
+        shown = shorten_ids(" ".join(ids[:8])) + (" …" if len(ids) > 8 else "")
+        jobs, them = ("the job is", "it") if len(ids) == 1 else (f"{len(ids)} jobs are", "them")
+        return cls(f"detached: {jobs} still queued or running. To cancel {them}: {cls.command} {shown}")
 
     def _render_traceback_(self) -> list[str]:
         return [str(self)]

@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Callable, Collection
 from typing import Any
 
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.cell_jobs.client.background_load import BackgroundLoad
 from lakeshore.cell_jobs.client.holders import REPLACED, old_holders
 from lakeshore.cell_jobs.client.overwritten import overwritten_notes
@@ -118,7 +119,7 @@ def load_on_click(shell: Any, plane: Plane, id: str) -> list[str]:
             raise PickleRefused(
                 "other users can write to this store or control plane, so loading the job's variables could "
                 "run their code in this kernel. If you trust those users, run "
-                f"`%lakeshore load {id} --allow-pickled`"
+                f"`%lakeshore load {shorten_ids(id)} --allow-pickled`"
             )
 
     try:

@@ -13,6 +13,7 @@ from typing import Annotated, Any, Concatenate, cast
 import typer
 from typer import Argument, Option
 
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import (
     parse_argument,
     parse_duration,
@@ -182,7 +183,7 @@ def _after_timeout(plane: Plane, id: str, advice: str) -> str:
     with contextlib.suppress(DispatchError):
         why = options.for_this_plane(explain(plane, id))
         if why.cause not in _UNBLOCKED:
-            return f": {why}"
+            return f": {why!r}"
     return f". The job is still queued or running. {advice}"
 
 
@@ -192,7 +193,7 @@ def why(plane: Plane, ref: Id, json: Json = False) -> None:
     id = find_id(plane, ref)
     reason = options.for_this_plane(explain(plane, id))
     fields = {"id": id, "cause": reason.cause, "text": reason.text, "command": reason.command}
-    answer(fields, str(reason), json=json)
+    answer(fields, repr(reason), json=json)
 
 
 def _with_patient_plane(command: Callable[Concatenate[Plane, P], R]) -> Callable[P, R]:
@@ -242,8 +243,8 @@ def wait_for(plane: Plane, id: str, timeout: float | None, *, quiet: bool) -> by
                 on_wake=(lambda: show_progress(*progress_of(patient_plane, id))) if has_bar else None,
             )
         except WaitTimeout:
-            state = _after_timeout(plane, id, f"To keep waiting, run: lakeshore result {id}")
-            raise WaitTimeout(f"result: job {id} did not finish within {timeout:g} s{state}") from None
+            state = _after_timeout(plane, id, f"To keep waiting, run: lakeshore result {shorten_ids(id)}")
+            raise WaitTimeout(f"result: the job did not finish within {timeout:g} s{state}") from None
 
 
 def _print_stall(id: str, reason: str) -> None:
@@ -341,8 +342,10 @@ def _reading(values: Stream, command: str, did: str) -> Iterator[None]:
     except WaitTimeout:
         id = values.id
         since = f" --since {values.cursor}" if values.cursor >= 0 else ""
-        state = _after_timeout(values.plane, id, f"To keep reading, run: lakeshore {command} {id}{since}")
-        raise WaitTimeout(f"timed out: job {id} {did} nothing new for {values.timeout:g} s{state}") from None
+        state = _after_timeout(
+            values.plane, id, f"To keep reading, run: lakeshore {command} {shorten_ids(id)}{since}"
+        )
+        raise WaitTimeout(f"timed out: the job {did} nothing new for {values.timeout:g} s{state}") from None
 
 
 @contextlib.contextmanager

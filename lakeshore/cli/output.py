@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import typer
 
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import age, one_line, plural, timestamp, visible
 from lakeshore.errors import LakeshoreError
 
@@ -61,7 +62,7 @@ def _print(text: str) -> None:
 
 def note(text: object) -> None:
     """Print a message from lakeshore itself on stderr."""
-    typer.echo(f"lakeshore: {text}", err=True)
+    typer.echo(shorten_ids(f"lakeshore: {text}"), err=True)
 
 
 def explain(error: Exception) -> str:

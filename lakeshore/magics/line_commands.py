@@ -19,6 +19,7 @@ from IPython.core.error import UsageError
 
 from lakeshore import settings
 from lakeshore.base import hooks, posix
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import first_line, plural, visible
 from lakeshore.cell_jobs.auto.mode import auto_of
 from lakeshore.errors import DispatchError, UnknownInvocation
@@ -298,7 +299,8 @@ class LineCommands:
         if len(ids) > 1 and not is_one_sweep(plane, ids):
             raise UsageError(
                 f"expected one job or one sweep, but {options.ref} holds {len(ids)} jobs that were submitted "
-                f"separately. Pass a single id, such as {ids[0]}, or group the jobs with %lakeshore tag."
+                f"separately. Pass a single id, such as {shorten_ids(ids[0])}, or group the jobs with "
+                "%lakeshore tag."
             )
         for id in ids:
             actions.rename(plane, id, options.name)

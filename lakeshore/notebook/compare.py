@@ -7,6 +7,7 @@ from typing import Any
 
 from IPython.core.error import UsageError
 
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import plural
 from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.panels.live_panel import show_jobs
@@ -61,7 +62,8 @@ def _selected(shell: Any, options: argparse.Namespace, names: dict[str, Any]) ->
     runs = runs_of_cell(impatient(plane), ids[0], options.limit)
     if runs is None:
         raise UsageError(
-            f"job {ids[0]} was not submitted by a cell, so it has no other runs. Name at least two jobs: "
+            f"job {shorten_ids(ids[0])} was not submitted by a cell, so it has no other runs. "
+            "Name at least two jobs: "
             "%lakeshore compare REF REF ..."
         )
     return plane, runs

@@ -17,7 +17,8 @@ from IPython.core.getipython import get_ipython
 
 from lakeshore import wire
 from lakeshore.base import hooks
-from lakeshore.base.text import duration, first_line
+from lakeshore.base.short_ids import shorten_ids
+from lakeshore.base.text import age, duration, first_line, plural
 from lakeshore.errors import (
     Detached,
     InvocationCancelled,
@@ -28,8 +29,10 @@ from lakeshore.errors import (
 from lakeshore.notebook.notes import abridged
 from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.tables import say
-from lakeshore.operations.find import find_ids, nearest_name
+from lakeshore.operations.find import MAX_NAMES, find_ids, nearest_name, rows_of
+from lakeshore.operations.members import Members
 from lakeshore.operations.senders import is_generated, own_among, senders_of
+from lakeshore.operations.summary import listed_envelope
 from lakeshore.operations.wait import Watch, wait_for
 from lakeshore.planes.contract import JobRow, Plane, check_id
 from lakeshore.planes.default import agent_url
@@ -62,14 +65,15 @@ def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: boo
     held = held_by(plane, ref, namespace)
     if held:
         return held
-    ids = find_own(plane, ref, newest=newest)
+    ids = find_own(plane, ref, namespace, newest=newest)
     return chosen(plane, ref, ids, namespace, newest=newest)
 
 
-def find_own(plane: Plane, ref: str, *, newest: bool) -> list[str]:
+def find_own(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: bool) -> list[str]:
     """Like `find_ids`, but a generated name such as ``cell-2`` matches only the jobs of this notebook.
 
-    If `newest` is true, this notebook's jobs are preferred for any other name too.
+    If `newest` is true, this notebook's jobs are preferred for any other name too, and a variable that
+    a restart has removed from `namespace` still finds its job.
 
     Raises
     ------
@@ -77,6 +81,8 @@ def find_own(plane: Plane, ref: str, *, newest: bool) -> list[str]:
         If only other notebooks have jobs with this generated name.
     """
     ids = find_ids(plane, ref)
+    if not ids and newest and ref.isidentifier() and ref not in namespace:
+        return _once_assigned_to(plane, ref)
     if not is_generated(ref) and (len(ids) < 2 or not newest):
         return ids
     senders = senders_of(plane, ids)
@@ -87,9 +93,20 @@ def find_own(plane: Plane, ref: str, *, newest: bool) -> list[str]:
         if each.is_generated_name(ref):
             raise UnknownInvocation(
                 f"this notebook has no job named {ref!r}. To use the job of that name from {each.place}, "
-                f"pass its id: {each.id}"
+                f"pass its id: {shorten_ids(each.id)}"
             )
     return ids
+
+
+def _once_assigned_to(plane: Plane, name: str) -> list[str]:
+    """Return the single job whose id this notebook last assigned to a variable. `sweep_refs` finds sweeps."""
+    rows = {row["id"]: row for row in rows_of(plane, limit=MAX_NAMES)}
+    own = own_among(senders_of(plane, list(rows)), notebook_path(get_ipython()), working_folder())
+    id = next((each.id for each in own if name in each.origin.variables.split()), None)
+    if id is None or Members.of(listed_envelope(plane, id)) is not None:
+        return []
+    say([f"{name} is not defined; using job {id}, which was assigned to it {age(rows[id]['submitted_at'])}"])
+    return [id]
 
 
 def held_by(plane: Plane, ref: str, namespace: Mapping[str, Any]) -> list[str]:
@@ -110,7 +127,9 @@ def chosen(
         say([f"{len(ids)} jobs are named {ref!r}; using the newest, {ids[0]}"])
         return ids[:1]
     if ids:
-        raise UnknownInvocation(f"{ref!r} matches {len(ids)} jobs: {abridged(ids, 5)}. Use a job id.")
+        raise UnknownInvocation(
+            f"{ref!r} matches {len(ids)} jobs: {shorten_ids(abridged(ids, 5))}. Use a job id."
+        )
     variable = ""
     held = list(ids_in(namespace.get(ref)))
     if held:
@@ -231,7 +250,7 @@ def outcomes_of(
 
 
 def _print_stall(id: str, reason: str) -> None:
-    sys.stderr.write(f"waiting for {id}: {reason}\n")
+    sys.stderr.write(shorten_ids(f"waiting for {id}: {reason}\n"))
 
 
 def fill_shape(shape: object, outcomes: Iterable[Any]) -> Any:
@@ -256,13 +275,9 @@ def fill_shape(shape: object, outcomes: Iterable[Any]) -> Any:
 
 def _timeout_error(plane: Plane, ids: Iterable[str], timeout: float) -> WaitTimeout:
     rows = _open_rows(plane, ids)
-    jobs = f"job {rows[0]['id']} is" if len(rows) == 1 else f"{len(rows)} jobs are"
-    state = "running"
-    command = "%lakeshore wait"
-    if rows:
-        command += f" {rows[0]['id']}"
-        if rows[0]["state"] == "queued":
-            state = "queued"
+    jobs = "the job is" if len(rows) == 1 else f"{len(rows)} jobs are"
+    state = rows[0]["state"] if rows else "running"
+    command = f"%lakeshore wait {shorten_ids(rows[0]['id'])}" if rows else "%lakeshore wait"
     return WaitTimeout(f"{jobs} still {state} after {duration(timeout)}. To keep waiting, run: {command}")
 
 
@@ -290,17 +305,17 @@ def _detached(plane: Plane, ids: Sequence[str], on_interrupt: str) -> Detached:
         cancelled = [id for id, is_cancelled in cancel(plane, open_ids).items() if is_cancelled]
         if not cancelled:
             return Detached("cancelled: nothing, all jobs had already finished")
-        message = f"cancelled: {' '.join(cancelled)}"
-        if len(cancelled) == 1:
-            message += f"; to run it again: %lakeshore requeue {cancelled[0]}"
-        return Detached(message)
+        return Detached(
+            shorten_ids(f"cancelled: to start again, run %lakeshore requeue {' '.join(cancelled)}")
+        )
     if not rows:
         return Detached("detached: all jobs had already finished")
     if any(row["state"] != "queued" for row in rows):
         return Detached.of(*open_ids)
-    shown = abridged(open_ids, 8, " ")
+    shown = shorten_ids(abridged(open_ids, 8, " "))
     return Detached(
-        f"detached: {shown} will still run when a worker is available. To cancel: {Detached.command} {shown}"
+        f"detached: the {plural(len(rows), 'job')} will still run when a worker is available. "
+        f"To cancel: {Detached.command} {shown}"
     )
 
 

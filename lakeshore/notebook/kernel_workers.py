@@ -25,7 +25,8 @@ from lakeshore import settings
 from lakeshore.base import posix
 from lakeshore.base.locks import Lock
 from lakeshore.base.retry import poll_until
-from lakeshore.base.text import age, duration, timestamp
+from lakeshore.base.short_ids import shorten_ids
+from lakeshore.base.text import age, duration, zoned_timestamp
 from lakeshore.errors import DispatchError
 from lakeshore.notebook import detached_workers
 from lakeshore.notebook.detached_workers import DetachedProcess
@@ -687,10 +688,9 @@ class WorkerPanel:
     def _label_of(self, id: str) -> str:
         if self._plane is not None:
             with contextlib.suppress(DispatchError):  # the id is enough if the plane is unavailable
-                name = name_of(self._plane, id)
-                if name:
-                    return f"{id} {name}"
-        return id
+                if name := name_of(self._plane, id):
+                    return f"{name} ({shorten_ids(id)})"
+        return shorten_ids(id)
 
     def _render(self, text: str) -> dict[str, str]:
         self._last_text = text
@@ -705,7 +705,7 @@ class WorkerPanel:
         if worker is not None and worker.running:
             symbol = "●"
             if self._job is not None:
-                as_of = f", as of {timestamp(time.time(), utc=True)}"
+                as_of = f", as of {zoned_timestamp(time.time())}"
             if not (isinstance(worker, KernelWorker) and worker.is_detached):
                 lifetime = " · stops with this kernel"
             hint = self.hint

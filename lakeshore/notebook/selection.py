@@ -9,6 +9,7 @@ from typing import Any
 
 from IPython.core.error import UsageError
 
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.errors import DispatchError, UnknownInvocation
 from lakeshore.notebook import job_refs
 from lakeshore.notebook.planes import impatient, named_planes
@@ -69,6 +70,7 @@ def find_job(ref: str, names: dict[str, Any]) -> tuple[Plane, str]:
     plane, ids = find_jobs(ref, names)
     if len(ids) > 1:
         raise UnknownInvocation(
-            f"expected one job, but {ref} holds {len(ids)} job ids. Pass a single id, such as {ids[0]}."
+            f"expected one job, but {ref} holds {len(ids)} job ids. "
+            f"Pass a single id, such as {shorten_ids(ids[0])}."
         )
     return impatient(plane), ids[0]

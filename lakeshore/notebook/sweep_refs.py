@@ -32,7 +32,7 @@ def resolve(
     held = job_refs.held_by(plane, ref, namespace)
     if held:
         return held
-    ids = job_refs.find_own(plane, ref, newest=newest)
+    ids = job_refs.find_own(plane, ref, namespace, newest=newest)
     found = None
     if ids:
         found = _named(plane, ref, ids[0])

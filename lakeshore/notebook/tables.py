@@ -7,6 +7,8 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from lakeshore.base.short_ids import shorten_ids
+
 NO_MATH: Final = "mathjax_ignore tex2jax_ignore"
 """The CSS classes that stop a front end from typesetting the text between dollar signs as mathematics."""
 
@@ -134,4 +136,4 @@ def _html_table(rows: Iterable[Sequence[Any]], heads: Sequence[str] = ()) -> str
 def say(lines: Iterable[str]) -> None:
     """Print each line as a message from lakeshore."""
     for line in lines:
-        sys.stdout.write(f"lakeshore: {line}\n")
+        sys.stdout.write(f"lakeshore: {shorten_ids(line)}\n")

@@ -36,7 +36,7 @@ _ELLIPSIS: Final = "\u2026"
 _GENERATED_END: Final = re.compile(r"[0-9A-HJKMNP-TV-Z]{4,25}")
 """Matches the end of a generated id. A shorter text would select a job by accident."""
 _SHOWN_END: Final = 6
-"""How many characters of an id a sweep's table shows."""
+"""The length from which a text also matches the end of an id that the user has chosen."""
 
 
 def rows_of(

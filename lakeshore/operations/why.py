@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, Final, Literal
 
 from lakeshore import settings
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import duration, first_line, one_line, plural
 from lakeshore.operations.find import recent_names
 from lakeshore.operations.holders import holders
@@ -106,7 +107,8 @@ class Why:
     def __str__(self) -> str:
         return f"{self.text.removesuffix('.')}. Run: {self.command}" if self.command else self.text
 
-    __repr__ = __str__
+    def __repr__(self) -> str:
+        return shorten_ids(str(self))
 
     def rendered(self, render: Render) -> Why:
         """Return a copy whose `command` is formatted by `render`."""

@@ -44,6 +44,8 @@ class Origin:
         Identifies the kernel's machine.
     process : str
         Identifies the kernel.
+    variables : str
+        The variables to which ``%%lakeshore submit`` assigned the job's id, separated by spaces.
     """
 
     path: str = ""
@@ -53,6 +55,7 @@ class Origin:
     cell_id: str = ""
     machine: str = ""
     process: str = ""
+    variables: str = ""
 
     @classmethod
     def of(cls, envelope: Envelope) -> Origin:
@@ -66,7 +69,7 @@ class Origin:
     def of_table(cls, table: Mapping[str, Any], process: object = None) -> Origin:
         """Read the ``origin`` and ``process`` options of a job."""
         names = ("notebook", "cell", "source", "folder", "cell_id", "machine")
-        values = [*map(table.get, names), process]
+        values = [*map(table.get, names), process, table.get("variables")]
         return cls(*(value if type(value) is str else "" for value in values))
 
     @property

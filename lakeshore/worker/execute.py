@@ -54,7 +54,7 @@ from lakeshore.wire.content import LazyOpener, Opener, Split
 from lakeshore.wire.large import BYTES, Packed, cut
 from lakeshore.wire.owned import FillingOpener
 from lakeshore.wire.paths import are_arguments
-from lakeshore.worker import display, job_folder, os_process, output, patches
+from lakeshore.worker import display, job_folder, os_process, output, patches, result_table
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.full_disk import NoSpace
 from lakeshore.worker.options import Rules
@@ -368,9 +368,11 @@ class _Run:
         if move_back is not None:
             value = move_back(value)
         try:
-            return Done(self._packed_result(value), self.frames)
+            packed = self._packed_result(value)
         except (DispatchError, PackError) as exc:
             raise self._after_storing_small_parts(value, "result", exc) from None
+        result_table.show(self._envelope, value, packed, self._sink.display)
+        return Done(packed, self.frames)
 
     def _after_storing_small_parts(
         self, value: Any, name: str, error: DispatchError | PackError

@@ -56,7 +56,7 @@ def test_a_reload_at_frame_20_of_60_shows_all_and_continues_to_the_end(front: Fr
     assert output.locator(VISIBLE_RECORD).count() == 0, "the stand-in shows beside the live view"
     front.execute("go.set()")
     output.locator(f"{VISIBLE_RECORD}[data-state=succeeded]").wait_for()
-    assert "60 frames" in output.inner_text()
+    assert "60 frames" in output.locator(VISIBLE_RECORD).text_content()
 
 
 def test_a_notebook_saved_in_mid_run_shows_a_record_when_its_kernel_was_killed(front: Front) -> None:
@@ -74,8 +74,8 @@ def test_a_notebook_saved_in_mid_run_shows_a_record_when_its_kernel_was_killed(f
     record = output.locator(VISIBLE_RECORD)
     record.wait_for()
     front.page.wait_for_timeout(2500)  # as long as a front end searches for a missing model
-    assert "30 frames" in record.inner_text()
-    assert f"%lakeshore stream {id}" in record.inner_text() and "line 29" in record.inner_text()
+    assert "30 frames" in record.text_content()
+    assert f"%lakeshore stream {id[-8:]}" in record.inner_text() and "line 29" in record.inner_text()
     page = front.page.locator(".jp-Notebook").inner_text()
     assert "not found" not in page and "Loading widget" not in page
     boxes = [child.bounding_box() for child in output.locator(".jp-OutputArea-child").all()]
@@ -199,7 +199,7 @@ def test_a_flood_leaves_the_page_and_the_next_cell_alone(front: Front) -> None:
     other = front.cell(f"for n in range({lines}):\n    print('row', n)\n    time.sleep(0.5)")
     record = output.locator(f"{VISIBLE_RECORD}[data-state=succeeded]")
     record.wait_for()
-    assert f"{total:,} frames" in record.inner_text() and f"{total - 1}" in record.inner_text()
+    assert f"{total:,} frames" in record.text_content() and f"{total - 1}" in record.inner_text()
     expect(other).to_have_text("\n".join(f"row {n}" for n in range(lines)), use_inner_text=True)
     assert "rate exceeded" not in output.inner_text()
     check_long_tasks(front)
@@ -211,7 +211,7 @@ def test_twenty_panels_at_once_end_right_and_leave_the_page_responsive(front: Fr
     front.page.evaluate(WATCH_TASKS)
     records = output.locator(f"{VISIBLE_RECORD}[data-state=succeeded]")
     records.nth(19).wait_for()
-    texts = records.all_inner_texts()
+    texts = records.all_text_contents()
     assert len(texts) == 20 and all(f"{frames} frames" in text for text in texts)
     check_long_tasks(front)
 
@@ -304,6 +304,31 @@ def test_a_panel_keeps_its_height_and_its_buttons_their_place(front: Front) -> N
     output.locator(f"{VISIBLE_RECORD}[data-state=succeeded]").wait_for()
 
 
+CUT_ROWS = """() => {
+    const box = document.querySelector('.lakeshore-view .lk-scroll');
+    const edges = [box.querySelector('thead'), box].map(each => each.getBoundingClientRect().bottom);
+    const rows = [...box.querySelectorAll('tbody tr')].map(row => row.getBoundingClientRect());
+    return rows.filter(row => edges.some(edge => row.top + 1 < edge && edge < row.bottom - 1)).length }"""
+
+
+def test_details_stay_open_and_selected_and_no_row_is_cut(front: Front) -> None:
+    output = front.cell("id = train(60, hold=20)")
+    reach(front, 20)
+    id, view = front.execute("print(id)").strip(), output.locator(".lakeshore-view")
+    assert not any(word in view.inner_text() for word in (id, "frames", "on w", "total"))
+    for width in (1100, 900, 760):
+        front.page.set_viewport_size({"width": width, "height": 900})
+        assert front.page.evaluate(CUT_ROWS) == 0, width
+
+    view.get_by_text("Details").click()
+    view.get_by_text(id).click()
+    front.execute("plane.journal_extend(id, wire.value_frames(training(20, 60)))")
+    expect(view.get_by_text("queue gpu · on w · 21 frames")).to_be_visible()
+    assert front.page.evaluate("getSelection().toString()") == id
+    front.execute("go.set()")
+    output.locator(f"{VISIBLE_RECORD}[data-state=succeeded]").wait_for()
+
+
 PLOTTING = """
 PIXEL = "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mNk+M9QDwADhgGAWjR9awAAAABJRU5ErkJggg=="
 def plotting():
@@ -374,7 +399,7 @@ def test_a_failed_job_can_run_again_and_a_restarted_kernel_leaves_records(front:
 def test_a_job_that_waited_for_a_failed_one_runs_again_with_that_one(front: Front) -> None:
     front.execute(FAILING)
     output = front.cell("first = submit(); id = q.submit({}, after=first); panel = show_jobs(plane, id)")
-    waits = f"waiting for {front.execute('print(first)').strip()} (queued)"
+    waits = f"waiting for {front.execute('print(first)').strip()[-8:]} (queued)"
     output.locator(LIVE).get_by_text(waits).wait_for()
     front.execute("fail()")
     output.locator(f"{VISIBLE_RECORD}[data-state=failed]").wait_for()

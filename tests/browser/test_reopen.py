@@ -108,7 +108,7 @@ def test_a_page_that_returns_during_the_run(jupyter, uninterrupted, way):
         jupyter.start()
     train_one_epoch(path.parent)
     tab = tab.reload() if way == "reload" else jupyter.open(path, "notebook" if way == "close" else "lab")
-    expect(tab.item).to_contain_text(re.compile("this machine · .*saved.* · keep awake"))
+    expect(tab.item).to_contain_text(re.compile("this machine · variables .*saved.* · keep awake"))
     assert watch_the_rest(tab, path.parent) == uninterrupted
     expect(tab.cell("epoch").locator(".jp-OutputArea-output")).to_have_text(["3"])
 

@@ -108,7 +108,7 @@ def test_a_reopened_page_shows_the_job_while_it_runs_and_after_its_end(
     assert epochs_in(output) == list(range(9))
 
     lab.start(2)
-    assert job in answer(output, "y")
+    assert "has already run this code" in answer(output, "y")
     output.locator(STATUS, has_text=f"attached to job {job}").wait_for()
     wait_for_text(output, "the best costs $5")
     assert lab.execute("print(len(losses), epoch)") == "9 8\n"
@@ -167,7 +167,7 @@ def test_one_answer_or_one_click_replaces_the_previous_job(project: Project, tmp
 
     lab.page.evaluate(EDIT, [2, cell.format(" --background", 0.3)])
     lab.run(2)
-    output.locator(".lakeshore-view").get_by_text(f"busy with job {second}").wait_for()
+    output.locator(".lakeshore-view").get_by_text(f"%lakeshore cancel {second}").first.wait_for()
     output.get_by_role("button", name="Cancel the previous job").click()
     output.locator(".lakeshore-view").get_by_text("rate 0.3").wait_for()
     assert project.states() == ["running", "cancelled", "cancelled"]

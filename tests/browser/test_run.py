@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
 STATUS = ".lakeshore-run"
 RECORD = ".lk-record:visible"
-JOB = re.compile(r"job (\w{26})")
+JOB = re.compile(r"job (\w{8})\b")
 WORKER = "%lakeshore worker start gpu --detach"
 KERNEL = "window.jupyterapp.shell.currentWidget.sessionContext.session.kernel"
 

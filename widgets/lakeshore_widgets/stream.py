@@ -31,13 +31,16 @@ _CSS = (
     ".lakeshore-scroll>*{flex:0 0 auto;margin:0 0 auto!important}"
     # A table and the log share the height below the status, so that the names of the columns stay in view.
     ".lakeshore-view:not(.lakeshore-ended)>.lakeshore-content>.lakeshore-scroll{container-type:size}"
-    f"{_WITH_TABLE}{{display:flex;flex-flow:column;max-height:100cqh;overflow-y:auto}}"
-    f"{_WITH_TABLE} .lk-body{{min-height:90px;grid-auto-rows:minmax(0,auto);align-items:stretch;"
+    f"{_WITH_TABLE}{{display:flex;flex-flow:column;height:100cqh;overflow-y:auto}}"
+    f"{_WITH_TABLE} .lk-body{{flex:1;min-height:90px;grid-auto-rows:minmax(0,1fr);align-items:stretch;"
     "padding-top:0}"
-    f"{_WITH_TABLE} .lk-body>div{{display:flex;flex-flow:column;min-height:0}}"
+    f"{_WITH_TABLE} .lk-body>div{{display:flex;flex-flow:column;container-type:size}}"
+    # Rows and lines are 18px high, and their box is a multiple of that, so that none is cut in two.
+    f"{_WITH_TABLE} .lk-body :is(.lk-cap,td,th,pre,.lk-scroll>div){{line-height:18px;padding-block:0}}"
+    f"{_WITH_TABLE} .lk-body>div>:last-child{{max-height:round(down,100cqh - 18px,18px)}}"
     f"{_WITH_TABLE} .lk-body .lk-scroll{{display:flex;flex-flow:column-reverse;align-items:start}}"
     f"{_WITH_TABLE} .lk-body pre{{align-content:unsafe end}}"
-    f"{_WITH_TABLE} .lk-body thead{{position:sticky;top:-1px;background:var(--lk-bg)!important}}"
+    f"{_WITH_TABLE} .lk-body thead{{position:sticky;top:0;background:var(--lk-bg)!important}}"
     ".lakeshore-figure{flex:0 1 45%;min-width:0;height:100%;overflow:auto;margin:0 0 0 12px}"
     ".lakeshore-figure:not(:has(.lakeshore-panel)){display:none}"
     ".lakeshore-side{flex:0 1 34%;min-width:230px;margin:0 0 0 16px}"
@@ -52,6 +55,12 @@ _CSS = (
     "@media (max-width:700px){.lakeshore-content:has(.lk-plot){flex-flow:column;height:500px!important}"
     ".lakeshore-content:has(.lk-plot)>:is(.lakeshore-side,.lakeshore-figure){flex:0 0 auto;max-height:55%;"
     "height:auto;margin:0}.lakeshore-content:has(.lk-plot) .lk-top .lk-nums{display:none}}"
+    # The details unfold at the end of the row of buttons. The record has its own.
+    ".lakeshore-fold{margin:0 0 0 6px;align-self:center}"
+    ".lakeshore-fold .lakeshore-panel.lk-details{margin:0;display:flex;gap:0 4px;align-items:baseline}"
+    ".lakeshore-details{flex:1 0 100%;margin:4px 0 0;font-size:12px}"
+    ".lakeshore-fold:not(:has([open]))+.lakeshore-details,"
+    ".lakeshore-ended :is(.lakeshore-fold,.lakeshore-details){display:none}"
     # The record has its own plots, and only the choice of a metric remains.
     ".lakeshore-ended .lakeshore-content{height:auto!important;flex-flow:column}"
     ".lakeshore-ended .lakeshore-content>:is(.lakeshore-scroll,.lakeshore-side){flex:none;margin:0}"
@@ -75,7 +84,7 @@ class StreamView(PlotView):
 
     Attributes
     ----------
-    html, figure : str
+    html, figure, fold, details : str
         Assign these to update the panel. Each change sends one message.
     """
 
@@ -84,6 +93,11 @@ class StreamView(PlotView):
         "_figure",
         "The newest figure, next to the content. It is large and rarely changes, so it is sent alone.",
     )
+    fold = html_part(
+        "_fold",
+        "A ``<details>`` element. It is sent alone, since an update would close it and end a selection.",
+    )
+    details = html_part("_details", "Changing details, which are visible while `fold` is open.")
 
     def __init__(
         self, html: str = "", *, css: str = "", gestures: Sequence[str] = GESTURES, max_height: str = "280px"
@@ -102,6 +116,12 @@ class StreamView(PlotView):
         body.add_class("lakeshore-content")
         labels = {gesture: _LABELS[gesture] for gesture in _LABELS if gesture in gestures}
         super().__init__([body], css=_CSS + css, labels=labels)
+        self._fold = ipywidgets.HTML("")
+        self._fold.add_class("lakeshore-fold")
+        self._details = ipywidgets.HTML("")
+        self._details.add_class("lakeshore-details")
+        row = self.children[-1]
+        row.children = (*row.children, self._fold, self._details)
 
     def offer_load(self) -> None:
         """Show the "Load variables" button, even after `retire`."""

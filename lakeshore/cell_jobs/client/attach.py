@@ -82,7 +82,10 @@ class Attachment:
         row = None if id is None else self._plane.get(id)
         if row is None:
             return None
-        ran = f"{job_text(row)} has already run this code, from a page that may have closed before the end"
+        ran = (
+            f"a {job_text(row, has_id=False)} has already run this code, from a page that may have closed "
+            "before the end"
+        )
         earlier = None
         if row["state"] == State.SUCCEEDED and not has_lost_variables(row):
             earlier = earlier_cells.compare(self._plane, row, inputs.cell, self._jobs, self._shell.user_ns)
@@ -169,14 +172,14 @@ def _ask(question: str, choices: str = "y/N") -> str:
     return answer[0] if answer in ("yes", "replace") else answer
 
 
-def _doubt(earlier: Earlier) -> str:
+def _doubt(earlier: Earlier, *, has_id: bool = True) -> str:
     found = earlier.differences
     reasons = []
     if found.unsure:
         reasons.append(f"the following inputs differ: {listed(found.unsure, '{}')}")
     if found.unverified:
         reasons.append(f"it may have used {listed(found.unverified, '{}')}, which cannot be checked")
-    return f"{job_text(earlier.row)} ran the same code, but {', and '.join(reasons)}"
+    return f"{job_text(earlier.row, has_id=has_id)} ran the same code, but {', and '.join(reasons)}"
 
 
 def _why_not_used(earlier: Earlier) -> str:
@@ -184,8 +187,8 @@ def _why_not_used(earlier: Earlier) -> str:
     row = earlier.row
     if earlier.verdict == "failed":
         return (
-            f"the cell runs as a new job, because the earlier {job_text(row)} did not succeed. To get the "
-            f"earlier job's variables, run %lakeshore load {row['id']}"
+            f"the cell runs as a new job, because the earlier {job_text(row, has_id=False)} did not succeed. "
+            f"To get the earlier job's variables, run %lakeshore load {row['id']}"
         )
     if earlier.verdict == "incomplete":
         return (
@@ -196,6 +199,6 @@ def _why_not_used(earlier: Earlier) -> str:
         inputs = listed(earlier.differences.changed, "{}")
         return f"the cell runs as a new job, because {inputs} changed since the earlier {job_text(row)}"
     return (
-        f"the cell runs as a new job. The earlier {_doubt(earlier)}. To use the earlier job instead, "
-        f"add --attach {row['id']}"
+        f"the cell runs as a new job. The earlier {_doubt(earlier, has_id=False)}. To use the earlier job "
+        f"instead, add --attach {row['id']}"
     )

@@ -12,6 +12,7 @@ from IPython.core.error import UsageError
 
 from lakeshore import settings
 from lakeshore.analysis.parsing import WORD
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import nearest, some, timestamp
 from lakeshore.cell_jobs import fetch
 from lakeshore.cell_jobs.client import background, lookups, page_notice, resend
@@ -360,7 +361,7 @@ def _check_keep(keep: object, body: str, namespace: dict[str, Any]) -> None:
 
 def _detached_notes(variables: dict[str, list[str]]) -> list[str]:
     return [
-        f"this cell gets {listed(names)} from before job {id}, which was interrupted but not cancelled. "
+        f"this cell gets {listed(names)} from before a job that was interrupted but not cancelled. "
         f"To get that job's results, run its cell again. To stop it, run %lakeshore cancel {id}"
         for id, names in variables.items()
     ]
@@ -388,10 +389,10 @@ def _missed(stored: Stored) -> list[str]:
 def _error(row: JobRow, stored: Stored, applied: Applied, inputs: Inputs) -> BaseException:
     """Return the error that the cell raised. If the job stopped for another reason, raise our own error."""
     if row["state"] == State.CANCELLED:
-        raise InvocationCancelled(f"job {row['id']} was cancelled.")
+        raise InvocationCancelled(f"job {shorten_ids(row['id'])} was cancelled.")
     if row["state"] == State.SUCCEEDED:
         raise LakeshoreError(
-            f"job {row['id']} succeeded, but the variables that the cell assigned were not stored. See the "
+            "the job succeeded, but the variables that the cell assigned were not stored. See the "
             "job's output for the reason."
         )
     if stored.has_lacked_files:

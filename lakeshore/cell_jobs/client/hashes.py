@@ -27,6 +27,7 @@ from lakeshore.analysis.scopes import names_in
 from lakeshore.analysis.set_order import Reading, Use, readings_in
 from lakeshore.analysis.terms import UNKNOWN, Term
 from lakeshore.base.patching import tolerating
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.cell_jobs.reuse.derivations import Derivations
 from lakeshore.cell_jobs.reuse.reach import Reach
 
@@ -91,7 +92,7 @@ class HashGuard:
     def visit(self, tree: ast.Module) -> ast.Module:
         """Warn if a plain cell uses a hash or an order that a job has used. IPython calls this."""
         for conflict in self._conflicts(tree, self._in_jobs):
-            sys.stderr.write(f"lakeshore: an earlier job {conflict.text}\n")
+            sys.stderr.write(f"lakeshore: an earlier job {shorten_ids(conflict.text)}\n")
         # IPython appends to the list of statements.
         self._in_kernel.append(_Cell(ast.Module(list(tree.body), [])))
         return tree

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from lakeshore import settings
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import size
 from lakeshore.cell_jobs.client.apply_result import Result
 from lakeshore.cell_jobs.held.download import free_memory
@@ -26,7 +27,7 @@ def last_snapshot(link: Link, row: JobRow, notes: list[str]) -> Result | None:
         if head is not None and head.size_bytes > most_bytes:
             notes.append(
                 f"{_UNCHANGED}. To get those of its {head.describe(row)}, which has "
-                f"{size(head.size_bytes)}, run %lakeshore load {id}"
+                f"{size(head.size_bytes)}, run %lakeshore load {shorten_ids(id)}"
             )
             return None
         found = None if head is None else inspection.download(link.plane, id)

@@ -113,9 +113,7 @@ class Follower:
     def _row(self) -> JobRow:
         row = self._reader.get(self._id)
         if row is None:
-            raise UnknownInvocation(
-                f"job {self._id} was deleted while the cell waited for it. Run the cell again."
-            )
+            raise UnknownInvocation("the job was deleted while the cell waited for it. Run the cell again.")
         return row
 
     def read_place(self) -> None:

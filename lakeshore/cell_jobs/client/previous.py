@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import age, plural
 from lakeshore.cell_jobs.reuse.kernel_jobs import KernelJobs
 from lakeshore.errors import LakeshoreError
@@ -30,30 +31,29 @@ def _origin_of(plane: Plane, id: str, jobs: KernelJobs) -> Origin:
     return jobs.origins[id]
 
 
-def job_text(row: JobRow) -> str:
-    """Describe a job within a sentence."""
-    return f"job {row['id']} ({row['state']}, submitted {age(row['submitted_at'])})"
+def job_text(row: JobRow, *, has_id: bool = True) -> str:
+    """Describe a job within a sentence. A note leaves the id out if its command has the id."""
+    id = f" {shorten_ids(row['id'])}" if has_id else ""
+    return f"job{id} ({row['state']}, submitted {age(row['submitted_at'])})"
 
 
-def _described(rows: list[JobRow]) -> str:
+def _described(rows: list[JobRow], *, has_id: bool) -> str:
     if len(rows) == 1:
-        return f"this cell's previous {job_text(rows[0])} has not finished"
-    jobs = listed([f"{row['id']} ({row['state']})" for row in rows], "{}")
-    return f"{len(rows)} previous jobs of this cell have not finished: {jobs}"
+        return f"this cell's previous {job_text(rows[0], has_id=has_id)} has not finished"
+    return f"{len(rows)} previous jobs of this cell have not finished"
 
 
 def question(rows: list[JobRow]) -> str:
     """Return the question whether to replace these jobs."""
-    return f"{_described(rows)}. Cancel {'it' if len(rows) == 1 else 'them'} before the new job runs?"
+    return f"{_described(rows, has_id=True)}. Cancel {'it' if len(rows) == 1 else 'them'} before the new job runs?"
 
 
 def continuing_note(rows: list[JobRow]) -> str:
     """Return the warning about jobs that were not replaced."""
-    them = "it" if len(rows) == 1 else "them"
     ids = " ".join(row["id"] for row in rows)
     return (
-        f"{_described(rows)}. To stop {them}, run %lakeshore cancel {ids}. To make a cell always replace its "
-        "previous job, add --replace"
+        f"{_described(rows, has_id=False)}. To stop {'it' if len(rows) == 1 else 'them'}, run %lakeshore "
+        f"cancel {ids}. To make a cell always replace its previous job, add --replace"
     )
 
 

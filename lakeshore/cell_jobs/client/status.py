@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from lakeshore.base.quiet import Quiet
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import duration, timestamp, visible, zoned_timestamp
 from lakeshore.cell_jobs.client.reopened_view import HIDING, ReopenedView, supports_reopening
 from lakeshore.cell_jobs.client.session import session_of
@@ -198,34 +199,37 @@ class Status:
 
     def _bundle(self) -> dict[str, str]:
         panel = self._panel()
-        job = f"job {self._id}"
+        job = "" if self._id in self._detail else f"job {self._id}"
         if self.is_attached:
-            job = f"attached to {job} from {timestamp(self._row['submitted_at'])}"
+            job = f"attached to {job or 'the job'} from {timestamp(self._row['submitted_at'])}"
         peak = usage_text(panel) if panel.ended else ""
         saved = self.saving.text(
             self._row, is_lasting=self._is_detached or self._is_quiet or not self._is_live
         )
         may_age = self._is_live and self._row["state"] not in TERMINAL
+        is_refreshed = may_age and self._is_followed and not self._is_quiet
         updated = f"updated {zoned_timestamp(time.time())}" if may_age else ""
-        line = " · ".join(filter(None, (self._state_text(), saved, job, peak, self._detail, updated)))
+        parts = (self._state_text(), saved, job, peak, self._detail, "" if is_refreshed else updated)
+        line = " · ".join(filter(None, parts))
         curves = cell_html(panel, time.time()) if self._is_live else ""
         notes = [*self._saving_notes(), *self.notes, *self._clicked]
         content = line_html(self._row["state"], line, notes)
         if self.metrics is not None and self.metrics.hint:
             content += note_html(Remark(self.metrics.hint))
-        if may_age and self._is_followed and not self._is_quiet:
-            content += stale_html(self._how_to_refresh())
+        if is_refreshed:  # the time only matters once the line has stopped changing
+            content += stale_html(f"this line is out of date ({updated}). {self._how_to_refresh()}")
+            line += f" · {updated}"
         return {
             "text/html": block_html(content) + curves,
-            "text/plain": "\n".join(f"lakeshore: {each}" for each in (line, *notes)),
+            "text/plain": "\n".join(f"lakeshore: {shorten_ids(each)}" for each in (line, *notes)),
         }
 
     def _how_to_refresh(self) -> str:
         if self.cancels_on_interrupt:
-            return f"this line is out of date. When the kernel is idle, run `%lakeshore stream {self._id}`"
+            return f"When the kernel is idle, run `%lakeshore stream {self._id}`"
         return (
-            "this line is out of date. To refresh it, interrupt the kernel if it is still waiting for the "
-            "job, and run the cell again. The job continues meanwhile"
+            "To refresh it, interrupt the kernel if it is still waiting for the job, and run the cell again. "
+            "The job continues meanwhile"
         )
 
     def _panel(self) -> PanelState:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from IPython.core.error import UsageError
 
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.cell_jobs.reuse.kernel_jobs import CellKey
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.notes import listed
@@ -95,8 +96,8 @@ class _Started:
             )
         verb = "may change" if self.unread else "has changed"
         return (
-            f"this cell does not see the results of background job {self.ids[0]}, which {verb} {what}. To "
-            f"get them, run %lakeshore load {self.ids[0]}"
+            f"this cell does not see the results of a background job that {verb} {what}. To get "
+            f"them, run %lakeshore load {self.ids[0]}"
         )
 
 
@@ -170,7 +171,7 @@ class Unloaded:
             ids = [id for id in each.ids if id in predecessors]
             if lacking and ids:
                 raise UsageError(
-                    f"the cell reads {listed(lacking)}, which job {ids[0]} assigns. A cell gets the "
+                    f"the cell reads {listed(lacking)}, which an earlier job assigns. A cell gets the "
                     "variables that the notebook has now, even if it runs after another job. Run %lakeshore "
-                    f"load {ids[0]} first, or pass the data in a file."
+                    f"load {shorten_ids(ids[0])} first, or pass the data in a file."
                 )

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from lakeshore.base.locks import RLock
 from lakeshore.base.patching import Patches, Wrapper, tolerating
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import size, some
 from lakeshore.cell_jobs.returned import mentions
 from lakeshore.cell_jobs.returned.download import download
@@ -180,7 +181,9 @@ def _host_of(url: str | None) -> str | None:
 def _tell(files: list[HostFile], problem: str) -> None:
     for job in sorted({file.origin.job for file in files}):
         names = some([file.name for file in files if file.origin.job == job])
-        sys.stderr.write(f"lakeshore: {problem}: {names}. To download, run %lakeshore fetch {job}\n")
+        sys.stderr.write(
+            f"lakeshore: {problem}: {names}. To download, run %lakeshore fetch {shorten_ids(job)}\n"
+        )
 
 
 def _calling_packages(caller: FrameType | None) -> Iterator[str]:

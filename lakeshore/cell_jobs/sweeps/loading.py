@@ -10,6 +10,7 @@ from typing import Any, TypedDict
 
 from IPython.core.error import UsageError
 
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.cell_jobs.held.placeholder import Placeholder
 from lakeshore.cell_jobs.sweeps import places
 from lakeshore.charts.numbers import cell_text
@@ -59,12 +60,13 @@ def best_job(plane: Plane, ids: list[str], options: argparse.Namespace) -> tuple
     if not succeeded:
         raise UsageError(
             f"none of the {len(jobs)} jobs of {ref} has succeeded. To load the variables of one anyway, pass "
-            f"its id, such as {ids[0]}."
+            f"its id, such as {shorten_ids(ids[0])}."
         )
     why = f"they cannot be ranked by {ranking.metric}" if ranking.metric else "they have no metric"
     raise UsageError(
         f"{ref} refers to {len(jobs)} jobs, and none is the best, because {why}. Choose a metric with "
-        f"--metric, or pass a single job id, such as {ids[0]}, or one row of `%lakeshore table {ref}`."
+        f"--metric, or pass a single job id, such as {shorten_ids(ids[0])}, or one "
+        f"row of `%lakeshore table {ref}`."
     )
 
 

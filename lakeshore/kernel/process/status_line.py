@@ -27,9 +27,15 @@ _PAUSE_SECONDS: Final = (0.9, 5.0)
 """The time between two updates: at first, and in a long cell."""
 _UPDATES_PER_AGE: Final = 100
 _STALE: Final = (
-    "this line is out of date, and the cell may have ended or be waiting for input. To see its output, run "
-    "`%lakeshore kernel output`"
+    "this line is out of date ({}), and the cell may have ended or be waiting for input. To see its output, "
+    "run `%lakeshore kernel output`"
 )
+_FIRST: Final = (
+    "<style>.jp-OutputArea:has(.lk-first){display:flex;flex-flow:column}"
+    ".jp-OutputArea>.jp-OutputArea-child:has(.lk-first){order:-1}"
+    '.jp-OutputArea:has(.lk-first)>*{flex:none}</style><span class="lk-first"></span>'
+)
+"""Moves the display above the cell's output. It is created late, so it would otherwise split the log."""
 
 
 class StatusLine:
@@ -79,17 +85,19 @@ class StatusLine:
         panel.usage = self._meter.usage
         if panel.ended:
             parts = [f"{state} on {self._place} in {duration(seconds)}", usage_text(panel)]
-        else:  # the notebook may be saved at any moment, so the text must stay true
+        else:
             parts = [
-                f"by {zoned_timestamp(now)}, the cell had run on {self._place} for {duration(int(seconds))}",
+                f"running on {self._place} for {duration(int(seconds))}",
                 self._saving.text({"state": state}, is_lasting=True),
             ]
         line = " · ".join(filter(None, parts))
         notes = [*map(Remark, self._saving.remarks()), *self._saving.warnings()]
         content = line_html(state, line, notes)
-        if not panel.ended:
-            content += stale_html(_STALE)
+        if not panel.ended:  # the notebook may be saved at any moment, so the line needs its time
+            updated = f"updated {zoned_timestamp(now)}"
+            content += stale_html(_STALE.format(updated))
+            line += f" · {updated}"
         return {
-            "text/html": block_html(content) + cell_html(panel, now),
+            "text/html": block_html(content + _FIRST) + cell_html(panel, now),
             "text/plain": "\n".join(f"lakeshore: {each}" for each in (line, *notes)),
         }

@@ -16,6 +16,7 @@ from typing import Any
 
 from lakeshore import wire
 from lakeshore.analysis.primitives import PLAIN_TYPES
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import timestamp
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import DispatchError, UnknownInvocation, WireError
@@ -344,6 +345,8 @@ class JobFeed:
         """Map each attribute of the view to the function that renders that part of the live panel."""
         return {
             "html": self.html,
+            "fold": partial(job_panel.fold_html, self.id),
+            "details": partial(job_panel.details_html, self.panel),
             "figure": self.figure,
             "plot": partial(job_panel.plots_html, self.panel),
             "choices": partial(job_panel.plot_choices, self.panel, live=True),
@@ -731,7 +734,7 @@ class GroupFeed:
     def opening(self) -> str:
         """Return one line of HTML for front ends that cannot show widgets."""
         n = len(self._sweep.jobs)
-        return f'<div class="{job_panel.PANEL}">{n} jobs, starting with <code>{self.id}</code></div>'
+        return f'<div class="{job_panel.PANEL}">{n} jobs, starting with {shorten_ids(self.id)}</div>'
 
     def arrange(self, gesture: str) -> None:
         """Sort or rank the table, choose the plotted metric, or switch to another page."""

@@ -21,6 +21,7 @@ from IPython.core.getipython import get_ipython
 from lakeshore.base import hooks
 from lakeshore.base.locks import Lock
 from lakeshore.base.quiet import Quiet
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.errors import Detached, DispatchError, PlaneUnavailable, WaitTimeout
 from lakeshore.notebook.panels.busy_kernel import clicks_wait
 from lakeshore.notebook.panels.job_feeds import Feed, GroupFeed, JobFeed, queue_state
@@ -174,7 +175,7 @@ class Panel:
         except KeyboardInterrupt:
             if on_interrupt == "cancel":
                 self._feed.cancel()
-                message = f"cancelled: {self.id}. Run it again with %lakeshore requeue {self.id}"
+                message = f"cancelled: to start again, run %lakeshore requeue {shorten_ids(self.id)}"
                 raise Detached(message) from None
             raise Detached.of(self.id) from None
         return self._feed.state
@@ -182,8 +183,8 @@ class Panel:
     def _check(self, deadline: float | None) -> None:
         if deadline is not None and time.monotonic() >= deadline:
             raise WaitTimeout(
-                f"timed out: job {self.id} is still {self._feed.state}. Wait again, "
-                f"or cancel the job with %lakeshore cancel {self.id}"
+                f"timed out: the job is still {self._feed.state}. Wait again, "
+                f"or cancel the job with %lakeshore cancel {shorten_ids(self.id)}"
             )
 
     def _poll_until_ended(self, deadline: float | None) -> None:

@@ -154,7 +154,10 @@ def turn_text(why: Why) -> str:
     """Return the note for a job that waits behind running jobs."""
     if len(why.running) > 1:
         return why.text
-    return f"{why.text}. To stop that job, run %lakeshore cancel {why.running[0]}"
+    return (
+        f"{why.text.replace(f'job {why.running[0]}', 'another job')}. "
+        f"To stop that job, run %lakeshore cancel {why.running[0]}"
+    )
 
 
 class WaitNotes:

@@ -21,6 +21,7 @@ from typing import Any, Protocol
 from IPython.core.getipython import get_ipython
 
 from lakeshore.base.locks import Lock
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.notebook.panels import busy_kernel
 from lakeshore.notebook.panels.plot_script import PlotScript
 from lakeshore.notebook.render.panel import BLANK, STYLE, hiding, report_html, stand_in_html
@@ -35,7 +36,7 @@ MESSAGES_PER_SECOND = 200
 BYTES_PER_SECOND = 80_000
 """Limit for one panel. A larger panel is updated less often."""
 PLOT_SECONDS = 0.5
-"""Minimum interval between updates of the plots."""
+"""Minimum interval between updates of the plots, and of the folded details."""
 HTML_SECONDS = 0.9
 """Interval between updates of a display that is replaced as a whole. An idle panel redraws every second."""
 STAND_IN_SHARE = 0.1
@@ -289,7 +290,9 @@ class Surface:
         """Display the panel for the first time. `on_gesture` is called with the name of a clicked button."""
         bundle = record_bundle(feed)
         if not self.waits:
-            note = f"this is a snapshot; follow the job with `%lakeshore stream {feed.id} --wait`"
+            note = (
+                f"this is a snapshot; follow the job with `%lakeshore stream {shorten_ids(feed.id)} --wait`"
+            )
             bundle["text/plain"] += f"\n{note}"
         publish(bundle)
 
@@ -434,7 +437,7 @@ class WidgetSurface(Surface):
             setattr(self._view, name, part)
             n_sent += 1
             if isinstance(part, str):
-                least = PLOT_SECONDS if name == "plot" else 0.0
+                least = PLOT_SECONDS if name in ("plot", "details") else 0.0
                 self._due[name] = now + max(least, len(part) / BYTES_PER_SECOND)
         return n_sent
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from html import escape
 from typing import Final
 
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import first_line, one_line, timestamp
 from lakeshore.notebook.render.fields import LEFT
 from lakeshore.notebook.render.panel import PANEL, STYLE, code_spans, counts_html, notes_html, state_html
@@ -23,7 +24,7 @@ CSS: Final = (
     ".lk-entry>.lk-title{font-weight:600;unicode-bidi:isolate}"
     ".lk-entry>.lk-when{text-align:right}"
     ".lk-entry>.lk-news{grid-column:2;font-size:12px;min-height:1.5em}"
-    ".lk-entry>.lk-id{font-size:11px;text-align:right}"
+    ".lakeshore-panel.lk-entry>.lk-id{font-size:11px;justify-self:end}"
     ".lk-entry .lk-state b{font-weight:400}"
     ".lk-entry .lk-bar{display:inline-block;width:90px;margin:0 8px 2px 0;vertical-align:middle}"
     "@container (max-width:560px){.lk-entry{grid-template-columns:auto minmax(0,1fr)}"
@@ -117,7 +118,7 @@ def _cells(listing: Listing, now: float) -> list[dict[str, str]]:
             ),
             "took": run_time_text(each.seconds(now)),
             "submitted": timestamp(each.submitted_at)[:-3],
-            "id": one_line(each.rows[0]["id"]),
+            "id": shorten_ids(one_line(each.rows[0]["id"])),
         }
         for each in listing.submissions
     ]

@@ -15,10 +15,14 @@ LEFT = " align=left style=text-align:left"
 
 def fields_table(rows: Sequence[Sequence[tuple[str, Any]]]) -> str:
     """Return rows of (key, value) pairs as a table with one column for each key and aligned decimals."""
-    keys = list(dict.fromkeys(key for row in rows for key, _ in row))
+    values = [dict(row) for row in rows]
+    # The number of steps belongs to the progress bar. A `total` that changes, or stands alone, is data.
+    hides_total = len(values) > 1 and all(
+        "step" in row and row.get("total") == values[0].get("total") for row in values
+    )
+    keys = list(dict.fromkeys(key for row in values for key in row if not (hides_total and key == "total")))
     n_hidden = len(keys) - COLUMNS_SHOWN
     keys = keys[:COLUMNS_SHOWN]
-    values = [dict(row) for row in rows]
     columns = [column_texts([row.get(key) for row in values]) for key in keys]
     sides = ["" if numeric else LEFT for _, numeric in columns]
     head = "".join(f"<th{side}>{escape(key)}" for key, side in zip(keys, sides, strict=True))

@@ -12,7 +12,8 @@ from html import escape
 from itertools import groupby
 from typing import Final
 
-from lakeshore.base.text import one_line, zoned_timestamp
+from lakeshore.base.short_ids import shorten_ids
+from lakeshore.base.text import one_line
 from lakeshore.charts import style as chart_style
 from lakeshore.charts.plot import grouped, groups_html, has_curve
 from lakeshore.metrics.numbers import Metric
@@ -33,6 +34,7 @@ from lakeshore.notebook.render.text import (
     RECORD_LINES,
     RECORD_ROWS,
     TEXT_BUDGET,
+    details,
     facts,
     fitted,
     is_displayed,
@@ -72,6 +74,19 @@ def panel_html(state: PanelState, now: float) -> str:
     )
 
 
+def details_html(state: PanelState) -> str:
+    """Return the details that a panel folds away, except for the id."""
+    return f'<span class="lk-mute">{escape(" · ".join(details(state)))}</span>'
+
+
+def fold_html(id: str, content: str = "") -> str:
+    """Return the element that unfolds a job's full id, followed by the HTML `content`."""
+    return (
+        f'<details class="{PANEL} lk-details"><summary>Details</summary><span class="lk-mute">job</span> '
+        f'<code class="lk-id">{escape(id)}</code> {content}</details>'
+    )
+
+
 def figure_html(state: PanelState) -> str:
     """Return the area next to the live panel: the displays and the newest figure."""
     figures = [*state.displays, *([state.figure] if state.figure else [])]
@@ -102,7 +117,6 @@ def _live_groups(state: PanelState) -> list[list[Metric]]:
 def record_html(state: PanelState, now: float) -> str:
     """Return the static record: stylesheet, final state, last values, figure and id in one element."""
     figures = _figures(state, state.figures)
-    bar = _bar(state, now, live=False)
     notes = notes_html(record_notes(state, now))
     plots = record_plots(state.metrics, state.chosen)
     rows, lines = (LIVE_ROWS, LIVE_LINES) if plots.html else (RECORD_ROWS, RECORD_LINES)
@@ -110,9 +124,10 @@ def record_html(state: PanelState, now: float) -> str:
     return fitted(
         lambda share: (
             f'<style>{STYLE}</style><div class="{PANEL} lk-record" role="status" {_data(state)}>'
-            f"{_head(state, now)}{bar}{_result(state, share, live=False)}{_error(state, share)}"
+            f"{_head(state, now)}{_bar(state, now, live=False)}"
+            f"{_result(state, share, live=False)}{_error(state, share)}"
             f"{_numbers(plots.rest, share)}{plots.html}{notes}{figures}"
-            f"{_body(state, rows, lines, share)}</div>"
+            f"{_body(state, rows, lines, share)}{fold_html(state.id, details_html(state))}</div>"
         ),
         HTML_BYTES + len(rich.encode()),
     )
@@ -121,8 +136,7 @@ def record_html(state: PanelState, now: float) -> str:
 def cell_html(state: PanelState, now: float) -> str:
     """Return the progress and the plots above the output of a ``%%lakeshore run`` cell, or ``""``."""
     plots = record_plots(state.metrics)
-    bar = _bar(state, now, live=False, is_dated=True) if state.state == State.RUNNING else ""
-    shown = bar + plots.html
+    shown = _bar(state, now, live=False, usage=usage_text(state)) + plots.html
     if plots.n_hidden:  # a number without a curve is in the cell's output already
         shown += _numbers(filter(has_curve, plots.rest), 1)
         if state.id:  # a cell of a durable kernel is no job
@@ -133,10 +147,9 @@ def cell_html(state: PanelState, now: float) -> str:
 
 def opening_html(state: PanelState) -> str:
     """Return the line that replaces a live panel if the front end cannot show widgets."""
-    id = escape(state.id)
     return (
         f'<div class="{PANEL}" {_data(state)}><b>{escape(clip(state.name or "job", 80))}</b> · '
-        f"{escape(state.state)} · <code>{id}</code>; follow it with <code>%lakeshore stream {id}</code></div>"
+        f"{escape(state.state)}; {code_spans(f'follow it with `%lakeshore stream {state.id}`')}</div>"
     )
 
 
@@ -161,19 +174,15 @@ def _head(state: PanelState, now: float) -> str:
         parts.append(f'<b class="lk-name">{escape(one_line(state.name, 80))}</b>')
     if words := " · ".join(escape(fact) for fact in facts(state, now)):
         parts.append(f'<span class="lk-mute">{words}</span>')
-    parts.append(f'<code class="lk-id" title="job id">{escape(state.id)}</code>')
     return f'<div class="lk-head">{" · ".join(parts)}</div>'
 
 
-def _bar(state: PanelState, now: float, *, live: bool, is_dated: bool = False) -> str:
-    """Return the progress and the resource use of a running job, or the peak use of a finished one."""
-    progress = progress_text(state, now)
-    if progress and is_dated:
-        progress += f" (as of {zoned_timestamp(now)})"
-    texts = [f"<span>{escape(text)}</span>" for text in (progress, usage_text(state)) if text]
-    words = f'<div class="lk-mute lk-health">{SEPARATOR.join(texts)}</div>' if texts else ""
+def _bar(state: PanelState, now: float, *, live: bool, usage: str = "") -> str:
+    """Return the progress of a running job, with the text `usage` beside it."""
     if state.state != State.RUNNING:
-        return words
+        return ""
+    texts = [f"<span>{escape(text)}</span>" for text in (progress_text(state, now), usage) if text]
+    words = f'<div class="lk-mute lk-health">{SEPARATOR.join(texts)}</div>' if texts else ""
     fraction = state.progress.fraction if state.progress else None
     if fraction is not None:
         inner = f'<i style="width:{fraction * 100:.1f}%"></i>'
@@ -232,7 +241,7 @@ def report_html(lines: Iterable[str]) -> str:
 
 def code_spans(note: str, most: int = 300) -> str:
     """Return up to `most` characters of a note as HTML, with the text in backticks as code."""
-    parts = escape(clip(note, most)).split("`")
+    parts = escape(clip(shorten_ids(note), most)).split("`")
     return "".join(f"<code>{part}</code>" if i % 2 else part for i, part in enumerate(parts))
 
 
@@ -355,16 +364,21 @@ color:inherit;vertical-align:top;max-width:32em;white-space:nowrap;overflow:hidd
 .lakeshore-panel .lk-jobs td:nth-last-child(2){max-width:none;min-width:18em;width:100%;white-space:normal}
 @media (max-width:700px){.lakeshore-panel .lk-jobs td:nth-last-child(2){white-space:nowrap}}
 .lakeshore-panel .lk-jobs td:last-child{padding-right:0}
-.lk-jobs .lk-id{display:block;width:7.5ch;overflow:hidden;text-overflow:ellipsis;direction:rtl}
+.lk-jobs .lk-id,.lakeshore-panel.lk-entry>.lk-id{display:block;width:9.5ch;overflow:hidden;
+text-overflow:ellipsis;direction:rtl;white-space:nowrap}
 .lakeshore-panel .lk-best td{background:rgba(59,116,216,.13)}
 td .lk-bar{display:inline-block;width:60px;margin:0 6px 2px 0;vertical-align:middle}
 .lk-fig{margin-top:6px}
 .lk-fig img,.lk-html img{max-width:100%;height:auto;background:#fff;border-radius:3px}
 .lk-html{overflow:auto;max-height:360px;contain:content}
+.lk-record .lk-html:has(table){max-height:none}
 .lk-fig .lk-html :is(h1,h2,h3,h4,h5,h6){font-size:15px;font-weight:600;line-height:1.5;margin:6px 0 2px}
 .lk-fig .lk-html :is(ul,ol,blockquote){margin:4px 0}
 .lakeshore-panel pre b{font-weight:600}
 .lakeshore-panel summary{cursor:pointer}
+.lakeshore-panel.lk-details{font-size:12px;margin-top:4px}
+.lk-details>summary{opacity:.72;width:fit-content}
+.lakeshore-panel.lk-details .lk-id{opacity:1;margin-right:10px}
 .jp-OutputArea-child:has(>*>.lk-blank){display:none}
 """
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import plural
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.metrics.usage import Usage
@@ -121,4 +122,4 @@ class PanelState:
     def earlier_displays(self) -> str:
         """The note about displays that are not shown, or an empty string."""
         n = self.displays_before
-        return f"{n:,} earlier {plural(n, 'display')}: `%lakeshore logs {self.id}`" if n else ""
+        return f"{n:,} earlier {plural(n, 'display')}: `%lakeshore logs {shorten_ids(self.id)}`" if n else ""

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.notebook.notes import Remark
 from lakeshore.notebook.tables import NO_MATH
 from lakeshore.states import State
@@ -24,7 +25,7 @@ _UNLESS_REPLACED: Final = (
 def note_html(note: str) -> str:
     """Return a sentence below the line. It is a warning unless it is a `Remark`."""
     style = "" if isinstance(note, Remark) else _NOTE
-    text = re.sub(r"`([^`]+)`", r"<code>\1</code>", html.escape(note))
+    text = re.sub(r"`([^`]+)`", r"<code>\1</code>", html.escape(shorten_ids(note)))
     return f'<div style="{style}">{text}</div>'
 
 
@@ -47,4 +48,4 @@ def remark_html(text: str) -> str:
 def line_html(state: State, line: str, notes: Iterable[str]) -> str:
     """Return a line with the dot of its state, and its notes."""
     dot = f'<span style="color:{_COLOURS.get(state, "inherit")}">●</span>'
-    return f"{dot} {html.escape(line)}{''.join(map(note_html, notes))}"
+    return f"{dot} {html.escape(shorten_ids(line))}{''.join(map(note_html, notes))}"

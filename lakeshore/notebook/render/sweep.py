@@ -12,7 +12,8 @@ from itertools import islice, zip_longest
 from typing import Any, Final, NamedTuple
 
 from lakeshore.base.prefixes import shared_length
-from lakeshore.base.text import one_line, precise_duration, size, timestamp
+from lakeshore.base.short_ids import shorten_ids
+from lakeshore.base.text import one_line, precise_duration, size, zoned_timestamp
 from lakeshore.charts.lines import STYLES, Curve
 from lakeshore.charts.numbers import CELL_TEXT, cell_text, column_texts, number
 from lakeshore.charts.picture import key_html
@@ -208,11 +209,14 @@ def sweep_text(state: SweepState, now: float) -> str:
 
     def text(share: float) -> str:
         jobs = view.jobs[: max(5, round(PAGE * share))]
-        rows = [[clip(column.title, 40) for column in view.columns], *_texts(view, jobs)]
+        rows = [
+            [clip(column.title, 40) for column in view.columns],
+            *([*cells, shorten_ids(id)] for *cells, id in _texts(view, jobs)),
+        ]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         sides = [str.ljust if column.is_text else str.rjust for column in view.columns]
         name = clip(state.name, 80) if state.name else "jobs"
-        lines = [f"{name} · {counts_text(view.counts)}", *view.facts, *view.state.notes]
+        lines = [f"{name} · {counts_text(view.counts)}", *view.facts, *map(shorten_ids, view.state.notes)]
         for row in rows:
             cells = [side(cell, width) for side, cell, width in zip(sides, row, widths, strict=True)]
             lines.append("  ".join(["", *cells]).rstrip())
@@ -261,7 +265,9 @@ class View:
         self.curves = ranking.with_curves()
         self.plotted = _plotted(self.curves, ranking.metric)
         n_named = Counter(job.title for job in state.jobs)
-        self.names = [clip(job.title, 60) if n_named[job.title] == 1 else job.id for job in state.jobs]
+        self.names = [
+            clip(job.title, 60) if n_named[job.title] == 1 else shorten_ids(job.id) for job in state.jobs
+        ]
         self.changes = code_changes(state.jobs)
         self.facts = self._facts()
 
@@ -280,7 +286,7 @@ class View:
         """Return the text that identifies a job's curve."""
         name = self.names[self.places[job.id]]
         call = self.call(job, is_brief=True)
-        return f"{name}: {call}" if call and name != job.id else call or name
+        return f"{name}: {call}" if call and name != shorten_ids(job.id) else call or name
 
     def call(self, job: SweepJob, *, is_brief: bool = False) -> str:
         """Return the arguments that distinguish a job. `is_brief` shortens ``config.lr`` to ``lr``."""
@@ -522,6 +528,6 @@ def _record_notes(state: SweepState, now: float) -> list[str]:
         return state.notes
     commands = (
         f"list the jobs with `%lakeshore ls {shlex.quote(row['queue'])}`, "
-        f"or follow one with `%lakeshore stream {row['id']}`"
+        f"or follow one with `%lakeshore stream {shorten_ids(row['id'])}`"
     )
-    return [*state.notes, f"as of {timestamp(now, utc=True)}; {commands}"]
+    return [*state.notes, f"as of {zoned_timestamp(now)}; {commands}"]

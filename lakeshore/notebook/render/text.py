@@ -7,7 +7,8 @@ from collections import Counter
 from collections.abc import Callable
 
 from lakeshore import settings
-from lakeshore.base.text import plural, precise_duration, timestamp, visible, zoned_timestamp
+from lakeshore.base.short_ids import shorten_ids
+from lakeshore.base.text import plural, precise_duration, visible, zoned_timestamp
 from lakeshore.charts.numbers import number
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.state import PanelState
@@ -18,6 +19,7 @@ from lakeshore.operations.stored import Hardware
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.states import State
+from lakeshore.worker.result_table import DISPLAY_ID
 
 TEXT_BYTES = 5_800
 """Maximum size of the text form."""
@@ -52,18 +54,18 @@ def counts_text(counts: dict[str, int]) -> str:
 
 
 def record_text(state: PanelState, now: float) -> str:
-    """Return the panel as plain text: id, state, numbers, last values, log, error."""
+    """Return the panel as plain text: state, numbers, last values, log, error, and then the details."""
     return fitted(lambda share: _record_text(state, now, share), TEXT_BYTES)
 
 
 def _record_text(state: PanelState, now: float, share: float) -> str:
-    lines = [f"{clip(state.name, 80) + ' · ' if state.name else ''}{state.state} · {state.id}"]
+    lines = [" · ".join(filter(None, [clip(state.name or "", 80), state.state, *facts(state, now)]))]
     lines += [_result_text(state.result, share)] if state.result and not is_displayed(state) else []
-    lines += [" · ".join(facts(state, now)), progress_text(state, now), usage_text(state)]
+    lines.append(progress_text(state, now))
     if state.metrics:
         metrics = list(state.metrics.values())[:METRICS_SHOWN]
         lines.append("  ".join(f"{clip(metric.key, 40)} {number(metric.value)}" for metric in metrics))
-    lines += record_notes(state, now)
+    lines += map(shorten_ids, record_notes(state, now))
     if state.tail:
         lines.append(f"{tail_caption(state)}:")
         texts = [shown.text for shown in state.tail[-max(1, round(RECORD_ROWS * share)) :]]
@@ -78,12 +80,12 @@ def _record_text(state: PanelState, now: float, share: float) -> str:
     if state.error:
         lines.append(f"error: {clip(state.error, 100 + round(900 * share))}")
         lines += [f"  {line}" for line in traceback_lines(state, share)]
-    return "\n".join(line for line in lines if line)
+    return "\n".join(filter(None, [*lines, " · ".join([f"job {state.id}", *details(state)])]))
 
 
 def status_line(state: PanelState, now: float) -> str:
     """Return the job's state in one line, with its result or newest value."""
-    words = [state.state, *facts(state, now)[1 if state.queue else 0 :], progress_text(state, now)]
+    words = [state.state, *facts(state, now), progress_text(state, now)]
     if state.result:
         words.append(f"result {' '.join(state.result.text.split())[:RESULT_LINE]}")
     elif state.tail:
@@ -103,20 +105,16 @@ def shortened(result: str, share: float) -> str:
 
 
 def is_displayed(state: PanelState) -> bool:
-    """Return whether the result is only the text of an object that the last display shows in full."""
+    """Return whether the result is only the text of an object that the last display shows better."""
     if not isinstance(state.result, Shown) or not state.displays:
         return False
-    text = state.result.text
-    return text[:_SAME] == state.displays[-1].text[:_SAME] or bool(_DEFAULT_REPR.fullmatch(text))
+    text, last = state.result.text, state.displays[-1]
+    return last.id == DISPLAY_ID or text[:_SAME] == last.text[:_SAME] or bool(_DEFAULT_REPR.fullmatch(text))
 
 
 def facts(state: PanelState, now: float) -> list[str]:
-    """Return the details in the panel's header: queue, attempt, worker, time and frame count."""
-    words = [clip(state.queue, 80)] if state.queue else []
-    if state.attempt > 1:
-        words.append(f"attempt {state.attempt}")
-    if state.worker:
-        words.append(f"on {clip(state.place or state.worker, 60)}")
+    """Return what the panel's heading says after the call: the attempt, the time and the last save."""
+    words = [f"attempt {state.attempt}"] if state.attempt > 1 else []
     if state.state != State.QUEUED:
         seconds = state.run_time(now)
         if seconds is not None:
@@ -129,13 +127,21 @@ def facts(state: PanelState, now: float) -> list[str]:
         words.append(f"waiting {precise_duration(now - state.submitted_at)}")
     if state.saved and state.following == "live":  # a panel that is no longer updated would be wrong
         words.append(state.saved)
+    return words
+
+
+def details(state: PanelState) -> list[str]:
+    """Return what a panel folds away beside the id: the queue, the worker, the frames and the resources."""
+    words = [f"queue {clip(state.queue, 80)}"] if state.queue else []
+    if state.worker:
+        words.append(f"on {clip(state.place or state.worker, 60)}")
     if state.frames:
         rate = number(round(state.rate, 1) if state.rate < 100 else round(state.rate))
         frames = f"{state.frames:,} {plural(state.frames, 'frame')}"
         words.append(f"{frames}, {rate}/s" if state.rate else frames)
     if state.gap:
         words.append(f"{state.gap:,} trimmed frames not shown")
-    return words
+    return list(filter(None, [*words, usage_text(state)]))
 
 
 def progress_text(state: PanelState, now: float) -> str:
@@ -160,16 +166,14 @@ def is_line(text: str) -> bool:
 def record_notes(state: PanelState, now: float) -> list[str]:
     """Return the notes of a record. The last note suggests the next command."""
     follow = f"follow it with `%lakeshore stream {state.id}`"
-    if state.following == "detached":
-        note = f"detached: {state.id} continues; {follow}"
+    if state.following == "detached" or (state.following == "frozen" and not state.ended):
+        note = f"{state.following}: the job continues; {follow}"
     elif state.state in (State.FAILED, State.CANCELLED):
         note = f"run it again with `%lakeshore requeue {state.origin or state.id}`"
         if state.has_checkpoint:
             note += "; add `--resume` to continue from its checkpoint"
-    elif state.following == "frozen" and not state.ended:
-        note = f"frozen: the job continues; {follow}"
     elif state.following == "live" and not state.ended:
-        note = f"as of {timestamp(now, utc=True)}; {follow}"
+        note = f"as of {zoned_timestamp(now)}; {follow}"
     else:
         return state.notes
     return [*state.notes, note]

@@ -437,8 +437,9 @@ def _submissions(
     """Serialize all jobs before any is stored. In a fan-out, each job's key is `--key` plus its index."""
     ids: Sequence[str | None] = [None]
     keys: Sequence[str | None] = [options.key]
+    variables = [name for name in (*plan.targets, options.out) if name]
+    calls[0].cfg["origin"]["variables"] = " ".join(variables)  # all calls share their origin
     if len(calls) > 1:
-        variables = [name for name in (*plan.targets, options.out) if name]
         members = Members.new([options.name or call.name for call in calls], options.key, variables)
         ids = members.ids()
         keys = members.keys()
@@ -592,7 +593,7 @@ def _id_hint(plane: Plane, call: Call) -> str | None:
     for value in (*call.args, *call.kwargs.values()):
         if isinstance(value, str) and _ULID.fullmatch(value) and plane.get(value) is not None:
             return (
-                f"{call.name}() receives the job id {value} as a string. "
+                f"{call.name}() receives the job id {value!r} as a string. "
                 "To pass that job's result, use result_of(ID)"
             )
     return None

@@ -60,11 +60,11 @@ def existing_key_note(plane: Plane, key: str | None, id: str, *, has_changed: bo
     if row is None:
         return ""
     state = f"{row['state']}, submitted {age(row['submitted_at'])}"
-    line = f"key {key!r} exists: {id} ({state}). No new job was submitted"
+    line = f"key {key!r} exists ({state}). No new job was submitted"
     if has_changed:
         line += (
             f". The cell has changed since then, but the panel shows the existing job, "
-            f"{name_of(plane, id) or id}. Use another --key to submit the changed cell"
+            f"{name_of(plane, id) or 'which has no name'}. Use another --key to submit the changed cell"
         )
     if row["state"] in ("failed", "cancelled"):
         line += f". Run the existing job again with %lakeshore requeue {id}"

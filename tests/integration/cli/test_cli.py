@@ -190,7 +190,7 @@ def test_a_stream_marks_where_a_new_attempt_begins(cli, q):
     assert cli("stream", inv, "--since", "0") == (
         0,
         "b\na\nb\n",
-        f"lakeshore: job {inv} restarted (attempt 2):\n",
+        f"lakeshore: job {inv[-8:]} restarted (attempt 2):\n",
     )
 
 
@@ -461,7 +461,7 @@ def test_the_log_of_a_failed_job_ends_with_the_reason(cli, q):
     code, _, err = cli("logs", inv)
     assert code == 0
     assert "KeyError: 'colour'" in err
-    assert err.endswith(f"lakeshore result {inv}\n")
+    assert err.endswith(f"lakeshore result {inv[-8:]}\n")
 
 
 def test_a_mistyped_queue_is_named_with_the_right_one(cli, q):

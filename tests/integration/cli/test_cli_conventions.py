@@ -316,8 +316,8 @@ def test_a_stream_timeout_suggests_a_shell_command(home, store, capsys):
     for verb, did, more in (("stream", "yielded", " --since 0"), ("logs", "printed", "")):
         assert run([verb, inv, "--timeout", "0.02", "--plane", str(home)]) == 1
         err = capsys.readouterr().err
-        assert inv in err and did in err and "0.02 s" in err
-        assert f"lakeshore {verb} {inv}{more}" in err
+        assert inv[-8:] in err and did in err and "0.02 s" in err
+        assert f"lakeshore {verb} {inv[-8:]}{more}" in err
         assert not re.search("journal_read|since=", err)
 
 

@@ -92,7 +92,7 @@ def test_of_several_jobs_with_one_name_the_newest_is_read_and_the_fitting_change
     run_worker(q, once=True)
     assert listed(capsys, "show", "a power")["id"] == second
     assert run(["show", "a power"]) == 0
-    assert f"newest, {second}" in capsys.readouterr().err
+    assert f"newest, {second[-8:]}" in capsys.readouterr().err
     assert listed(capsys, "cancel", "a power") == {second: True}
     assert q.status(first)["state"] == "succeeded"
 

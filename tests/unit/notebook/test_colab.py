@@ -36,4 +36,4 @@ def test_a_fan_out_and_a_stream_do_too(colab: Notebook) -> None:
 
 def test_without_a_wait_it_says_how_to_follow(colab: Notebook) -> None:
     cell = colab.run("%%lakeshore submit gpu\n1")
-    assert f"%lakeshore stream {colab.names['_lakeshore']} --wait" in cell.out
+    assert f"%lakeshore stream {colab.names['_lakeshore'][-8:]} --wait" in cell.out

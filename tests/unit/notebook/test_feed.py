@@ -408,7 +408,7 @@ def test_all_displays_are_shown_up_to_a_number(plane: Dispatch, job: Job) -> Non
     job.succeed()
     feed.poll()
     assert shown(feed) == list("bcdefghi") and feed.panel.displays_before == 3
-    says = f"3 earlier displays: <code>%lakeshore logs {job.id}</code>"
+    says = f"3 earlier displays: <code>%lakeshore logs {job.id[-8:]}</code>"
     assert says in feed.record() and says in feed.figure()
     assert "3 earlier displays: `%lakeshore logs" in feed.text() and "figure: i" in feed.text()
 

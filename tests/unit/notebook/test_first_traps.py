@@ -93,7 +93,7 @@ def test_an_interrupt_says_that_a_job_is_queued(nb: Notebook) -> None:
     with pytest.raises(Detached) as let_go, job_refs.interruptible(nb.plane, [id]):
         raise KeyboardInterrupt
     queued = str(let_go.value)
-    assert queued.startswith(f"detached: {id}") and f"%lakeshore cancel {id}" in queued and "worker" in queued
+    assert queued.startswith("detached: ") and f"%lakeshore cancel {id[-8:]}" in queued and "worker" in queued
     assert nb.plane.claim("gpu", "w") is not None
     with pytest.raises(Detached) as running, job_refs.interruptible(nb.plane, [id]):
         raise KeyboardInterrupt

@@ -166,7 +166,7 @@ def test_a_click_is_not_consent(nb: Notebook, home: Path, monkeypatch: pytest.Mo
     nb.drain()
     monkeypatch.setattr(type(nb.plane), "trusted", False)
     page = Page(nb, id)
-    assert f"`%lakeshore load {id} --allow-pickled`" in page.click()
+    assert f"`%lakeshore load {id[-8:]} --allow-pickled`" in page.click()
     assert "x" not in nb.names
     give_consent(nb.plane)
     assert page.click() == f"loaded `x` from job {id}"

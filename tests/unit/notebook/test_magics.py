@@ -299,7 +299,7 @@ def test_a_name_of_several_jobs_means_the_newest(nb: Notebook) -> None:
     nb.drain()
     second = nb.names["second"]
     shown = nb.run("%lakeshore result train").out
-    assert f"newest, {second}" in shown
+    assert f"newest, {second[-8:]}" in shown
     assert nb("%lakeshore show train")["id"] == second
     for line in ("cancel train", "requeue train", "tag train best"):
         assert "'train' matches 2 jobs" in nb.refused(f"%lakeshore {line}")

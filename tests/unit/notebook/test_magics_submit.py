@@ -352,7 +352,7 @@ def test_a_key_that_exists(nb: Notebook) -> None:
     first = nb.names["_lakeshore"]
     cell = nb.run("%%lakeshore submit gpu -k once --text\nf(1)")
     assert nb.names["_lakeshore"] == first
-    assert re.search(rf"key 'once' exists: {first} \(queued, submitted \d", cell.out)
+    assert re.search(r"key 'once' exists \(queued, submitted \d", cell.out) and f"job {first}" in cell.out
     assert nb.plane.count("gpu") == 1
     nb(f"{SUBMIT} -k many\n[f(1), f(2)]")
     many = nb.names["_lakeshore"]
@@ -375,7 +375,7 @@ def test_a_key_with_a_changed_cell(nb: Notebook) -> None:
         shown = nb.run(f"%%lakeshore submit gpu -k '{first}' --text\n{other}").out
         assert "has changed" in shown and "job, stored." in shown and "--key" in shown
         arguments = first[1:] if first.startswith("f(") else ""
-        assert f"stored{arguments} · queued · {id}" in shown
+        assert f"stored{arguments} · queued" in shown and f"job {id}" in shown
 
 
 def test_a_fan_out_says_which_job_is_which(nb: Notebook) -> None:
@@ -383,7 +383,7 @@ def test_a_fan_out_says_which_job_is_which(nb: Notebook) -> None:
     out = nb.run("%%lakeshore submit gpu --text\n[f(n, y='z') for n in range(3)]").out
     assert "all with y=z" in out
     for n, id in enumerate(nb.names["_lakeshore"]):
-        assert any(line.split()[:2] == ["queued", str(n)] and id in line for line in out.splitlines())
+        assert any(line.split()[:2] == ["queued", str(n)] and id[-8:] in line for line in out.splitlines())
 
 
 def test_flags_reach_the_row(nb: Notebook) -> None:
@@ -447,7 +447,7 @@ def test_a_panel_in_a_kernel_other_than_ipykernel(nb: Notebook) -> None:
 def test_waiting_too_long(nb: Notebook) -> None:
     cell = nb.run(f"{SUBMIT} -w 0.1\ndef job(): return 1")
     assert isinstance(cell.error, WaitTimeout)
-    assert nb.names["_lakeshore"] in cell.out
+    assert nb.names["_lakeshore"][-8:] in cell.out
     assert nb.plane.count("gpu") == 1
 
 
@@ -467,7 +467,7 @@ def test_ctrl_c_ends_a_wait_at_once(
     assert "Traceback" not in cell.out
     ids = nb.names["_lakeshore"]
     for id in ids if isinstance(ids, list) else [ids]:
-        assert id in cell.out
+        assert id[-8:] in cell.out
         row = nb.plane.get(id)
         assert row is not None
         assert row["state"] == state

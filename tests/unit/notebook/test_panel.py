@@ -170,7 +170,7 @@ def test_clicks_are_handled_by_the_ui_thread(
     assert panel.wait(60) == "cancelled"
     row = plane.get(job)
     assert row is not None and row["state"] == "cancelled"
-    assert f"%lakeshore requeue {job}" in recorder.records[-1]
+    assert f"%lakeshore requeue {job[-8:]}" in recorder.records[-1]
 
 
 def test_cancel_asks_once_for_several_jobs(plane: Dispatch, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -205,7 +205,7 @@ def test_a_panel_stops_following_and_the_job_continues(plane: Dispatch, job: str
     panel, recorder = live(plane, job)
     getattr(panel, order)()
     wait_until(lambda: recorder.records)
-    assert f"%lakeshore stream {job}" in recorder.records[-1]
+    assert f"%lakeshore stream {job[-8:]}" in recorder.records[-1]
     with pytest.raises(WaitTimeout):
         panel.wait(0.2)
     finish(plane, job, "later")
@@ -270,7 +270,7 @@ def test_one_broken_panel_leaves_the_others_alone(
 
 def test_a_wait_times_out(plane: Dispatch, job: str) -> None:
     panel, _ = live(plane, job)
-    with pytest.raises(WaitTimeout, match=f"%lakeshore cancel {job}"):
+    with pytest.raises(WaitTimeout, match=f"%lakeshore cancel {job[-8:]}"):
         panel.wait(0.2)
     with pytest.raises(WaitTimeout):
         show_jobs(plane, job).wait(0.2)

@@ -32,7 +32,7 @@ def test_it_lists_the_jobs_of_this_notebook_and_points_to_the_help(nb):
     assert "No jobs yet" in nb.run("%lakeshore").out
     nb(DEFINE)
     theirs = submit(nb.plane, THEIRS)
-    assert theirs in nb.run("%lakeshore").out  # there are none of its own yet
+    assert theirs[-8:] in nb.run("%lakeshore").out  # there are none of its own yet
     nb("%%lakeshore submit gpu -q\nours = f(4)")
     nb.drain()
     out = nb.run("%lakeshore").out

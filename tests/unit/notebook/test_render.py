@@ -108,7 +108,7 @@ def test_a_running_panel_shows_all_details() -> None:
         "1.2/s",
         "60 of 100, 60%",
     ):
-        assert word in html, word
+        assert word in html + render.details_html(training()), word
     assert "about 40 s left" in html and "warming up" in html
     assert 'role="status"' in html and 'aria-valuenow="60"' in html
     assert render.plots_html(training()).count('class="lk-plot"') == 2 and "<img" not in html
@@ -138,8 +138,7 @@ def test_all_is_read_without_a_style_or_a_class(make: Callable[[PanelState, floa
     html = make(state, NOW)
     text = words(html)
     assert "style" not in bare(html) and "class" not in bare(html)
-    head = "\u25cf succeeded · train · gpu · on host-1 · 30 s · 60 frames, 1.2/s"
-    assert f"{head} · {ID}\n" in text
+    assert "\u25cf succeeded · train · 30 s\n" in text
     assert "\nlr 0.1 \u00b7 size 3\n" in text
     assert make is render.panel_html or "\n loss 0.01958\n accuracy 0.9804\n" in text
     assert "\nresult 2\n" in text
@@ -265,7 +264,7 @@ def test_any_metric_can_be_chosen_and_the_others_are_numbers() -> None:
     assert 'alt="c by' not in render.record_html(state, NOW) and "c 0.01958" in words(
         render.record_html(state, NOW)
     )
-    assert f"%lakeshore stream {ID}" in render.cell_html(state, NOW)
+    assert f"%lakeshore stream {ID[-8:]}" in render.cell_html(state, NOW)
     state.chosen = "c"
     assert 'alt="c by' in render.record_html(state, NOW) and 'alt="c by' in render.plots_html(state)
     assert render.plot_choices(training(), live=False) == ([], "")
@@ -274,10 +273,9 @@ def test_any_metric_can_be_chosen_and_the_others_are_numbers() -> None:
 def test_a_running_job_shows_its_load_and_a_finished_one_its_peak() -> None:
     usage = Usage(180.0, 2**30, 2**31, gpu=93.0)
     state = replace(training(), usage=usage, progress=Progress(2.4321, 10, None, 7.0, is_captured=True))
-    for make in (render.panel_html, render.cell_html, render_text.record_text):
+    for make in (render.record_html, render.cell_html, render_text.record_text):
         for text in ("2.4 of 10, 24%", "about 7.0 s left", "CPU 180%", "memory 1.0 GiB", "GPU 93%"):
             assert text in make(state, NOW)
-    assert "left (as of " in render.cell_html(state, NOW)
     assert " left" not in render_text.progress_text(
         replace(state, progress=Progress(2, 10, is_captured=True)), NOW
     )
@@ -354,13 +352,13 @@ def test_a_failure_shows_the_users_lines_and_the_next_command() -> None:
     )
     for shown in (render.record_html(state, NOW), render_text.record_text(state, NOW)):
         assert "ValueError: nan" in shown and "line 7, in train" in shown
-        assert f"%lakeshore requeue {ID}" in shown
+        assert f"%lakeshore requeue {ID[-8:]}" in shown
 
 
 @pytest.mark.parametrize("how", ["frozen", "detached"])
 def test_a_panel_that_stopped_following_says_how_to_follow_again(how: str) -> None:
     shown = render_text.record_text(replace(training(), following=how), NOW)
-    assert how in shown and f"%lakeshore stream {ID}" in shown
+    assert how in shown and f"%lakeshore stream {ID[-8:]}" in shown
 
 
 def test_text_always_has_id_state_and_last_values() -> None:
@@ -368,8 +366,9 @@ def test_text_always_has_id_state_and_last_values() -> None:
         ID, state="succeeded", frames=3, tail=[show(f"{word}-{n}") for n, word in enumerate("abc")]
     )
     text = render_text.record_text(state, NOW)
-    assert text.splitlines()[0] == f"succeeded · {ID}"
-    assert text.splitlines()[-3:] == ["  a-0", "  b-1", "  c-2"]
+    assert text.splitlines()[0] == "succeeded"
+    assert text.splitlines()[-4:-1] == ["  a-0", "  b-1", "  c-2"]
+    assert text.splitlines()[-1].startswith(f"job {ID}")
 
 
 def test_the_opening_is_one_line() -> None:

@@ -37,7 +37,7 @@ def test_a_duplicate_of_a_waiting_job_is_noted(nb, code):
     first = nb.plane.invocations()
     nb(DEFINE)
     out = nb.run(f"{SUBMIT}\n{code}").out
-    assert f"duplicate of {first[-1]['id']} (queued" in out
+    assert f"duplicate of {first[-1]['id'][-8:]} (queued" in out
     assert "--key" in out
     assert len(nb.plane.invocations()) == 2 * len(first)
 
@@ -94,7 +94,7 @@ def test_the_hint_on_variables(nb):
     nb("import os")
     out = nb.run(f"{SUBMIT}\nfor n in range(scale):\n    model.size += train(n)\nsep = os.sep").out
     assert "assigns `n`, `sep`" in out and "copy of `model`" in out
-    assert f"%lakeshore load {nb.names['_lakeshore']}" in out
+    assert f"%lakeshore load {nb.names['_lakeshore'][-8:]}" in out
     assert "lakeshore load" not in nb.run(f"{SUBMIT}\nprint(scale)").out
 
 
@@ -175,7 +175,7 @@ def test_result_of_what_the_job_computes_gets_a_hint(nb):
 def test_an_id_as_an_argument_gets_a_hint(nb):
     nb(f"{SUBMIT}\nfinal = train(1)")
     out = nb.run(f"{SUBMIT}\ntrain(final)").out
-    assert f"job id {nb.names['final']}" in out and "result_of(ID)" in out
+    assert f"job id {nb.names['final']!r}" in out and "result_of(ID)" in out
 
 
 @pytest.mark.parametrize(

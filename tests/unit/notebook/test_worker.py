@@ -64,7 +64,7 @@ def test_a_line_with_a_job_says_when_it_was_true(monkeypatch: pytest.MonkeyPatch
     assert "as of" not in out[-1]
     worker.current = "01JOB"
     panel.tick(2.0)
-    assert ", now 01JOB, as of 20" in out[-1] and "UTC" in out[-1]
+    assert ", now 01JOB, as of 20" in out[-1] and time.strftime("%Z") in out[-1]
 
 
 def test_a_worker_that_ended_by_itself_says_why(sent: list[tuple[str, bool]]) -> None:
@@ -106,7 +106,7 @@ def test_the_names_of_jobs_and_one_panel_a_worker(nb: Notebook, sent: list[tuple
     worker = Fake()
     worker.current = nb.names["_lakeshore"]
     panel = show_worker(worker, plane=nb.plane)
-    assert sent[-1][0].endswith(f"now {worker.current} train")
+    assert sent[-1][0].endswith(f"now train ({worker.current[-8:]})")
     assert show_worker(worker) is panel
     assert len(sent) == 2
 

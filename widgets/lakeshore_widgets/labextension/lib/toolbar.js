@@ -96,11 +96,11 @@ function hostPart({ host, is_on_hub, is_connected, is_running, n_cells }) {
 function savePart({ saved_at, missing, n_unsaved, lacks_running_cell, failure }) {
   const details = failure ? [`The kernel is not being saved: ${failure}`] : [];
   if (saved_at === null)
-    return { text: failure ? "cannot save" : "not saved yet", details, isWarning: !!failure };
+    return { text: failure ? "cannot save" : "variables not saved yet", details, isWarning: !!failure };
 
   const time = new Date(saved_at * 1000);
   const isToday = time.toDateString() === new Date().toDateString();
-  let text = `saved ${time.toLocaleString([], { dateStyle: isToday ? undefined : "short", timeStyle: "short" })}`;
+  let text = `variables saved ${time.toLocaleString([], { dateStyle: isToday ? undefined : "short", timeStyle: "short" })}`;
   details.push(`Its variables were last saved on ${time.toLocaleString()}.`);
   const names = Object.keys(missing);
   const nCells = n_unsaved + Number(lacks_running_cell);
