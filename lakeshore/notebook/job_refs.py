@@ -81,7 +81,7 @@ def find_own(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: bo
         If only other notebooks have jobs with this generated name.
     """
     ids = find_ids(plane, ref)
-    if not ids and newest and ref.isidentifier() and ref not in namespace:
+    if not ids and newest and ref.isidentifier() and not any(ids_in(namespace.get(ref))):
         return _once_assigned_to(plane, ref)
     if not is_generated(ref) and (len(ids) < 2 or not newest):
         return ids
@@ -105,7 +105,7 @@ def _once_assigned_to(plane: Plane, name: str) -> list[str]:
     id = next((each.id for each in own if name in each.origin.variables.split()), None)
     if id is None or Members.of(listed_envelope(plane, id)) is not None:
         return []
-    say([f"{name} is not defined; using job {id}, which was assigned to it {age(rows[id]['submitted_at'])}"])
+    say([f"{name} holds no job id; using job {id}, which was assigned to it {age(rows[id]['submitted_at'])}"])
     return [id]
 
 

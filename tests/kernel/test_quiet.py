@@ -94,7 +94,7 @@ def test_a_running_job_is_activity_until_its_worker_dies(notebook, folder):
 def test_a_forgotten_prompt_falls_silent(notebook, folder):
     nb = notebook()
     nb.send(f"{GATE}\ninput()")
-    wait_for_text(nb, "the cell had run")
+    wait_for_text(nb, "running on this machine for")
     (folder / "go").touch()
     wait_for_silence(nb)
 

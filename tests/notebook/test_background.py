@@ -71,16 +71,16 @@ def test_a_cell_returns_at_once_and_is_loaded_in_place(k):
     k.ok(MODEL, "def predict():\n    return model.w.sum()", cell)
     id = k.ok("_lakeshore").strip("'")
     for reader in ("model.w", "alias", "predict()", "x = model\ny = model"):
-        assert said(k, reader).count(f"background job {id}, which may change") == 1
-    assert f"%lakeshore load {id}" in k.run("report").text
+        assert said(k, reader).count("a background job that may change") == 1
+    assert f"%lakeshore load {id[-8:]}" in k.run("report").text
     assert UNLOADED not in said(k, "1 + 1")
-    assert f"attached to job {id}" in said(k, cell)
+    assert f"attached to job {id[-8:]}" in said(k, cell)
 
     go(k)
     k.ok("%lakeshore wait _lakeshore")
     assert "has changed `model`" in said(k, "model, cfg")
     assert UNLOADED not in said(k, "cfg")
-    assert f"{UNLOADED} of background job {id}" in said(k, RUN + "seen = model.w.tolist()")
+    assert f"{UNLOADED} of a background job" in said(k, RUN + "seen = model.w.tolist()")
     assert k.ok("seen") == "[0.0, 0.0, 0.0]"
     assert REPLACED not in said(k, f"%lakeshore load {id}")
     assert k.ok(STATE) == "([1.0, 1.0, 1.0], True, True, True, True)"
@@ -177,7 +177,7 @@ def test_a_new_kernel_reuses_and_loads_the_job(start, k):
 
     new = start()
     new.ok(setup)
-    assert f"attached to job {id}" in said(new, cell)
+    assert f"attached to job {id[-8:]}" in said(new, cell)
     go(k)
     assert REPLACED not in said(new, LOAD)
     assert new.ok("before.tolist()") == before
@@ -223,7 +223,7 @@ def test_auto_and_notifications(start, k):
         "%lakeshore auto told", "log = []", "%%lakeshore run told --background --notify\nlog.append(1)"
     )
     id = notified.ok("%%lakeshore local\n_lakeshore").strip("'")
-    assert f"{UNLOADED} of background job {id}" in said(notified, "len(log)")
+    assert f"{UNLOADED} of a background job" in said(notified, "len(log)")
     assert notified.ok(f"%lakeshore load {id}", "len(log)") == "1"
     wait_until((k.folder / "told").exists)
     notified.close()

@@ -417,7 +417,7 @@ def test_a_job_says_that_it_lacks_the_changes_of_an_interrupted_one(k):
     assert k.run(FAR + "losses.append(1)\n" + HOLD, then=k.interrupt).error == "Detached"
     (k.folder / "go").touch()
     seen = k.run(FAR + "len(losses)")
-    assert (seen.value, "gets `losses` from before job" in seen.text) == ("0", True)
+    assert (seen.value, "gets `losses` from before a job" in seen.text) == ("0", True)
 
 
 def test_under_auto_a_new_kernel_sets_up_libraries_again_and_reuses_the_rest(k, start):

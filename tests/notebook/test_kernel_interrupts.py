@@ -78,7 +78,7 @@ def test_an_interrupted_magic_names_the_running_jobs(kernel: Kernel, plane: Disp
     assert (reply.status, reply.error) == ("error", "Detached")
     new = [row["id"] for row in plane.invocations(limit=100) if row["id"] not in before]
     for id in new or [kernel.value("slow")]:
-        assert id in reply.error_text
+        assert id[-8:] in reply.error_text
         assert (plane.get(id) or {})["state"] in ("queued", "running")
     assert "detached:" in reply.error_text
     assert "%lakeshore cancel" in reply.error_text
@@ -113,7 +113,7 @@ def test_an_interrupted_library_call_names_the_running_jobs(
     new = [row["id"] for row in plane.invocations(limit=100) if row["id"] not in before]
     if "none" not in cell:
         for id in new or [kernel.value("slow")]:
-            assert id in reply.error_text
+            assert id[-8:] in reply.error_text
         assert "detached:" in reply.error_text
         assert "%lakeshore cancel" in reply.error_text
         assert reply.error_text.count("\n") < 3
@@ -137,7 +137,7 @@ def test_on_interrupt_cancel(kernel: Kernel, plane: Dispatch) -> None:
     _, reply = interrupted(kernel, "%%lakeshore submit gpu --wait --on-interrupt cancel\nsilent()")
     assert (reply.status, reply.error) == ("error", "Detached")
     id = kernel.value("_lakeshore")
-    assert f"cancelled: {id}" in reply.error_text
+    assert f"cancelled: to start again, run %lakeshore requeue {id[-8:]}" in reply.error_text
     assert (plane.get(id) or {})["state"] == "cancelled"
 
 

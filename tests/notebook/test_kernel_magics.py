@@ -85,7 +85,7 @@ def test_reattach_after_a_kernel_restart(
     assert id in shown.static_text
     assert "succeeded" in shown.static_text
     reply = second.run("%%lakeshore submit gpu -k train --text\n1")
-    assert f"exists: {id} (succeeded" in reply.static_text
+    assert "exists (succeeded" in reply.static_text
 
 
 def test_worker_in_the_kernel_prints_into_no_cell(kernels: Callable[[], Kernel]) -> None:
@@ -120,7 +120,7 @@ def test_interrupt_ends_the_wait_and_not_the_worker(kernels: Callable[[], Kernel
     kernel.interrupt()
     reply = kernel.wait(request)
     assert (reply.status, reply.error) == ("error", "Detached")
-    assert f"%lakeshore cancel {slow}" in reply.error_text
+    assert f"%lakeshore cancel {slow[-8:]}" in reply.error_text
     assert kernel.value("1 + 1") == 2
     assert (plane.get(slow) or {})["state"] == "running"
     (row,) = plane.workers("gpu")

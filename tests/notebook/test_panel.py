@@ -148,7 +148,7 @@ def test_a_live_panel_has_a_record_to_be_saved_with(kernel: Recording) -> None:
     kernel.ok("plane.claim('gpu', 'w')")
     stand_in = kernel.listen(lambda m: is_stand_in(m) and "running" in m["content"]["data"]["text/plain"])
     data = stand_in["content"]["data"]
-    assert f"`%lakeshore stream {id}`" in data["text/plain"] and "as of 2" in data["text/plain"]
+    assert f"`%lakeshore stream {id[-8:]}`" in data["text/plain"] and "as of 2" in data["text/plain"]
     assert 'data-state="running"' in data["text/html"]
     kernel.ok("plane.ack(id, 'w', frame=wire.end_frame(0))")
     kernel.listen(is_record)

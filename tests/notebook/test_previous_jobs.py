@@ -10,7 +10,7 @@ from lakeshore import Dispatch
 
 pytestmark = pytest.mark.slow
 
-ID = re.compile(r"\b[0-9A-Z]{26}\b")
+ID = re.compile(r"\b[0-9A-Z]{8}\b")
 TRAINING = """\
 import os, time
 lr = {}
@@ -45,23 +45,23 @@ def states(k, *ids):
 def test_one_answer_replaces_all_previous_jobs_and_nothing_else_does(start):
     k = start()
     first, _ = stop_at(k, RUN + TRAINING.format(0.1), "training with 0.1")
-    second, text = stop_at(k, RUN + TRAINING.format(0.2), f"busy with job {first} (cell-")
-    assert f"previous job {first}" in text and f"%lakeshore cancel {first}" in text
-    assert first in k.run("%lakeshore why _lakeshore").text
-    assert f"busy with job {first}" in k.run("%lakeshore stream _lakeshore --text").text
+    second, text = stop_at(k, RUN + TRAINING.format(0.2), "busy with another job (cell-")
+    assert "previous job (running" in text and f"%lakeshore cancel {first[-8:]}" in text
+    assert first[-8:] in k.run("%lakeshore why _lakeshore").text
+    assert f"%lakeshore cancel {first[-8:]}" in k.run("%lakeshore stream _lakeshore --text").text
 
-    third, text = stop_at(k, RUN + TRAINING.format(0.3), "busy with job", answer="")
-    assert f"%lakeshore cancel {first} {second}" in text
+    third, text = stop_at(k, RUN + TRAINING.format(0.3), "busy with another job", answer="")
+    assert f"%lakeshore cancel {first[-8:]} {second[-8:]}" in text
     assert states(k, first, second, third) == ["running", "queued", "queued"]
 
     fourth, text = stop_at(k, RUN + TRAINING.format(0.4), "training with 0.4", answer="y")
-    assert ID.findall(text.partition("[y/N]")[0]) == [first, second, third]
+    assert ID.findall(text.partition("[y/N]")[0]) == [first[-8:], second[-8:], third[-8:]]
     assert states(k, first, second, third) == ["cancelled"] * 3
 
     k.close()
     k = start()
     fifth, text = stop_at(k, "%%lakeshore run q --replace\n" + TRAINING.format(0.5), "training with 0.5")
-    assert f"cancelled the previous job {fourth}" in text
+    assert f"cancelled the previous job {fourth[-8:]}" in text
     assert states(k, fourth, fifth) == ["cancelled", "running"]
 
 
@@ -70,15 +70,19 @@ def test_a_cell_is_known_by_its_id_within_its_notebook(start, tmp_path):
     dogs = start(JPY_SESSION_NAME=str(tmp_path / "dogs.ipynb"))
     replacing = "%%lakeshore run q --replace\n"
     first, _ = stop_at(cats, RUN + TRAINING.format(0.1), "training with", cell_id="a")
-    copy, text = stop_at(cats, replacing + TRAINING.format(0.2), f"busy with job {first}", cell_id="b")
+    copy, text = stop_at(
+        cats, replacing + TRAINING.format(0.2), f"%lakeshore cancel {first[-8:]}", cell_id="b"
+    )
     assert "previous job" not in text
-    other, text = stop_at(dogs, replacing + TRAINING.format(0.3), f"busy with job {first}", cell_id="a")
+    other, text = stop_at(
+        dogs, replacing + TRAINING.format(0.3), f"%lakeshore cancel {first[-8:]}", cell_id="a"
+    )
     assert "of cats.ipynb" in text and "previous job" not in text
 
     after = f"%%lakeshore run q --replace --after {first}\nprint('next')"
-    follower, _ = stop_at(cats, after, f"waiting for {first}", cell_id="a")
+    follower, _ = stop_at(cats, after, f"waiting for {first[-8:]}", cell_id="a")
     assert states(cats, first, follower) == ["running", "queued"]
-    rewritten, _ = stop_at(cats, RUN + "print('new')", "busy with job", cell_id="a", answer="yes")
+    rewritten, _ = stop_at(cats, RUN + "print('new')", "busy with another job", cell_id="a", answer="yes")
     assert states(cats, first, follower, other, rewritten) == ["cancelled", "cancelled", "queued", "queued"]
     assert states(cats, copy) != ["cancelled"]
 
@@ -110,12 +114,12 @@ def test_a_job_that_finished_after_its_page_was_closed_is_offered_once(start):
     k.reload()
     first = k.ok("str(_lakeshore)").strip("'")
     seen = k.run(cell, answer="y")
-    assert f"attached to job {first}" in seen.text and "changed `losses`" in seen.text
+    assert f"attached to job {first[-8:]}" in seen.text and "changed `losses`" in seen.text
     assert "trained" in seen.text and k.ok("losses") == "[0]"
 
-    assert first not in k.run(cell).text
+    assert first[-8:] not in k.run(cell).text
     assert k.ok("losses") == "[0, 1]"
     second = k.ok("str(_lakeshore)").strip("'")
     k.reload()
-    assert f"--attach {second}" in k.run(cell).text
+    assert f"--attach {second[-8:]}" in k.run(cell).text
     assert (k.folder / "runs").read_text() == "xxx"

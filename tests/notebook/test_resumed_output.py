@@ -72,7 +72,7 @@ def test_each_line_and_point_appears_once_after_a_kill_and_an_error(start):
     assert "attached to job" in attached.text
     assert left_in_cell(attached) == expected
 
-    job = re.search(r"job (\w{26})", seen.text)[1]
+    job = re.search(r"job ([0-9A-Z]{8})\b", seen.text)[1]
     store = notebook.home / "dispatch.sqlite"
     command = [sys.executable, "-m", "lakeshore.cli", "logs", job, "--plane", str(store)]
     logs = subprocess.run(command, capture_output=True, text=True, check=True)
@@ -119,7 +119,7 @@ for step in range(4):
 
     (notebook.folder / "repaired").mkdir()
     notebook.ok(re.search(r"%lakeshore requeue \w+ --resume", seen.text)[0])
-    job = re.search(r"job (\w{26})", seen.text)[1]
+    job = re.search(r"job ([0-9A-Z]{8})\b", seen.text)[1]
     seen = notebook.run(RUN.replace("\n", f" --attach {job}\n") + cell)
     assert seen.error is None, seen.text
     assert left_in_cell(seen) == ("0\n1\n2\n3\n", [])

@@ -194,7 +194,7 @@ def test_where_it_cannot_tell_the_user_chooses(start):
     assert (second.ok("copy"), runs(second)) == (stamp, 1)
     third = start()
     third.ok(setup)
-    assert f"--attach {job}" in third.run(RUN + body).text
+    assert f"--attach {job[-8:]}" in third.run(RUN + body).text
     assert runs(third) == 2
     assert third.ok(f"%%lakeshore run q --attach {job}\n{body}", "copy") == stamp
 

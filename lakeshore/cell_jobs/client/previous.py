@@ -40,12 +40,17 @@ def job_text(row: JobRow, *, has_id: bool = True) -> str:
 def _described(rows: list[JobRow], *, has_id: bool) -> str:
     if len(rows) == 1:
         return f"this cell's previous {job_text(rows[0], has_id=has_id)} has not finished"
-    return f"{len(rows)} previous jobs of this cell have not finished"
+    return f"{len(rows)} previous jobs of this cell have not finished" + (
+        ": " + listed([f"{shorten_ids(row['id'])} ({row['state']})" for row in rows], "{}") if has_id else ""
+    )
 
 
 def question(rows: list[JobRow]) -> str:
     """Return the question whether to replace these jobs."""
-    return f"{_described(rows, has_id=True)}. Cancel {'it' if len(rows) == 1 else 'them'} before the new job runs?"
+    return (
+        f"{_described(rows, has_id=True)}. "
+        f"Cancel {'it' if len(rows) == 1 else 'them'} before the new job runs?"
+    )
 
 
 def continuing_note(rows: list[JobRow]) -> str:

@@ -79,7 +79,7 @@ def test_a_large_file_is_downloaded_when_a_cell_needs_it(notebook, home):
         restarted.ok("%load_ext lakeshore")
         reply = restarted.kernel.run("open('../project/d.bin')")
         assert reply.error == "FileNotFoundError"
-        assert f"%lakeshore fetch {notebook.value('_lakeshore')}" in reply.static_text
+        assert f"%lakeshore fetch {notebook.value('_lakeshore')[-8:]}" in reply.static_text
         restarted.ok("open('../project/d.bin', 'w').write('mine')")
     assert "--force" in notebook.ok("%lakeshore fetch _lakeshore")
     assert (pending(), (notebook.folder / "d.bin").read_text()) == ("", "mine")

@@ -116,9 +116,6 @@ def test_a_variable_finds_its_job_after_a_restart(nb):
     assert nb.run("%lakeshore requeue inv").error is not None, "a job was changed on a guess"
     nb.names["__session__"] = "another.ipynb"
     assert nb.run("%lakeshore result inv").error is not None
-    del nb.names["__session__"]
-    nb.names["inv"] = 5
-    assert nb.run("%lakeshore result inv").error is not None
 
 
 @pytest.mark.slow
