@@ -78,10 +78,15 @@ STYLE = """
 .jp-Cell { outline: none !important; box-shadow: none !important; padding: 10px !important }
 .jp-InputArea-editor { border-color: var(--jp-border-color2) !important; box-shadow: none !important }
 .jp-OutputArea-output .lakeshore-view.lakeshore-view { margin-right: 0 !important }
-.lakeshore-view:not(.lakeshore-ended) > .lakeshore-content { height: 256px !important }
+.lakeshore-view:not(.lakeshore-ended) > .lakeshore-content { height: 248px !important }
+.lakeshore-side > .lakeshore-choice { display: none !important }
+.jp-InputArea-editor .cm-line { line-height: 17px }
 .jp-OutputArea * { animation-play-state: paused !important }
 .jp-RenderedText pre { max-height: 3lh; overflow: hidden }"""
-"""Hides JupyterLab's controls and most printed lines. Keeps a copied status from showing that it is old."""
+"""Hides JupyterLab's controls, the choice of a metric and most printed lines, to keep the pictures low.
+
+It also keeps a copied status from showing that it is old.
+"""
 
 
 def take(front: Front) -> None:
@@ -96,7 +101,7 @@ def take(front: Front) -> None:
     page.add_style_tag(content=STYLE)
     front.run(0)
     try:
-        output = front.cell(submit)
+        output = front.cell(submit, wait=False)
         page.wait_for_function(HOLD, arg=output.element_handle())
         cell.screenshot(path=DOCS / "submit.png")
         front.execute(f"%lakeshore wait inv\n%lakeshore worker stop\n{SETUP}")
@@ -128,7 +133,7 @@ def take_reopened(browser: Browser, root: Path, home: Path) -> None:
             jupyter.quit()
             jupyter.start()
             tab = jupyter.open(path)
-            tab.page.set_viewport_size({"width": 1150, "height": 810})
+            tab.page.set_viewport_size({"width": 1300, "height": 770})
             expect(tab.output(1)).to_contain_text("epoch 6")
             expect(tab.output(1)).to_contain_text("6 of 10")
             tab.page.locator(".jp-NotebookPanel").screenshot(path=DOCS / "reopened.png")
@@ -136,6 +141,7 @@ def take_reopened(browser: Browser, root: Path, home: Path) -> None:
 
 def main() -> None:
     """Start JupyterLab and a browser, and take the pictures."""
+    os.environ["OMP_NUM_THREADS"] = "1"  # the small models train faster and more evenly with one thread
     with (
         tempfile.TemporaryDirectory() as root,
         tempfile.TemporaryDirectory() as home,
@@ -143,7 +149,7 @@ def main() -> None:
     ):
         path = os.environ.get("CHROMIUM") or shutil.which("chromium")
         browser = driver.chromium.launch(executable_path=path, args=CHROMIUM_ARGS)
-        page = browser.new_page(viewport={"width": 1006, "height": 1000}, device_scale_factor=2)
+        page = browser.new_page(viewport={"width": 996, "height": 1000}, device_scale_factor=2)
         page.set_default_timeout(120_000)
         expect.set_options(timeout=120_000)
         with jupyter_server(Path(root), Path(home)) as url:

@@ -40,8 +40,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar, Final
 
-from lakeshore.base.short_ids import shorten_ids
-
 __all__ = [
     "CaptureError",
     "CaptureTooLarge",
@@ -386,7 +384,7 @@ class Detached(KeyboardInterrupt):
     @classmethod
     def of(cls, *ids: str) -> Detached:
         """Create an exception which says that these jobs continue, and how to cancel them."""
-        shown = shorten_ids(" ".join(ids[:8])) + (" …" if len(ids) > 8 else "")
+        shown = " ".join(ids[:8]) + (" …" if len(ids) > 8 else "")
         jobs, them = ("the job is", "it") if len(ids) == 1 else (f"{len(ids)} jobs are", "them")
         return cls(f"detached: {jobs} still queued or running. To cancel {them}: {cls.command} {shown}")
 

@@ -311,7 +311,7 @@ def _detached(plane: Plane, ids: Sequence[str], on_interrupt: str) -> Detached:
     if not rows:
         return Detached("detached: all jobs had already finished")
     if any(row["state"] != "queued" for row in rows):
-        return Detached.of(*open_ids)
+        return Detached.of(*map(shorten_ids, open_ids))
     shown = shorten_ids(abridged(open_ids, 8, " "))
     return Detached(
         f"detached: the {plural(len(rows), 'job')} will still run when a worker is available. "

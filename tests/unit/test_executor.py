@@ -194,13 +194,13 @@ def test_ctrl_c_leaves_the_jobs_in_the_queue(q: SyncQueue) -> None:
     with ctrl_c_while_blocked_in(Future.result), pytest.raises(Detached) as caught, Executor(q) as executor:
         next(executor.map(double, range(3)))
     assert q.count("queued") == 3
-    assert q.invocations()[-1]["id"][-8:] in str(caught.value)
+    assert q.invocations()[-1]["id"] in str(caught.value)
     with pytest.raises(RuntimeError, match="shutdown"):
         executor.submit(double, 1)
     with ctrl_c_while_blocked_in(wait), pytest.raises(Detached) as caught, Executor(q) as executor:
         ids = [executor.submit(double, n).id for n in range(2)]
     assert q.count("queued") == 5
-    assert all(id[-8:] in str(caught.value) for id in ids)
+    assert all(id in str(caught.value) for id in ids)
 
 
 @pytest.mark.slow

@@ -177,7 +177,7 @@ class Panel:
                 self._feed.cancel()
                 message = f"cancelled: to start again, run %lakeshore requeue {shorten_ids(self.id)}"
                 raise Detached(message) from None
-            raise Detached.of(self.id) from None
+            raise Detached.of(shorten_ids(self.id)) from None
         return self._feed.state
 
     def _check(self, deadline: float | None) -> None:

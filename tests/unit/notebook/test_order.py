@@ -9,6 +9,7 @@ import pytest
 from IPython.core.completer import provisionalcompleter
 
 from lakeshore import SyncQueue
+from lakeshore.base.short_ids import shorten_ids
 from lakeshore.planes.contract import Need
 from tests.unit.notebook.conftest import Notebook
 
@@ -176,7 +177,7 @@ def test_jobs_that_failed_because_of_another_follow_it(nb: Notebook) -> None:
     nb(f"{SUBMIT} --after first\nsecond = score()")
     nb.drain()
     command = f"%lakeshore requeue {nb.names['model']}"
-    assert f"`{command}`" in nb.run("%lakeshore stream second --text").out
+    assert f"`{shorten_ids(command)}`" in nb.run("%lakeshore stream second --text").out
     assert nb("%lakeshore why second").command == command
     assert nb.names["model"] in nb.run("%lakeshore requeue second").err
     nb("jobs = [second, first, model]")

@@ -36,7 +36,7 @@ def test_it_lists_the_jobs_of_this_notebook_and_points_to_the_help(nb):
     nb("%%lakeshore submit gpu -q\nours = f(4)")
     nb.drain()
     out = nb.run("%lakeshore").out
-    assert nb.names["ours"] in out and theirs not in out
+    assert nb.names["ours"][-8:] in out and theirs[-8:] not in out
     assert "loss 0.25" in out and "%lakeshore help" in out
 
 

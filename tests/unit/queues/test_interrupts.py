@@ -60,7 +60,7 @@ def test_a_wait_names_the_job_that_continues(
 ) -> None:
     job = q.submit(1)
     in_a_moment()
-    with pytest.raises(Detached, match=f"lakeshore cancel {job[-8:]}") as caught:
+    with pytest.raises(Detached, match=f"lakeshore cancel {job}") as caught:
         wait(q, job)
     assert isinstance(caught.value, KeyboardInterrupt)
     assert q.status(job)["state"] == "queued"  # type: ignore[index]
@@ -111,7 +111,7 @@ def test_an_interrupted_event_loop_adds_a_note(q: SyncQueue, monkeypatch: pytest
     with pytest.raises(KeyboardInterrupt) as caught:
         asyncio.run(main())
     text = "".join(traceback.format_exception(caught.value))
-    assert f"lakeshore cancel {job[-8:]}" in text
+    assert f"lakeshore cancel {job}" in text
 
 
 def test_a_time_limit_stays_one(q: SyncQueue) -> None:
