@@ -91,7 +91,7 @@ def test_a_cell_that_cannot_resume_fails_and_leaves_its_variables(nb):
     nb.ok("class Unloadable:\n    def __reduce__(self): return int, ('x',)\nbroken = Unloadable()")
     seen = nb.run("for n in range(4):\n    str(broken)\n    if n == 2: crash_once('loop')")
     assert seen.status == "error"
-    assert "broken" in seen.text
+    assert "made it with `broken = Unloadable()`" in seen.text
     assert nb.ok("n") == "2"
 
 

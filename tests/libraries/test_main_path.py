@@ -85,7 +85,7 @@ def test_submit_runs_on_the_thread_worker_with_a_live_panel(k):
     deadline = time.monotonic() + 180
     while True:
         assert time.monotonic() < deadline, "the panel did not show the job's output"
-        message = k.client.get_iopub_msg(timeout=120)
+        message = k.receive()
         assert message["msg_type"] != "error", message["content"]
         if message["msg_type"] == "comm_msg" and "trained in 4 steps" in str(message["content"]):
             break

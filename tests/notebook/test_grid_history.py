@@ -39,9 +39,7 @@ def run(shared, request):
     def run(cells):
         for cell in cells.split("|"):
             id, code = re.fullmatch(r"(?:(\w):)?(.*)", cell, re.DOTALL).groups()
-            shared.client.session.metadata = {"cellId": f"{request.node.name}-{id}"} if id else {}
-            seen = shared.run(code)
-        shared.client.session.metadata = {}
+            seen = shared.run(code, cell_id=id and f"{request.node.name}-{id}")
         return seen
 
     forget = (

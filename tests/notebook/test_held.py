@@ -189,11 +189,11 @@ def look(*values):
 asking = threading.Thread(target=look, args=(big, rows, box))
 """
     request += "asking.start()\nasking.join()" if in_thread else "asking.run()"
-    k.client.execute(request, store_history=False, reply=True, timeout=60)
+    k.run(request, store_history=False)
     assert k.ok("seen") == "[((500000,), 500000, False), (None, 2, False), (None, False, False)]"
     assert far.n_bytes < LARGE / 4
 
-    k.client.execute("total = big.sum()", store_history=False, reply=True, timeout=60)
+    k.run("total = big.sum()", store_history=False)
     assert k.ok("bool(total == big.sum())") == "True"
 
 
@@ -466,6 +466,6 @@ def test_tools_look_at_a_placeholder_without_fetching_it(k, far):
         "shown = [repr(value) for name, value in globals().items() "
         "if name == 'big' and not isinstance(value, type)]"
     )
-    k.client.execute(inspector, store_history=False, reply=True, timeout=60)
+    k.run(inspector, store_history=False)
     assert "ndarray, shape (500000,): stays with the worker" in k.ok("shown")
     assert far.n_bytes < LARGE / 4

@@ -13,7 +13,7 @@ import psutil
 from jupyter_client import KernelManager
 
 from support.cell_result import CellResult, Message
-from support.processes import wait_until_blocked
+from support.processes import let_coverage_report, wait_until_blocked
 from support.waiting import wait_until
 
 SECONDS = 240
@@ -202,8 +202,12 @@ class Kernel:
     def close(self, *, now: bool = True) -> None:
         """Kill what Jupyter has started, or else end it as Jupyter's menu does. This may be repeated."""
         self._disconnect()
-        if self.manager.has_kernel:
-            self.manager.shutdown_kernel(now=now)
+        if not self.manager.has_kernel:
+            self.manager.cleanup_resources()  # a shutdown for a restart has kept them
+            return
+        if now and self.manager.kernel_name == "python3" and self.manager.is_alive():
+            let_coverage_report([psutil.Process(self.manager.provisioner.pid)])
+        self.manager.shutdown_kernel(now=now)
 
     def _disconnect(self) -> None:
         if self.client.channels_running:

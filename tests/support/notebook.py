@@ -16,7 +16,7 @@ from lakeshore.kernel.client.records import all_records
 from lakeshore.kernel.client.sites import site_of
 from lakeshore.kernel.client.specs import Spec
 from support.kernel import SECONDS, Kernel
-from support.processes import processes_of
+from support.processes import let_coverage_report, processes_of
 from support.waiting import wait_until
 
 
@@ -102,6 +102,7 @@ def notebooks(folder, home, kernel="lakeshore"):
     try:
         yield open_notebook
     finally:
+        let_coverage_report(processes_of(home))
         for each in opened:
             each.close()
         for process in processes_of(home):

@@ -25,6 +25,16 @@ def processes_of(home):
     return found
 
 
+def let_coverage_report(processes):
+    """While coverage is measured, end processes with SIGTERM first. A killed process reports nothing."""
+    if "COVERAGE_PROCESS_CONFIG" not in os.environ:
+        return
+    for process in processes:
+        with contextlib.suppress(psutil.Error):
+            process.terminate()
+    psutil.wait_procs(processes, timeout=10)
+
+
 def stop_workers(home):
     """End the workers of a LAKESHORE_HOME as `lakeshore worker stop --now` does, without a new Python."""
     asked = set()
