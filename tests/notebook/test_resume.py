@@ -135,6 +135,26 @@ counts = []
     assert "started again from its first line, because `fragile` could not be loaded" in seen.text
 
 
+def test_a_snapshot_that_the_store_has_lost_restarts_the_cell_with_the_reason(notebook):
+    start = """
+import lakeshore, pathlib
+counts = []
+def contents():
+    return set(pathlib.Path(os.environ["LAKESHORE_HOME"]).rglob("[0-9a-f]" * 32 + "*-[0-9]*"))
+def lose_snapshot():
+    if lakeshore.run.invocation_id and lakeshore.run.attempt == 1:
+        os.system(f"rm -f {' '.join(map(str, contents() - earlier))}")
+"""
+    cell = """
+earlier = contents()
+for i in range(3):
+    counts.append(i)
+    i == 1 and (lose_snapshot(), reached("lost", "lost"))
+"""
+    seen = same_as_plain(notebook, start, cell, "counts")
+    assert "started again from its first line, because its snapshot could not be loaded" in seen.text
+
+
 def test_without_resuming_the_cell_starts_again(notebook):
     header = RETRIED.replace("\n", " --no-resume\n")
     same_as_plain(notebook, "", "for i in range(3):\n    reached(i, 1)", "i", header)

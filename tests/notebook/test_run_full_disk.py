@@ -6,6 +6,7 @@ import pytest
 from support import small_disk
 from support.cells import COUNT, RUN
 from support.projects import project
+from support.resuming import same_as_plain, times_run
 from support.waiting import wait_until
 
 from lakeshore import Dispatch
@@ -106,3 +107,19 @@ def test_a_lost_change_to_an_input_is_named(k, disk):
     assert k.ok("loss") == "0.0625"
     assert k.run("len(grown)").error is not None
     assert k.ok(RUN + "len(grown)") == "2"
+
+
+def test_a_snapshot_that_does_not_fit_leaves_the_one_before(k, disk):
+    cell = """
+for i in range(3):
+    large = np.full(20 * 2**17, 1.0 + i) if i else None
+    counts.append(i)
+    reached(i, 2)
+del large
+"""
+    disk.fill(15 * MB)
+    seen = same_as_plain(k, "%env LAKESHORE_SNAPSHOT_EVERY=0\ncounts = []", cell, "counts")
+    k.ok("del os.environ['LAKESHORE_SNAPSHOT_EVERY']")
+    assert [times_run(k, step) for step in range(3)] == [1, 2, 2]
+    assert "resumed at line" in seen.text
+    assert "the snapshot could not be stored" in seen.text

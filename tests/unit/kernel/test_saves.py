@@ -1,7 +1,9 @@
 """The values of a kernel on their way to its directory and back."""
 
 import collections
+import errno
 import math
+import os
 import sqlite3
 import time
 import tracemalloc
@@ -14,6 +16,8 @@ from lakeshore.cells.parcel import unpack
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.kernel.options import KernelFolder
+from lakeshore.kernel.saving import kept
 from lakeshore.kernel.saving.attempt import Attempt
 from lakeshore.kernel.saving.budget import Budget
 from lakeshore.kernel.saving.head import Save, heads, latest
@@ -182,3 +186,17 @@ def test_a_request_waits_once_for_a_save_that_may_finish(monkeypatch):
     assert not budget.may_wait(was_queued=True, is_last=False)
     clock[0] += 0.25
     assert budget.may_wait(was_queued=False, is_last=True)
+
+
+def test_a_kept_save_outlives_later_saves_on_a_disk_without_hard_links(store, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.EPERM, os.strerror(errno.EPERM))
+
+    save(store, weights=np.arange(100_000))
+    monkeypatch.setattr(os, "link", refuse)
+    kept.keep(store.folder, saved_at=1000.0)
+    for cell in range(2, 6):
+        save(store, cell, other=cell)
+    copy = Store(KernelFolder(store.folder.parent).kept(1000))
+    assert load(store) == {"other": 5}
+    assert load(copy)["weights"].tolist() == list(range(100_000))

@@ -602,3 +602,29 @@ def test_losses_before_a_requeue_excuse_none_after_it(q, drain):
         q.claim(lease=0)
     drain()
     assert q.status(job)["error"].startswith("PoisonPill")
+
+
+def test_an_outage_in_the_middle_of_a_checkpoint_loses_no_part_of_it(q, monkeypatch):
+    monkeypatch.setattr("lakeshore.worker.reporting.checkpoints.PIECE_BYTES", 1000)
+    state = os.urandom(5000)
+    journal_read, outages = Dispatch.journal_read, []
+
+    def failing_after_each_frame(self, journal, **options):
+        for entry in journal_read(self, journal, **options):
+            yield entry
+            if journal.endswith(CHECKPOINT_SUFFIX) and is_resuming.is_set() and len(outages) < 2:
+                outages.append(entry[0])
+                raise PlaneUnavailable("the store is away")
+
+    def body():
+        if run.attempt == 1:
+            run.checkpoint(state)
+            raise OSError("preempted")
+        is_resuming.set()
+        return run.resume()
+
+    is_resuming = threading.Event()
+    monkeypatch.setattr(Dispatch, "journal_read", failing_after_each_frame)
+    job = q.submit(thunk(print).with_options(retries=1))
+    assert result(q, job, registry={"print": body}, backoff=0.0) == state
+    assert len(set(outages)) == 2

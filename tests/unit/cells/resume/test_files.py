@@ -453,3 +453,20 @@ def test_a_reader_does_not_continue_in_a_file_that_has_changed(job):
 def test_files_that_cannot_be_opened_again_are_obstacles(job, opener):
     with opener() as file, pytest.raises(Obstacle):
         rebuilt(file)
+
+
+@pytest.mark.parametrize("mode", ["a", "w"])
+def test_a_file_that_cannot_be_restored_is_named_and_never_read(job, mode):
+    Path("table").write_text("old")
+    with job.attempt():
+        job.save()
+        with open("table", mode) as file:
+            file.write("of the lost part")
+    left = files()
+    (backups.root() / "set-aside").touch()  # as on a full disk, nothing can be set aside
+    with job.attempt():
+        pass
+    assert "`table` changed after the cell's snapshot, and could not be restored" in "".join(job.notes)
+    with pytest.raises(StartedAgain, match="`table`, which is no longer as it was"), job.attempt():
+        Path("table").read_text()
+    assert files() == left

@@ -207,3 +207,13 @@ def test_generated_calls_give_the_result_of_an_uninterrupted_run(seed):
         job.attempt(expression, choices.randint(2, 9), is_concurrent=is_concurrent)
     assert job.attempt(expression, is_concurrent=is_concurrent) == plain(expression), expression
     assert job.n_calls == 10 or f"kept {10 - job.n_calls} finished" in job.remarks
+
+
+def test_a_stored_result_that_cannot_be_loaded_is_computed_again():
+    before = "class Fragile(Answer):\n    def __setstate__(self, state): raise ValueError"
+    expression = "Fragile(2) if row['n'] == 2 else row['n']"
+    job = Job()
+    job.attempt(expression, last=8, before=before)
+    assert job.attempt(expression, before=before) == plain(expression, before)
+    assert job.n_calls == 4 + 2
+    assert "ran again, because a result could not be loaded (ValueError)" in job.notes
