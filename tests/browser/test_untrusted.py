@@ -88,9 +88,9 @@ def check_records(lab: Front) -> None:
     assert lab.page.locator(".jp-OutputArea style").count() == 0, "this Lab keeps stylesheets"
 
     text = job.inner_text().replace("\u00a0", " ")
-    assert "● succeeded · squares(5) · 0.5 s\n" in text and ID not in text
-    job.get_by_text("Details").click()
-    assert f"job {ID} queue start · on localhost-1 · 5 frames, 9.6/s" in job.inner_text()
+    assert "● succeeded · squares(5) · 0.5 s\n" in text
+    # JupyterLab may strip `<details>` here, which leaves its content as the last line.
+    assert job.text_content().endswith(f"job {ID} queue start · on localhost-1 · 5 frames, 9.6/s")
     assert re.search(r"^ *loss 0\.025 *$", text, re.MULTILINE) and "result 55" in text
     sizes = [image.bounding_box() for image in job.locator("img").all()]
     assert [box["height"] for box in sizes if box] == [8, 200], "the legend's key and the plot"
