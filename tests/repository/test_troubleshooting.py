@@ -4,7 +4,7 @@ import ast
 import re
 from pathlib import Path
 
-from guide import guide_page
+from support.guide import guide_page
 
 ROOT = Path(__file__).parents[2]
 PAGE = guide_page("troubleshooting.md")
