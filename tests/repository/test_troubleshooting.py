@@ -12,8 +12,18 @@ MESSAGES = PAGE.partition("\n## Messages\n")[2].partition("\n## ")[0]
 HEADINGS = re.findall(r"^### (.+)$", MESSAGES, re.MULTILINE)
 PLACEHOLDER = re.compile(r"\b(?:[A-Z]{2,}|N)\b")
 """A word in capitals stands for a part of a message that varies."""
-ASSEMBLED = {"the variables were saved by Python VERSION": ["which cannot load them", "were saved by Python"]}
-"""The messages that are put together in several modules, with a fixed part from each module."""
+ASSEMBLED = {
+    "a plain cell also calls `hash`": ["a plain cell TEXT also calls hash"],
+    "a plain cell also uses the order of NAME": ["a plain cell TEXT also uses the order of"],
+    "NAME still holds the old object, which could not be updated in place": [
+        "still VERB the old object, which",
+        "could not be updated in place",
+    ],
+    "the variables were saved by Python VERSION": ["which cannot load them", "were saved by Python"],
+}
+"""The messages that are put together from several strings, with the fixed parts from each module."""
+OF_LIBRARIES = ["Trying to resize storage that is not resizable"]
+"""The messages that come from other packages."""
 
 
 def strings_of(path: Path) -> str:
@@ -38,7 +48,8 @@ def test_each_quoted_message_occurs_in_the_source():
     quotations = [" ".join(text.split()) for text in re.findall(r'"([^"]+)"', prose)]
     assert HEADINGS and quotations
     assert not is_printed("the job used FILE, but nobody prints this", sources)
-    messages = [part for message in HEADINGS + quotations for part in ASSEMBLED.get(message, [message])]
+    ours = [message for message in HEADINGS + quotations if message not in OF_LIBRARIES]
+    messages = [part for message in ours for part in ASSEMBLED.get(message, [message])]
     assert [message for message in messages if not is_printed(message, sources)] == []
 
 
