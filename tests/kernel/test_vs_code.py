@@ -39,7 +39,8 @@ class Editor(Kernel):
     def _start(self, **options):
         if self._session:
             self.manager.connection_file = str(self.folder.with_name(f"kernel-v3{uuid.uuid4().hex}.json"))
-        super()._start(**options)
+        options["env"].pop("JPY_PARENT_PID", None)
+        super()._start(independent=True, **options)  # unlike jupyter_client, VS Code sets no JPY_PARENT_PID
 
     def _connect(self):
         session = self.manager.session.clone()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import time
 from pathlib import Path
 from typing import Final
@@ -67,9 +68,14 @@ class Waker:
                     line.changed.set()
 
     def _starts_early(self) -> bool:
-        """Return whether to start without a cell. VS Code may yet name a notebook that has a kernel."""
+        """Return whether to start without a cell.
+
+        VS Code may yet name a notebook that has a kernel. A program that starts the relay with
+        jupyter_client, which sets JPY_PARENT_PID, has named its notebook by now, or has none.
+        """
+        is_identified = self._record.notebook is not None or "JPY_PARENT_PID" in os.environ
         is_asked = any(each.has_left for each in self._front.waiting.values())
-        return self._is_eager and (self._record.notebook is not None or is_asked)
+        return self._is_eager and (is_identified or is_asked)
 
     def _needs(self) -> list[Waiting]:
         """Return the requests of a user. Those that a page sends when it opens wait for the first of them."""
@@ -107,6 +113,8 @@ class Waker:
             self._is_eager = False
             record.job = new_id()
             record.save()
+            if record.host is None:  # the worker starts while the job is being submitted
+                await errand(self._front, self._site.provide_worker, self._site.queue_of(record.id))
             await errand(self._front, self._site.submit, record.job, self._options())
         self._line.number_when_running = number
         delay = await errand(self._front, self._site.provide_worker, self._site.queue_of(record.id))
