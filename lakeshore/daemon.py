@@ -185,6 +185,7 @@ def parser() -> _Parser:
         metavar="FD",
         help="file descriptor of the worker's lock file (used when a notebook starts the worker)",
     )
+    add("--preload", help=argparse.SUPPRESS)  # see `Spawned`
     return flags_parser
 
 
@@ -279,7 +280,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         from lakeshore.worker.children.pipe import Spawned
 
         with contextlib.suppress(OSError):  # the worker retries, and reports the error
-            spawned = Spawned(flags.concurrency)  # the child starts while this process opens the plane
+            # The child starts while this process opens the plane.
+            spawned = Spawned(flags.concurrency, preload=flags.preload)
     try:
         plane = _open(environment, flags.file, stop, once=flags.once)
     except (LakeshoreError, ValueError) as exc:

@@ -6,6 +6,7 @@ Methods import what they need when they are called, which keeps `%load_ext lakes
 from __future__ import annotations
 
 import argparse
+import contextlib
 import sys
 import traceback
 from dataclasses import dataclass
@@ -21,7 +22,7 @@ from lakeshore.cell_jobs.debugging import restore_debugger, watch_debugger
 from lakeshore.errors import Detached, LakeshoreError
 from lakeshore.magics import commands, completion
 from lakeshore.magics.line_commands import LineCommands
-from lakeshore.notebook import first_line
+from lakeshore.notebook import detached_workers, first_line
 from lakeshore.notebook.arguments import HelpWanted
 from lakeshore.notebook.interrupts import repeating_lost_interrupts
 from lakeshore.notebook.planes import TAB_SECONDS, impatient, plane_of
@@ -124,11 +125,12 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
 
     def _run_cell(self, options: argparse.Namespace, header: str | None, body: str) -> _Raised | None:
         __tracebackhide__ = True
-        from lakeshore.cell_jobs.client.command import Run
-
         if settings.running_notebook() is not None:
             # The whole notebook is already a job, so a submitted cell would wait for its own worker.
             return self._run_here(body)
+        _start_worker_early(options)
+        from lakeshore.cell_jobs.client.command import Run
+
         number = self._cell_number(body)
         try:
             error = Run(self.shell, options, plane_of(options)).run(header, body, number)
@@ -181,8 +183,10 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         return f"{count}.{index + 1}" if index else str(count)
 
 
-# `%lakeshore?` displays the docstring, so the docstring is set to the help text.
-LakeshoreMagics.lakeshore.__doc__ = commands.overview()
+# `%magic` displays the docstring. `%lakeshore?` prefers `getdoc`, so the slow full help is built on demand:
+# https://ipython.readthedocs.io/en/stable/api/generated/IPython.core.oinspect.html#IPython.core.oinspect.getdoc
+vars(LakeshoreMagics.lakeshore)["getdoc"] = commands.overview
+LakeshoreMagics.lakeshore.__doc__ = commands.summary()
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +194,14 @@ class _Raised:
     """The error of a cell that ran as a job. Unlike lakeshore's own errors, it is raised unshortened."""
 
     error: BaseException
+
+
+def _start_worker_early(options: argparse.Namespace) -> None:
+    """Let the automatic worker start while the kernel imports what its first ``run`` needs."""
+    if "lakeshore.cell_jobs.client.command" not in sys.modules:
+        with contextlib.suppress(LakeshoreError, ValueError):  # the cell reports them if it needs a worker
+            queue = options.queue or settings.read().queue or "default"
+            detached_workers.ensure(plane_of(options), queue, preload="lakeshore.cells.job")
 
 
 def load(ipython: Any) -> None:

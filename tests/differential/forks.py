@@ -98,7 +98,7 @@ def _work(home, n_kernels):
     pipe.subprocess = types.SimpleNamespace(Popen=_fork_child, PIPE=subprocess.PIPE)
     children = [pipe.Spawned() for _ in range(n_kernels)]
 
-    def next_child(*arguments):
+    def next_child(*arguments, **options):
         if not children:
             raise OSError("no child is left")
         return children.pop()

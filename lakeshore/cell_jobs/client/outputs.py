@@ -27,8 +27,6 @@ from lakeshore.states import TERMINAL, State
 LOOK_SECONDS: Final = 0.2
 """How long one read of the log waits for new output."""
 STATUS_SECONDS: Final = 1.0
-_STARTING_SECONDS: Final = 10.0
-"""How long the status says "starting a worker" after a worker has been launched."""
 
 
 class Follower:
@@ -50,7 +48,6 @@ class Follower:
         self._facts = StoredFacts(self._reader, id)
         self._created_at = time.monotonic()
         self._run: int | None = None
-        self._worker_started_at = -_STARTING_SECONDS
 
     def _open_log(self) -> Stream:
         journal = f"{self._id}.log"
@@ -60,8 +57,7 @@ class Follower:
 
     def ensure_worker(self) -> None:
         """Start a worker if the plane is local and has no worker for the job."""
-        if detached_workers.ensure(self._plane, self._queue):
-            self._worker_started_at = time.monotonic()
+        detached_workers.ensure(self._plane, self._queue)
 
     def follow(self) -> JobRow:
         """Display outputs as they arrive, and return the job's row once it has finished."""
@@ -139,7 +135,7 @@ class Follower:
         if row["state"] == State.QUEUED or absence(row, time.time()):
             self.ensure_worker()
             why = job_refs.why(self._plane, row)
-            is_starting = time.monotonic() - self._worker_started_at < _STARTING_SECONDS
+            is_starting = detached_workers.is_starting(self._plane, self._queue)
             detail = str(why)
             if why.running:
                 detail = turn_text(why)
