@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import os
+import sys
 from collections.abc import Collection
 from functools import cache
 from typing import Any, NamedTuple
@@ -30,6 +32,8 @@ class _Device(NamedTuple):
 @cache
 def _library() -> Any:
     try:
+        if sys.platform == "linux":  # without the driver, the bindings would only take time and memory
+            ctypes.CDLL("libnvidia-ml.so.1")
         import pynvml
 
         pynvml.nvmlInit()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from lakeshore import settings
 from lakeshore.base.install import requiring
@@ -10,7 +11,9 @@ from lakeshore.base.locks import Lock
 from lakeshore.errors import NotSupported, PlaneUnavailable
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.store.jobs import Store
+
+if TYPE_CHECKING:
+    from lakeshore.planes.store.jobs import Store
 
 _lock = Lock()
 _default: Plane | None = None

@@ -21,7 +21,6 @@ from lakeshore.context import current
 from lakeshore.errors import Detached, DispatchError, UnpackError, job_not_found
 from lakeshore.keys import KeyNotFound, inside, join
 from lakeshore.operations.wait import packed_result
-from lakeshore.planes import files
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import (
     Claimed,
@@ -259,6 +258,8 @@ class SyncQueue:
         ValueError
             If a parent of `dest` is a file.
         """
+        from lakeshore.planes import files  # only a control plane needs it
+
         data = self.plane.envelope(check_id(id))
         if data is None:
             raise job_not_found(id, "fetch")

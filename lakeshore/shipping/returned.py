@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 from lakeshore import settings
 from lakeshore.base import posix
 from lakeshore.base.file_version import FileVersion
-from lakeshore.planes.default import agent_url
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.file_versions import local_content
 from lakeshore.wire.content import size_of
@@ -68,6 +67,8 @@ class Origin(NamedTuple):
     @classmethod
     def of(cls, row: JobRow, stored: StoredFacts) -> Self:
         """Return the origin of a job's files."""
+        from lakeshore.planes.default import agent_url
+
         return cls(agent_url(stored.plane) or "", stored.id, row["finished_at"] or 0.0, stored.folder or "")
 
 

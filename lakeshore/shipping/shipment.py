@@ -20,7 +20,6 @@ from lakeshore.base.file_names import ignores_case
 from lakeshore.base.text import size
 from lakeshore.planes.content.progress import Bar
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.ssh.plane import SshDispatch
 from lakeshore.shipping.file_choice import Choice, FileChooser, relative_to
 from lakeshore.shipping.file_versions import LocalFile, read_file
 from lakeshore.shipping.hidden import INCLUDE_FILE, HiddenFiles, is_hidden
@@ -110,6 +109,8 @@ class Shipment:
         history: Sequence[str] | None = None,
         most_bytes: int | None = None,
     ) -> None:
+        from lakeshore.planes.ssh.plane import SshDispatch  # a local plane does not need it
+
         self._folder = folder
         self._is_notebook = kind == "notebook"
         self._is_call = kind == "function"

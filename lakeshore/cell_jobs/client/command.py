@@ -35,7 +35,6 @@ from lakeshore.cell_jobs.reuse.cell_identity import cell_tag
 from lakeshore.cell_jobs.reuse.earlier_cells import Earlier
 from lakeshore.cell_jobs.reuse.kernel_jobs import CellKey
 from lakeshore.cell_jobs.reuse.repeats import role_of
-from lakeshore.cell_jobs.sweeps.command import GridRun
 from lakeshore.cell_jobs.variables import require_consent
 from lakeshore.cells.ending import Applied
 from lakeshore.cells.opened import written
@@ -96,6 +95,8 @@ class Run:
         if header is not None:
             self.notes += mistaken_queue_notes(self._options)
         if self._options.grid:
+            from lakeshore.cell_jobs.sweeps.command import GridRun  # it would delay every first cell
+
             GridRun(self._shell, self, cell, self._options, self._plane, self._queue).run()
             return None
         with self._held_variables.revealed():

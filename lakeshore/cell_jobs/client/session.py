@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
 from lakeshore.cell_jobs.client.hashes import HashGuard
 from lakeshore.cell_jobs.client.unloaded import Unloaded
 from lakeshore.cell_jobs.held.hook import StatementHook
+from lakeshore.cell_jobs.reuse.history import saved
 from lakeshore.cell_jobs.reuse.kernel_jobs import KernelJobs
 from lakeshore.cell_jobs.reuse.lineage import Lineage
 from lakeshore.cells.set_up.recorder import recording
@@ -48,6 +50,10 @@ class Session:
         atexit.unregister(self.stop_recording)
         self._watches.close()
         self.lineage.stop()
+
+    def saved_statements(self, redacted: Callable[[str], str]) -> saved.Saved:
+        """Return the recorded statements, without credentials, for a save of the durable kernel."""
+        return saved.to_saved(self.lineage.history, redacted, is_running=self.lineage.is_in_statement)
 
 
 def session_of(shell: Any) -> Session:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import platform
 import sys
-from importlib.metadata import version
 from typing import Any
 
 from lakeshore.kernel.client.pages.extension import KIND
@@ -15,6 +14,8 @@ from lakeshore.kernel.messages import PROTOCOL
 @functools.cache
 def kernel_info() -> dict[str, Any]:
     """Return what the ipykernel of this environment would answer, without the time that its import takes."""
+    from importlib.metadata import version  # the kernel's worker starts sooner without it
+
     ipython = version("ipython")
     subshells = ["kernel subshells"] if int(version("ipykernel").partition(".")[0]) >= 7 else []
     return {

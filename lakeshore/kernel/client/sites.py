@@ -18,12 +18,10 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from lakeshore import settings, wire
 from lakeshore.errors import DispatchError, PlaneUnavailable
-from lakeshore.functions.thunk import thunk
 from lakeshore.kernel.client.records import kernels_folder
 from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.host.address import runs_elsewhere
 from lakeshore.kernel.host.dock import READY
-from lakeshore.kernel.host.job import keep_kernel, stores_folder
 from lakeshore.kernel.host.visits import VISITS, Survey
 from lakeshore.kernel.options import KernelFolder, KernelOptions
 from lakeshore.kernel.packets import unpacker
@@ -106,6 +104,9 @@ class Site(ABC):
 
     def submit(self, job: str, options: KernelOptions) -> None:
         """Submit the job of a kernel."""
+        from lakeshore.functions.thunk import thunk
+        from lakeshore.kernel.host.job import keep_kernel
+
         origin = {
             "notebook": options.notebook,
             "source": "# The kernel of a notebook. To list or stop kernels, use `lakeshore kernel`.",
@@ -139,6 +140,8 @@ class ThisMachine(Site):
             if not own.allow_network_fs:
                 refuse_network(own.home)
         except PlaneUnavailable:  # a kernel's own directory has all that must outlast a reboot
+            from lakeshore.kernel.host.job import stores_folder
+
             own = replace(own, home=stores_folder() / short_id(str(own.home), machine_id()))
         return open_plane(own)
 

@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore import settings
-from lakeshore.agent.assemble import create_environment
 from lakeshore.kernel.options import KernelOptions
 
 _FIRST_PIP: Final = """\
@@ -51,6 +50,8 @@ def activate(options: KernelOptions, variables: dict[str, str]) -> str:
 
 def _build(prefix: Path) -> None:
     """Put the layer on top of this process's environment. What pip has installed in it stays."""
+    from lakeshore.agent.assemble import create_environment  # a local kernel does not need it
+
     base = Path(sys.prefix)
     for link in (prefix / "base", prefix / "enter", *prefix.glob("bin/python*")):
         if link.is_symlink() or link.name == "python":

@@ -15,7 +15,6 @@ from lakeshore.base import posix
 from lakeshore.context import run
 from lakeshore.kernel.host import expiry, saves_link
 from lakeshore.kernel.host.address import BEAT_SECONDS
-from lakeshore.kernel.host.keeper import Keeper
 from lakeshore.kernel.host.ledger import CellLedger
 from lakeshore.kernel.host.variables import Variables
 from lakeshore.kernel.options import KernelFolder, KernelOptions
@@ -27,6 +26,8 @@ _TOUCH_SECONDS: Final = 3600.0
 
 def keep_kernel(**fields: Any) -> None:
     """Run a kernel until it has no work. The arguments are those of `KernelOptions`."""
+    from lakeshore.kernel.host.keeper import Keeper  # a relay imports this module only to submit the job
+
     options = KernelOptions(**fields)
     folder = KernelFolder(Path(options.folder))
     folder.create()

@@ -11,7 +11,6 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lakeshore.kernel.files.pruning import sent_bytes
 from lakeshore.kernel.host import expiry, inbox, recovery
 from lakeshore.kernel.host.address import Address, runs_elsewhere
 from lakeshore.kernel.host.journal import Journal
@@ -44,6 +43,8 @@ class Survey(NamedTuple):
 
 
 def _survey(folder: KernelFolder) -> Survey:
+    from lakeshore.kernel.files.pruning import sent_bytes
+
     ledger = CellLedger(folder.ledger)
     head = next(heads(folder.saves(ledger.facts.variables)), None)
     save = None if head is None else head.save

@@ -29,10 +29,11 @@ def main(connection_file: str, socket_path: str, wakeup: str, stop: str, hang_up
     import ipykernel_launcher
     from ipykernel.kernelapp import IPKernelApp
 
+    gc.freeze()  # the modules loaded so far are permanent, so collections can skip them
     from lakeshore.kernel.process.kernel import DurableKernel
 
     sys.argv = [ipykernel_launcher.__file__, "-f", connection_file]  # libraries recognize a notebook by these
-    gc.freeze()  # the modules loaded so far are permanent, so collections can skip them
+    gc.freeze()  # and so are those of lakeshore
     asyncio.set_event_loop(asyncio.new_event_loop())  # `prepare` needs the loop before ipykernel starts it
     app = IPKernelApp.instance(kernel_class=DurableKernel)
     until_ready = contextlib.ExitStack()

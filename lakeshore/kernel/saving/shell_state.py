@@ -9,8 +9,6 @@ from typing import Any, Final, NamedTuple
 from IPython.core.getipython import get_ipython
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cell_jobs.client.session import session_of
-from lakeshore.cell_jobs.reuse.history import saved
 from lakeshore.cells.ending import generated_in
 from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.request import CellSource
@@ -53,7 +51,7 @@ class _Facts(NamedTuple):
     autoreload: _Autoreload | None
     visited_folders: list[Any]
     pushed_folders: list[str]
-    statements: saved.Saved | None = None
+    statements: list[dict[str, Any]] | None = None
 
 
 class _Hooks(NamedTuple):
@@ -152,7 +150,7 @@ class ShellState(Aspect):
         history = shell.history_manager
         redacted = self._secrets.redacted
         texts = zip(history.input_hist_parsed, history.input_hist_raw, strict=False)
-        lineage = session_of(shell).lineage
+        session = vars(shell).get("_lakeshore_session")  # most kernels never load the extension
         return _Facts(
             inputs=[(redacted(parsed), redacted(raw)) for parsed, raw in texts],
             sources={file: each._replace(text=redacted(each.text)) for file, each in self.sources.items()},
@@ -162,7 +160,7 @@ class ShellState(Aspect):
             autoreload=self._read_autoreload(),
             visited_folders=list(history.dir_hist),
             pushed_folders=list(shell.dir_stack),
-            statements=saved.to_saved(lineage.history, redacted, is_running=lineage.is_in_statement),
+            statements=None if session is None else session.saved_statements(redacted),
         )
 
     def _reloader(self) -> Any:
@@ -185,6 +183,9 @@ class ShellState(Aspect):
 
     def prepare(self, facts: _Facts) -> None:
         """Restore the history and the extensions."""
+        from lakeshore.cell_jobs.client.session import session_of  # these would delay a new kernel's start
+        from lakeshore.cell_jobs.reuse.history import saved
+
         shell = self._shell
         # ``In[n]`` must stay the text of cell n, although the last cells may be lost or may run again.
         inputs = (facts.inputs + [("", "")] * shell.execution_count)[: shell.execution_count]

@@ -25,6 +25,7 @@ from urllib.request import getproxies, proxy_bypass
 
 from lakeshore.base import posix
 from lakeshore.errors import DispatchError
+from lakeshore.planes.address_error import AddressError
 from lakeshore.planes.protocol import FORMER
 from lakeshore.settings import read_secret
 
@@ -46,10 +47,6 @@ _REPLACED_WITHIN: Final = 600.0
 """The seconds that a worker waits for a new token after its token was rejected. Kubernetes updates a secret's
 file within minutes: https://kubernetes.io/docs/concepts/configuration/secret/."""
 _SHORT: Final = 8
-
-
-class AddressError(DispatchError, ValueError):
-    """A base URL or token is invalid or unsafe to use."""
 
 
 @dataclass(frozen=True, slots=True)

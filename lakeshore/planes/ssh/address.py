@@ -8,7 +8,7 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from lakeshore.base.file_names import is_usable_path
-from lakeshore.planes.http.access import AddressError
+from lakeshore.planes.address_error import AddressError
 
 LOCAL: Final = "localhost"
 # A leading hyphen would make ssh read the host as an option.

@@ -23,7 +23,6 @@ from lakeshore.base.file_version import FileVersion
 from lakeshore.base.text import some
 from lakeshore.errors import TransportError
 from lakeshore.shipping.credentials import is_credential
-from lakeshore.shipping.git_trees.archive import BOUNDS, Entry, Names, pack
 from lakeshore.shipping.hidden import CLUTTER, INCLUDE_FILE, HiddenFiles, how_to_send
 
 TREE_BYTES: Final = 256 * 1024 * 1024
@@ -363,6 +362,8 @@ def shipped(repository: Repository) -> Iterator[PackedTree]:
     TransportError
         If the tree is too large for a worker to unpack. The message lists the largest files.
     """
+    from lakeshore.shipping.git_trees.archive import BOUNDS, Entry, Names, pack
+
     with (
         tempfile.TemporaryDirectory(prefix="lakeshore-git-", ignore_cleanup_errors=True) as scratch,
         tempfile.TemporaryFile(prefix="lakeshore-code-") as archive,
