@@ -197,8 +197,11 @@ class _Raised:
 
 
 def _start_worker_early(options: argparse.Namespace) -> None:
-    """Let the automatic worker start while the kernel imports what its first ``run`` needs."""
-    if "lakeshore.cell_jobs.client.command" not in sys.modules:
+    """Let the automatic worker start while the kernel imports what its first ``run`` needs.
+
+    After ``%lakeshore worker start``, that worker gets this time to announce itself instead.
+    """
+    if not {"lakeshore.cell_jobs.client.command", "lakeshore.notebook.kernel_workers"} & sys.modules.keys():
         with contextlib.suppress(LakeshoreError, ValueError):  # the cell reports them if it needs a worker
             queue = options.queue or settings.read().queue or "default"
             detached_workers.ensure(plane_of(options), queue, preload="lakeshore.cells.job")
