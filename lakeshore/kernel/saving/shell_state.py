@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib  # noqa: F401 - the imports in `prepare` need it, and by then a module of the user may hide it
 import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
