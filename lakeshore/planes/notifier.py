@@ -465,7 +465,7 @@ def follow(
             if left <= 0:
                 raise WaitTimeout(
                     f"journal_read: no frame (entry) was added to journal {journal!r} within {timeout:g} s. "
-                    f"No frames were missed. To keep waiting, read the journal again with since={cursor}."
+                    f"Continue reading with since={cursor}, and pass timeout=None to wait without a limit."
                 )
             if subscription is None:
                 subscription = subscribe()

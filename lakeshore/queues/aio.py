@@ -249,7 +249,7 @@ class _ThreadWaits:
                 if time.monotonic() >= end:
                     raise WaitTimeout(
                         f"result: job {id!r} did not finish within {timeout:g} s. "
-                        "The job is still queued or running; call `result` again."
+                        "The job is still queued or running. To wait without a limit, pass timeout=None."
                     ) from None
 
     async def claim(self, queue: str, worker_id: str, *, wait: float, **options: Any) -> Claimed | None:

@@ -95,7 +95,7 @@ class HttpJobs(HttpBase):
             if left <= 0:
                 raise WaitTimeout(
                     f"result: job {inv_id!r} did not finish within {timeout:g} s{reason}. "
-                    "The job is still queued or running; call `result` again to keep waiting."
+                    "The job is still queued or running. To wait without a limit, pass timeout=None."
                 )
             await transport.sleep(poll_pause(responses, left, poll))
 

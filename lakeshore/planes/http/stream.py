@@ -354,7 +354,8 @@ class JournalStream:
         return WaitTimeout(
             f"journal_read: no frame arrived in journal {self._journal!r} "
             f"within {self._timeout:g} s{reason}. "
-            f"The job is not affected. Continue reading with since={self._cursor}."
+            f"The job is not affected. Continue reading with since={self._cursor}, "
+            "and pass timeout=None to wait without a limit."
         )
 
 

@@ -767,7 +767,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
         if ended is None:
             raise WaitTimeout(
                 f"result: job {inv_id!r} did not finish within {timeout:g} s. "
-                "The job is still queued or running; call `result` again to keep waiting."
+                "The job is still queued or running. To wait without a limit, pass timeout=None."
             )
         if ended.state == State.FAILED:
             raise InvocationFailed.from_row(
