@@ -1,4 +1,4 @@
-"""The README's first example in JupyterLab, and its panel while the user works on."""
+"""The README's examples in JupyterLab, and a panel while the user works on."""
 
 import re
 from pathlib import Path
@@ -21,15 +21,17 @@ IS_UNCOVERED = """() => {
         return !box.width || root.elementFromPoint(box.left + 1, box.top + box.height / 2) === element }) }"""
 
 
-def test_the_first_example_of_the_readme(lab):
-    cells = re.findall(r"```ipython\n(.*?)```", README.read_text("utf-8"), re.DOTALL)[:4]
+def test_the_examples_of_the_readme(lab):
+    cells = re.findall(r"```ipython\n(.*?)```", README.read_text("utf-8"), re.DOTALL)
     lab.write("readme.ipynb", *cells)
     lab.open("readme.ipynb")
     lab.run_all()
     for index in (1, 2):
         expect(lab.output(index).locator(".lk-record:visible")).to_have_attribute("data-state", "succeeded")
     expect(lab.output(2).locator(".jp-OutputArea-executeResult pre")).to_have_text("3.0")
-    expect(lab.output(3)).to_contain_text("stopped")
+    expect(lab.output(3)).to_contain_text("epoch 20/20")
+    expect(lab.output(4)).to_have_text("3.0")
+    expect(lab.output(5)).to_contain_text("stopped")
 
 
 def test_buttons_act_once_while_another_cell_runs(front, tmp_path):

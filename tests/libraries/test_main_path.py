@@ -130,8 +130,9 @@ def test_run_gives_what_the_kernel_gives(k):
     assert k.ok(outcome) == plain
 
 
-def test_the_run_example_of_the_readme(k):
-    setup, cell = re.findall(r"```ipython\n(.*?)```", (ROOT / "README.md").read_text("utf-8"), re.DOTALL)[4:6]
+def test_the_run_example_of_the_guide(k):
+    page = (ROOT / "docs/run.md").read_text("utf-8")
+    setup, cell = re.findall(r"```ipython\n(.*?)```", page, re.DOTALL)[1:3]
     k.ok(setup)
     assert "epoch 40/40" in k.run(cell).text
     assert float(k.ok("model.score(X_val, y_val)")) > 0.9
