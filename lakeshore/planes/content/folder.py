@@ -50,6 +50,13 @@ _DATABASE_BYTES: Final = 1024 * 1024
 """The space that content leaves free, so that the database can record the job that it belongs to."""
 _WINDOW_BYTES: Final = 8 * 1024 * 1024
 """How much of a new file is hashed at a time, while it is still in memory and on its way to the disk."""
+_WRITE_BYTES: Final = 512 * 1024
+"""The most that one system call writes.
+
+Linux caches a write in blocks of memory of up to its size. A virtual machine may have returned its free
+blocks of 2 MiB to its host (https://docs.kernel.org/mm/free_page_reporting.html), and then takes five times
+as long to fill them as smaller blocks that it has kept. Still smaller blocks would be slower to map.
+"""
 _LOCK_PAUSE: Final = 0.01
 _CHECK_SECONDS: Final = 600.0
 """The seconds after which an unchanged file is verified again."""
@@ -180,7 +187,7 @@ class ContentFolder:
             return None
 
     def _write(self, file: BinaryIO, piece: Piece) -> int:
-        n_bytes = file.write(piece)
+        n_bytes = sum(map(file.write, Source.of(piece).pieces(0, _WRITE_BYTES)))
         file.flush()  # must happen before the file is hashed or unlocked
         if self.cache_bytes is None and sys.platform == "linux":
             _begin_writing(file.fileno())
