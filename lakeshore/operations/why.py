@@ -6,6 +6,7 @@ A suggestion is data. Each front end renders it in its own syntax, with `Why.ren
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -108,7 +109,8 @@ class Why:
         return f"{self.text.removesuffix('.')}. Run: {self.command}" if self.command else self.text
 
     def __repr__(self) -> str:
-        return shorten_ids(str(self))
+        # An id that the command repeats is given only there.
+        return shorten_ids(re.sub(r"\b([0-9A-Z]{26})\b(?=.*\1)", "another job", str(self)))
 
     def rendered(self, render: Render) -> Why:
         """Return a copy whose `command` is formatted by `render`."""

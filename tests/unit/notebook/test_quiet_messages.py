@@ -63,6 +63,14 @@ def test_a_message_gives_the_id_once_in_a_command_that_works(nb):
     assert nb(re.search("%lakeshore .*", message)[0]) == 7
 
 
+def test_why_names_a_dependency_once(nb):
+    nb(f"{SUBMIT}\nfirst = train(1)")
+    nb(f"{SUBMIT} --after first\nsecond = train(2)")
+    why = nb("%lakeshore why second")
+    assert repr(why).count(nb.names["first"][-8:]) == 1 and nb.names["first"] not in repr(why)
+    assert nb.names["first"] in why.text
+
+
 def test_a_record_folds_away_the_id_the_worker_and_the_frames(nb):
     nb(f"{SUBMIT}\ninv = train(7)")
     nb.drain()
