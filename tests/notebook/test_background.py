@@ -204,7 +204,7 @@ def test_a_cell_runs_after_another_job_with_the_variables_of_now(k):
     k.ok("log = []", BACKGROUND + HOLD + "log.append(1)\nscore = 1\nopen('score', 'w').write('1')")
     k.ok("first = _lakeshore")
     seen = k.run("%%lakeshore run q --after first\nprint(score)")
-    assert "reads `score`, which job" in seen.text
+    assert "reads `score`, which an earlier job" in seen.text
     cell = "%%lakeshore run q --background --priority 9 --after first\nseen = open('score').read(), len(log)"
     assert UNLOADED in said(k, cell)
     assert "attached to" in said(k, cell)

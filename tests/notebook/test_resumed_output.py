@@ -10,6 +10,7 @@ from support.projects import project
 from support.resuming import ALWAYS, CRASH, RETRIED, times_run
 
 from lakeshore import Dispatch
+from lakeshore.operations.find import full_id
 from lakeshore.operations.metrics import JobMetrics
 
 
@@ -79,7 +80,7 @@ def test_each_line_and_point_appears_once_after_a_kill_and_an_error(start):
     assert logs.stdout.count("epoch ") == 5
     assert logs.stderr == ""
     with Dispatch(store) as plane:
-        metrics = JobMetrics(plane, job)
+        metrics = JobMetrics(plane, full_id(plane, job))
         metrics.poll()
     assert metrics.curves["loss"].places == [0, 1, 2, 3, 4]
 
