@@ -69,7 +69,8 @@ class Notebook(Kernel):
         self.client.shell_channel.send(request)
         contents = []
         while True:
-            message = self.receive()
+            # Not `receive`: the output that comes before the answer is among the stored messages.
+            message = self.client.get_iopub_msg(timeout=self.timeout)
             part = message["metadata"].get(KIND, {})
             if "runs" in part:
                 return part["runs"], contents
