@@ -30,7 +30,7 @@ def test_the_examples_of_the_readme(lab):
         expect(lab.output(index).locator(".lk-record:visible")).to_have_attribute("data-state", "succeeded")
     expect(lab.output(2).locator(".jp-OutputArea-executeResult pre")).to_have_text("3.0")
     expect(lab.output(3)).to_contain_text("epoch 20/20")
-    expect(lab.output(4)).to_have_text("3.0")
+    expect(lab.output(4).locator("pre")).to_have_text("3.0")
     expect(lab.output(5)).to_contain_text("stopped")
 
 
