@@ -54,8 +54,8 @@ def test_a_long_cell_gets_one_line_with_its_curves(notebook, folder, monkeypatch
     cell = nb.send("while True: time.sleep(0.05)")
     saved = displays(nb.read_until(cell, lambda seen: "saved " in seen.text))[-1]
     for text in saved.values():  # a notebook that is saved now is read later, and elsewhere
-        assert re.search(r"\d\d:\d\d JST", text)
-        assert not re.search(r"\b(running|ago)\b", text)
+        assert re.search(r"updated [\d-]+ [\d:]+ JST", text)
+        assert not re.search(r"\bago\b", text)
     assert "lk-stale" in saved["text/html"]
     nb.interrupt()
     assert "failed" in displays(nb.wait(cell))[-1]["text/plain"]
