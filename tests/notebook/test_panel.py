@@ -455,6 +455,6 @@ def test_after_many_submits_all_widgets_are_closed_and_the_ui_thread_is_gone(ker
                 plane.cancel(panel.id)
             """
         )
-    kernel.ok("print(panel.wait(60)); UI_THREAD.shutdown(60); shutdown()", timeout=120)
+    kernel.ok("print(panel.wait(60)); UI_THREAD.shutdown(60); shutdown()")
     said = kernel.ok("print(len(registry) - base, [t.name for t in threading.enumerate()])")
     assert said.startswith("0 ") and "lakeshore-panels" not in said, said
