@@ -36,7 +36,7 @@ from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:
     from lakeshore.planes.contract import Plane
-    from lakeshore.worker.children.pipe import Spawned
+    from lakeshore.worker.children.spawned import Spawned
     from lakeshore.worker.detached import Detached
     from lakeshore.worker.loop import Worker
 
@@ -277,7 +277,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         stop.watch_stdin()
     plane = spawned = None
     if not flags.once and flags.isolation == "process":
-        from lakeshore.worker.children.pipe import Spawned
+        from lakeshore.worker.children.spawned import Spawned
 
         with contextlib.suppress(OSError):  # the worker retries, and reports the error
             # The child starts while this process opens the plane.

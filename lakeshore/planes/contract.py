@@ -22,9 +22,6 @@ from lakeshore.base import hooks
 from lakeshore.errors import DispatchError
 from lakeshore.settings import MAX_BYTES
 from lakeshore.states import TERMINAL, State
-from lakeshore.wire.codecs import CONTENT_MARK
-from lakeshore.wire.content import link
-from lakeshore.wire.owned import FillingOpener
 
 KINDS: tuple[str, ...] = ("fifo", "priority", "filo", "boltzmann")
 """The claim orders, which `Store._next_row` implements. "priority" is an alias of "fifo"."""
@@ -568,9 +565,14 @@ def linked(plane: Plane, data: bytes, label: str | None = None) -> bytes:
 
     If `label` is given, a long transfer displays a progress bar with that label.
     """
+    from lakeshore.wire.codecs import CONTENT_MARK  # a new worker starts its child without it
+
     store = getattr(plane, "content_store", None) if type(data) is bytes and CONTENT_MARK in data else None
     if store is None:
         return data
+    from lakeshore.wire.content import link
+    from lakeshore.wire.owned import FillingOpener
+
     return link(data, FillingOpener(partial(store.load, label=label), partial(store.load_into, label=label)))
 
 

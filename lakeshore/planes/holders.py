@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.wire.envelope import stored_envelope
-
 NOTICED_SECONDS: Final = 0.25
 """The time within which every claim knows of a new holder. Until then, claims may overlook it."""
 _TYPES: Final[dict[str, tuple[type, ...]]] = {
@@ -101,6 +99,8 @@ class Wish(NamedTuple):
     @classmethod
     def in_envelope(cls, data: bytes | None) -> Wish | None:
         """Read the wish from a serialized job. A plain payload has none."""
+        from lakeshore.wire.envelope import stored_envelope  # a new worker starts its child without it
+
         envelope = stored_envelope(data)
         return None if envelope is None else cls.of(envelope.cfg)
 

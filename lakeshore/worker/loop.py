@@ -34,7 +34,7 @@ from lakeshore.worker.slot import CLAIM_WAIT, Runner, Shared, Slot
 
 if TYPE_CHECKING:
     from lakeshore.queues.sync import SyncQueue
-    from lakeshore.worker.children.pipe import Spawned
+    from lakeshore.worker.children.spawned import Spawned
 
 PRUNE_AFTER: Final = 5.0
 PRUNE_EVERY: Final = 600.0

@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from lakeshore.base import posix
-from lakeshore.worker.outcome import user_traceback
 
 ProcessToken = tuple[int, int]
 """The identity of a process, as returned by `process_token`."""
@@ -78,6 +77,8 @@ def end(error: BaseException | None) -> NoReturn:
 
 
 def _exit_code(error: BaseException | None) -> int:
+    from lakeshore.worker.outcome import user_traceback  # a new worker starts its child without it
+
     if error is None:
         return 0
     if isinstance(error, SystemExit):

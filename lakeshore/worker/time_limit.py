@@ -16,7 +16,6 @@ from typing import Final
 from lakeshore.base.text import duration
 from lakeshore.errors import DispatchError
 from lakeshore.planes.contract import Claimed, Plane
-from lakeshore.worker.reporting import checkpoints
 
 SIGNAL_NAME: Final = "SIGALRM"
 """The signal that announces the limit. It kills a worker of an earlier release, which counts as a loss."""
@@ -81,6 +80,8 @@ class Saves:
         return self._has_new or self._repeated_at > self._started_at + early
 
     def _stored_head(self) -> bytes | None:
+        from lakeshore.worker.reporting import checkpoints  # a new worker starts its child without it
+
         with contextlib.suppress(DispatchError):
             for _, frame in checkpoints.stored(self._plane, self._claimed.id):
                 return frame

@@ -25,7 +25,7 @@ from traitlets.config import Config
 
 from lakeshore import Dispatch, daemon
 from lakeshore.worker import child
-from lakeshore.worker.children import pipe, process
+from lakeshore.worker.children import process, spawned
 
 RUN = "%%lakeshore run q\n"
 _LIBRARIES = (
@@ -95,15 +95,15 @@ def _work(home, n_kernels):
     os.chdir(home)
     _redirect_output(os.open("worker.log", os.O_WRONLY | os.O_CREAT))
     # The children are forked now, before the worker has threads or a store.
-    pipe.subprocess = types.SimpleNamespace(Popen=_fork_child, PIPE=subprocess.PIPE)
-    children = [pipe.Spawned() for _ in range(n_kernels)]
+    spawned.subprocess = types.SimpleNamespace(Popen=_fork_child, PIPE=subprocess.PIPE)
+    children = [spawned.Spawned() for _ in range(n_kernels)]
 
     def next_child(*arguments, **options):
         if not children:
             raise OSError("no child is left")
         return children.pop()
 
-    pipe.Spawned = process.Spawned = next_child
+    spawned.Spawned = process.Spawned = next_child
     daemon.main(["q"])
 
 

@@ -39,7 +39,10 @@ PROCESSES = {
         "kernel.client.main",
         f"{REMOTE} {STORE} IPython cloudpickle importlib.metadata lakeshore.kernel.host.keeper",
     ),
-    "worker, until it starts its child": ("daemon worker.detached worker.children.pipe", f"{REMOTE} {STORE}"),
+    "worker, until it starts its child": (
+        "daemon worker.detached worker.children.spawned",
+        f"{REMOTE} {STORE} lakeshore.wire",
+    ),
     "worker": ("daemon planes.sqlite queues.sync worker.loop", f"{REMOTE} asyncio cloudpickle tarfile zmq"),
     "keeper": (
         "worker.child kernel.host.job kernel.host.keeper",

@@ -9,7 +9,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from lakeshore import wire
 from lakeshore.base.install import install_command
 from lakeshore.errors import NotSupported
 from lakeshore.planes.contract import (
@@ -40,7 +39,6 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.planes.search import Search
 from lakeshore.states import TERMINAL, State
-from lakeshore.wire.codecs import CONTENT_MARK
 
 
 class CorePlane(Plane):
@@ -389,6 +387,8 @@ def _with_link(plane: Plane, claimed: Claimed) -> Claimed:
 
 
 def _linked_frames(plane: Plane, frames: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
+    from lakeshore.wire.codecs import CONTENT_MARK  # a new worker starts its child without it
+
     try:
         for frame in frames:
             yield (frame[0], linked(plane, frame[1])) if CONTENT_MARK in frame[1] else frame
@@ -397,4 +397,6 @@ def _linked_frames(plane: Plane, frames: Iterator[tuple[int, bytes]]) -> Iterato
 
 
 def _packed(args: Mapping[str, Any]) -> dict[str, bytes]:
+    from lakeshore import wire  # a new worker starts its child without it
+
     return {check_name(name, "args"): wire.pack(value, at=name) for name, value in args.items()}

@@ -19,7 +19,7 @@ from lakeshore.base.locks import Lock
 from lakeshore.metrics.memory import MemoryKills
 from lakeshore.planes.contract import Claimed
 from lakeshore.worker.children import pipe
-from lakeshore.worker.children.pipe import Spawned
+from lakeshore.worker.children.spawned import Spawned
 from lakeshore.worker.outcome import CannotRun, how_ended
 
 if sys.platform != "win32":

@@ -32,9 +32,10 @@
                 plane                                   +----------------------------+
 
 Each slot has its own thread and its own child, which leads a process group and is reused for later jobs. All
-slots share the flusher and the heartbeat. `lakeshore.worker.children.pipe` starts the child and frames the
-messages. The cells of a notebook run in a separate child, which `lakeshore.worker.children.keeper` keeps
-between them. A job with ranks gets new children; see `lakeshore.worker.ranks`.
+slots share the flusher and the heartbeat. `lakeshore.worker.children.spawned` starts the child, and
+`lakeshore.worker.children.pipe` frames the messages. The cells of a notebook run in a separate child, which
+`lakeshore.worker.children.keeper` keeps between them. A job with ranks gets new children; see
+`lakeshore.worker.ranks`.
 
 The worker holds the claim, renews the lease, writes the journals and completes the job. A crash of the child
 therefore costs one attempt, and never the worker. With a control plane, the child has a client of its own,
@@ -66,7 +67,7 @@ from lakeshore.wire import Envelope, ranks
 from lakeshore.worker.children.child_process import ChildProcess
 from lakeshore.worker.children.conversation import ChildCancelHandle, Conversation
 from lakeshore.worker.children.keeper import Holdings, Keeper
-from lakeshore.worker.children.pipe import Spawned
+from lakeshore.worker.children.spawned import Spawned
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import (

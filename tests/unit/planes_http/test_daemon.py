@@ -10,7 +10,7 @@ from unit.planes_http.scripted_server import TOKEN
 
 from lakeshore import InvocationFailed, SyncQueue, thunk
 from lakeshore.daemon import parse
-from lakeshore.worker.children.pipe import Spawned
+from lakeshore.worker.children.spawned import Spawned
 
 
 def daemon(*flags, **env):

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from lakeshore import wire
 from lakeshore.worker.children import pipe
-from lakeshore.worker.children.pipe import Spawned
+from lakeshore.worker.children.spawned import Spawned
 
 SIZES = st.lists(st.sampled_from([0, 1, 300, 70_000, 262_144, 1_048_575, 1_048_577, 3_000_000]), max_size=6)
 
