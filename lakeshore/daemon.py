@@ -185,7 +185,6 @@ def parser() -> _Parser:
         metavar="FD",
         help="file descriptor of the worker's lock file (used when a notebook starts the worker)",
     )
-    add("--preload", help=argparse.SUPPRESS)  # see `Spawned`
     return flags_parser
 
 
@@ -280,8 +279,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         from lakeshore.worker.children.spawned import Spawned
 
         with contextlib.suppress(OSError):  # the worker retries, and reports the error
-            # The child starts while this process opens the plane.
-            spawned = Spawned(flags.concurrency, preload=flags.preload)
+            spawned = Spawned(flags.concurrency)  # the child starts while this process opens the plane
     try:
         plane = _open(environment, flags.file, stop, once=flags.once)
     except (LakeshoreError, ValueError) as exc:

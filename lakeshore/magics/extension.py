@@ -204,7 +204,7 @@ def _start_worker_early(options: argparse.Namespace) -> None:
     if not {"lakeshore.cell_jobs.client.command", "lakeshore.notebook.kernel_workers"} & sys.modules.keys():
         with contextlib.suppress(LakeshoreError, ValueError):  # the cell reports them if it needs a worker
             queue = options.queue or settings.read().queue or "default"
-            detached_workers.ensure(plane_of(options), queue, preload="lakeshore.cells.job")
+            detached_workers.ensure(plane_of(options), queue)
 
 
 def load(ipython: Any) -> None:

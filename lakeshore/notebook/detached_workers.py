@@ -39,12 +39,11 @@ _OF_KERNEL: Final = ("JPY_", "KERNEL_", "PYDEVD_", "JUPYTERHUB_API_TOKEN", setti
 _OF_PLANE: Final = ("LAKESHORE_URL", "LAKESHORE_CLIENT_TOKEN", "LAKESHORE_QUEUE")
 
 
-def ensure(plane: Plane, queue: str, *, preload: str | None = None) -> bool:
+def ensure(plane: Plane, queue: str) -> bool:
     """Start the automatic worker for a queue in a SQLite file, unless a worker can already run the cells.
 
     Call this after submitting the job, so that an idle worker that is about to exit sees the job and stays.
-    The call does not wait for the worker, and does nothing on other planes. The process for the worker's
-    first job imports the module `preload` while it waits for that job.
+    The call does not wait for the worker, and does nothing on other planes.
 
     Returns
     -------
@@ -63,7 +62,7 @@ def ensure(plane: Plane, queue: str, *, preload: str | None = None) -> bool:
     if any(share_of(row["worker_id"]) is None and is_present(row, now) for row in plane.workers(queue)):
         return False
     posix.require("the automatic worker of %%lakeshore run")
-    return _start(plane, launch.automatic_record(queue, environment_id()), preload)
+    return _start(plane, launch.automatic_record(queue, environment_id()))
 
 
 def ensure_for_submit(plane: Plane, queue: str) -> None:
@@ -181,7 +180,7 @@ class DetachedProcess:
             posix.send_signal(self.pid, signal.SIGTERM)
 
 
-def _start(plane: Plane, wanted: Record, preload: str | None = None) -> bool:
+def _start(plane: Plane, wanted: Record) -> bool:
     """Start a worker unless another worker has locked the record. Return whether a worker was started."""
     is_automatic = wanted.environment is not None
     file = capabilities(plane).path
@@ -191,7 +190,7 @@ def _start(plane: Plane, wanted: Record, preload: str | None = None) -> bool:
         path=path,
         log=log,
         wanted=wanted,
-        daemon=launch.Daemon(file=file, preload=preload),
+        daemon=launch.Daemon(file=file),
         variables=_variables(plane, is_automatic=is_automatic),
         folder=path.parent if is_automatic else None,  # an automatic worker belongs to no notebook
     )

@@ -25,7 +25,6 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import astuple
 from functools import cached_property
-from importlib import import_module
 from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TextIO, TypeVar
@@ -654,10 +653,8 @@ def _take_stdin() -> int:
     return life
 
 
-def main(
-    descriptor: int, grants: int, parent: int, hang_up: int | None = None, *, preload: Iterable[str] = ()
-) -> None:
-    """Import the modules in `preload`, and run jobs from the socket `descriptor` until the parent closes it.
+def main(descriptor: int, grants: int, parent: int, hang_up: int | None = None) -> None:
+    """Run jobs from the socket `descriptor` until the parent closes it.
 
     A worker that was started before an upgrade may pass no `hang_up`.
     """
@@ -670,8 +667,6 @@ def main(
     os_process.reuse_memory()
     os_process.print_stack_on_crash()
     patches.install_permanently()
-    for module in preload:
-        import_module(module)
     gc.freeze()  # everything loaded so far is permanent, so collections can skip it, even at exit
     sock = socket.socket(fileno=descriptor)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BYTES)

@@ -63,7 +63,6 @@ class Daemon:
     isolation: str | None = None
     grace: str | None = None
     after: int | None = None
-    preload: str | None = None
     allow_pickled: bool = False
     no_run_cells: bool = False
     drain_on_eof: bool = False
@@ -85,7 +84,6 @@ class Daemon:
             "--root": None if self.root is None else Path(self.root).expanduser().absolute(),
             "--isolation": self.isolation,
             "--grace": self.grace,
-            "--preload": self.preload,
             "--allow-pickled": self.allow_pickled,
             "--no-run-cells": self.no_run_cells,
         }

@@ -1,8 +1,5 @@
 """The processes behind a notebook's first result start side by side."""
 
-import sys
-
-import psutil
 import pytest
 from support.kernel import Kernel
 from support.waiting import wait_until
@@ -28,11 +25,5 @@ def test_the_first_run_starts_its_worker_before_it_has_a_job(folder, home):
         with Dispatch(home / "dispatch.sqlite") as plane:
             (worker,) = record.living(plane, "default").values()
             assert plane.queues() == {}
-        wait_until(lambda: any(map(_has_preloaded, psutil.Process(worker.pid).children())))
         kernel.ok("%%lakeshore run\nimport os\nparent = os.getppid()")
         assert kernel.value("parent") == worker.pid
-
-
-def _has_preloaded(process):
-    """Return whether a worker's child has loaded psutil, which only the module for cells makes it do."""
-    return sys.platform != "linux" or any("psutil" in each.path for each in process.memory_maps())

@@ -22,8 +22,7 @@ from lakeshore.worker.cores import thread_limits
 _SOCKET_BYTES: Final = 4 * 1024 * 1024
 _START: Final = (
     "import sys, json; sys.path[:] = json.loads(sys.argv[2]); "
-    "from lakeshore.worker.child import main; "
-    "main(*map(int, sys.argv[1].split()), preload=sys.argv[3:])"
+    "from lakeshore.worker.child import main; main(*map(int, sys.argv[1].split()))"
 )
 _SAME_HASHES: Final = {"PYTHONHASHSEED": "0"}
 """With this, a cell that resumes in another process finds its sets of strings in the same order."""
@@ -43,8 +42,6 @@ class Spawned:
         The child's PYTHONHASHSEED, which overrides the worker's.
     variables : mapping, optional
         More environment variables, which override the worker's too.
-    preload : str, optional
-        A module that the child's first job will need. The child imports it without waiting for that job.
 
     Raises
     ------
@@ -53,12 +50,7 @@ class Spawned:
     """
 
     def __init__(
-        self,
-        concurrency: int = 1,
-        hash_seed: str | None = None,
-        variables: Mapping[str, str] | None = None,
-        *,
-        preload: str | None = None,
+        self, concurrency: int = 1, hash_seed: str | None = None, variables: Mapping[str, str] | None = None
     ) -> None:
         environment = _SAME_HASHES | settings.without_token() | thread_limits(concurrency)
         environment.update(variables or {})
@@ -81,7 +73,6 @@ class Spawned:
                         _START,
                         f"{theirs.fileno()} {self.grants[0]} {os.getpid()} {hang_up}",
                         json.dumps(sys.path),
-                        *([preload] if preload else []),
                     ],
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
