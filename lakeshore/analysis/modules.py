@@ -89,13 +89,18 @@ def _holds_packages(entry: str) -> bool:
     return path.is_file()
 
 
+@functools.cache  # a kernel asks for the roots once for each package that it has loaded
+def _real_root(entry: str) -> str:
+    return os.path.realpath(entry) + os.sep
+
+
 def _roots() -> tuple[str, ...]:
     """Return the locations of installed modules: the interpreter's directories and those on `sys.path`.
 
     ``uv run --with``, PYTHONPATH and `site.addsitedir` add such directories. A worker has them too if it was
     started in the same way.
     """
-    added = [os.path.realpath(entry) + os.sep for entry in sys.path if entry and _holds_packages(entry)]
+    added = [_real_root(entry) for entry in sys.path if entry and _holds_packages(entry)]
     return (*_interpreter_roots(), *added)
 
 
