@@ -7,7 +7,7 @@
 
 Each system has two warm worker processes. lakeshore and loky get the array as a plain argument; dask gets it
 by `scatter` and Ray by `put`. Only lakeshore keeps jobs and data on disk. The systems take turns, each round
-in new processes and with a new array. The best time counts, and the largest size. PostgreSQL is the server
+in new processes and with a new array. The median time counts, and the largest size. PostgreSQL is the server
 in BENCH_POSTGRES, else one that is started. A system that cannot be started is named with the reason.
 """
 
@@ -18,6 +18,7 @@ import contextlib
 import json
 import os
 import platform
+import statistics
 import sys
 import tempfile
 from importlib import metadata
@@ -56,8 +57,8 @@ def one_round(name: str, megabytes: int, python: str, package: Path | None) -> d
 def in_turns(
     names: list[str], rounds: int, megabytes: int, python: str, release: Path
 ) -> tuple[Figures, dict[str, str]]:
-    """Return each system's best times and largest sizes, and why any was left out."""
-    figures: Figures = {}
+    """Return each system's median times and largest sizes, and why any was left out."""
+    results: dict[str, list[dict[str, float]]] = {}
     skipped: dict[str, str] = {}
     for _ in range(rounds):
         for name in [name for name in names if name not in skipped]:
@@ -67,12 +68,16 @@ def in_turns(
                 measured = one_round(name.removesuffix("@"), megabytes, interpreter, package)
             except SideError as exc:
                 skipped[name] = str(exc)
-                figures.pop(name, None)
+                results.pop(name, None)
                 continue
-            kept = figures.setdefault(name, measured)
-            for key, value in measured.items():
-                kept[key] = (min if key in TIMES else max)(kept[key], value)
-    return figures, skipped
+            results.setdefault(name, []).append(measured)
+    return {name: summary(each) for name, each in results.items()}, skipped
+
+
+def summary(rounds: list[dict[str, float]]) -> dict[str, float]:
+    """Return the median of each time and the maximum of each size."""
+    values = {key: [each[key] for each in rounds] for key in rounds[0]}
+    return {key: statistics.median(each) if key in TIMES else max(each) for key, each in values.items()}
 
 
 def print_table(figures: Figures) -> None:

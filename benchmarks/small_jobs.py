@@ -6,6 +6,7 @@ python benchmarks/small_jobs.py
 from __future__ import annotations
 
 import logging
+import statistics
 import tempfile
 import time
 from collections import defaultdict
@@ -38,14 +39,14 @@ def drain(q: SyncQueue, isolation: Any) -> None:
 
 
 def main() -> None:
-    """Print the best rate of each workload, and its ratio to huey's."""
+    """Print the median rate of each workload, and its ratio to huey's."""
     logging.disable(logging.CRITICAL)
-    best: dict[str, float] = defaultdict(float)
+    rates: dict[str, list[float]] = defaultdict(list)
 
     def measure(name: str, work: Callable[[], object]) -> None:
         began = time.perf_counter()
         work()
-        best[name] = max(best[name], JOBS / (time.perf_counter() - began))
+        rates[name].append(JOBS / (time.perf_counter() - began))
 
     with tempfile.TemporaryDirectory() as folder, Dispatch(Path(folder, "jobs.sqlite")) as plane:
         q = SyncQueue("small", dispatch=plane)
@@ -59,9 +60,10 @@ def main() -> None:
             measure("huey drain", lambda: [huey.execute(huey.dequeue()) for _ in range(JOBS)])
             q.submit_many([thunk(ours, n) for n in range(JOBS)])
             measure("drain with processes", lambda: drain(q, "process"))
+    median = {name: statistics.median(each) for name, each in rates.items()}
     for name in "submit", "drain inline", "drain with processes":
-        peer = best[f"huey {name.split()[0]}"]
-        print(f"{name:<22}{best[name]:>8,.0f}/s, huey {peer:>6,.0f}/s; {best[name] / peer:.2f}x")
+        peer = median[f"huey {name.split()[0]}"]
+        print(f"{name:<22}{median[name]:>8,.0f}/s, huey {peer:>6,.0f}/s; {median[name] / peer:.2f}x")
 
 
 if __name__ == "__main__":

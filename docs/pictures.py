@@ -26,25 +26,6 @@ from lakeshore.kernel.client.specs import Spec  # noqa: E402
 from tests.browser.conftest import CHROMIUM_ARGS, Front, jupyter_server  # noqa: E402
 from tests.browser.reopening import Jupyter  # noqa: E402
 
-SETUP = """\
-from sklearn.datasets import load_digits
-from sklearn.metrics import log_loss
-from sklearn.model_selection import train_test_split
-from sklearn.neural_network import MLPClassifier
-
-images, labels = load_digits(return_X_y=True)
-X, X_val, y, y_val = train_test_split(images / 16, labels, random_state=0)
-lr = 2e-4
-"""
-TRAINING = """\
-%%lakeshore run gpu
-model = MLPClassifier([256], batch_size=16, learning_rate_init=lr, random_state=0)
-for epoch in range(1, 41):
-    model.partial_fit(X, y, classes=range(10))
-    val_loss = log_loss(y_val, model.predict_proba(X_val))
-    print(f"epoch {epoch}/40  loss={model.loss_:.3f}  val_loss={val_loss:.3f}  "
-          f"acc={model.score(X, y):.3f}  val_acc={model.score(X_val, y_val):.3f}")
-"""
 TRAIN = """\
 def train(lr, width):
     model = MLPClassifier([width], learning_rate_init=lr, random_state=0)
@@ -89,14 +70,18 @@ It also keeps a copied status from showing that it is old.
 """
 
 
+def cells_of(page: Path) -> list[str]:
+    """Return the notebook cells that a page shows."""
+    return re.findall(r"```ipython\n(.*?)```", page.read_text("utf-8"), re.DOTALL)
+
+
 def take(front: Front) -> None:
     """Run the cells, and save their pictures."""
-    readme = (DOCS.parent / "README.md").read_text("utf-8")
-    blocks = re.findall(r"```ipython\n(.*?)```", readme, re.DOTALL)
-    submit = next(block for block in blocks if block.startswith("%%lakeshore submit gpu"))
+    start, submit, *_ = cells_of(DOCS.parent / "README.md")
+    _, setup, training, *_ = cells_of(DOCS / "run.md")
     page = front.page
     cell = page.locator(".jp-Notebook .jp-Cell").last
-    front.write("digits.ipynb", "%load_ext lakeshore\n%lakeshore worker start gpu")
+    front.write("digits.ipynb", start)
     front.open("digits.ipynb")
     page.add_style_tag(content=STYLE)
     front.run(0)
@@ -104,9 +89,9 @@ def take(front: Front) -> None:
         output = front.cell(submit, wait=False)
         page.wait_for_function(HOLD, arg=output.element_handle())
         cell.screenshot(path=DOCS / "submit.png")
-        front.execute(f"%lakeshore wait inv\n%lakeshore worker stop\n{SETUP}")
+        front.execute(f"%lakeshore wait inv\n%lakeshore worker stop\n{setup}")
         front.clear()
-        output = front.cell(TRAINING, wait=False)
+        output = front.cell(training, wait=False)
         page.wait_for_function(HOLD, arg=output.element_handle())
         front.wait_idle(600)
         cell.screenshot(path=DOCS / "panel.png")
