@@ -22,9 +22,11 @@ def show(
 
     Only the jobs of ``%%lakeshore submit`` do so. They have a panel, and their origin records variables.
     """
+    if "origin" not in job.cfg:
+        return
     with suppress(Exception):  # formatting runs the user's code, and the result matters more
         if (
-            "variables" in job.cfg.get("origin", ())
+            "variables" in job.cfg["origin"]
             and registry.has_role(type(value), Role.TABLE)
             and (len(packed) > DISPLAY_LIMIT or not hasattr(wire.unpack(packed), "columns"))
         ):

@@ -121,4 +121,5 @@ class StoreBase(BasePlane):
 
     def _end_topics(self, id: str) -> list[str]:
         """Return the topics to notify when a job finishes: its result and all of its journals."""
-        return [self._end_topic(id), *(self._journal_topic(id + suffix) for suffix in ("", *SIBLINGS))]
+        journal = self._journal_topic(id)
+        return [self._end_topic(id), journal, *[journal + suffix for suffix in SIBLINGS]]
