@@ -40,7 +40,8 @@ def hint(shell: Any, seeding: Seeding, states: dict[str, Any], source: str) -> s
     shell._lakeshore_random_states = states or earlier
     if "seed" in source.lower():
         return None
-    loaded = filter(libraries.loaded, generators.generators_of(registry.imported()))
+    known = generators.generators_of(registry.imported())
+    loaded = [name for name in known if libraries.loaded(name) is not None]
     seeded = [name for name in loaded if seeding.is_seeded(name)]
     # If no seeding call was seen, a library may have seeded the generator.
     names = " and ".join(name for name in seeded if name in seeding.seeded or "random" in source)
