@@ -97,7 +97,7 @@ def test_an_interrupt_says_that_a_job_is_queued(nb: Notebook) -> None:
     assert nb.plane.claim("gpu", "w") is not None
     with pytest.raises(Detached) as running, job_refs.interruptible(nb.plane, [id]):
         raise KeyboardInterrupt
-    assert str(running.value) == str(Detached.of(id)) != queued
+    assert str(running.value) == str(Detached.of(id[-8:])) != queued
 
 
 def test_doctor_quotes_a_queue(nb: Notebook) -> None:

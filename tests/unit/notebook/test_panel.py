@@ -288,7 +288,7 @@ def test_an_interrupt_ends_a_wait_at_once(
     row = plane.get(job)
     assert row is not None
     if on_interrupt == "detach":
-        assert str(caught.value) == str(Detached.of(job))
+        assert str(caught.value) == str(Detached.of(job[-8:]))
         assert row["state"] == "queued"
     else:
         assert row["state"] == "cancelled" and "cancelled" in str(caught.value)
