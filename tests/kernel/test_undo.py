@@ -13,6 +13,9 @@ from support.small_disk import mounted
 from support.standins import STANDINS
 from support.waiting import wait_until
 
+from lakeshore.kernel.client.records import kernels_folder
+from lakeshore.kernel.options import KernelFolder
+
 pytestmark = pytest.mark.slow
 UNDO = "%lakeshore undo"
 
@@ -372,6 +375,8 @@ def test_older_saves_give_way_to_the_users_files_and_a_failed_write_names_the_re
         ):
             assert re.search(r"saves of this kernel take 5\d.*`del`", nb.run(write).text), write
             assert "saves" not in nb.run("!rm -f y.npy\n1 / 0").text
+        # While the disk was full, the keeper gave up its list of cells, so no cell would count as unsaved.
+        wait_until(KernelFolder(kernels_folder() / nb.record.id).ledger.exists)
         nb.kill()
         assert nb.ok("len(x) >> 17") == "50"
 

@@ -5,6 +5,7 @@ import os
 import pytest
 from support.cells import RUN
 from support.long_cells import FRESH, long_cells
+from support.projects import kernel_with_extension
 
 pytest.importorskip("openai")
 pytestmark = pytest.mark.slow
@@ -166,7 +167,7 @@ def test_a_job_is_reused_until_its_database_changes(light, mode):
     folder = light.kernel.ok("os.getcwd()")
 
     def run_all(change="pass"):
-        kernel = type(light.kernel)(light.kernel.folder, light.kernel.home)
+        kernel = kernel_with_extension(light.kernel.folder, light.kernel.home)
         try:
             kernel.ok(f"import os, sqlite3; os.chdir({folder})", "db = sqlite3.connect('rows.db')", change)
             return kernel.ok(RUN + f"result = os.getpid(), {ROWS}", "result")
