@@ -29,7 +29,7 @@ def test_a_training_runs_in_the_background_through_a_restart_and_a_click_loads_i
     expect(training.get_by_text("epoch 2: loss")).to_have_count(2)  # the panel, and its hidden copy
     wait_for_text(training, "epoch 2: loss")
     expect(training.get_by_text("epoch 2: loss").last).to_be_hidden()
-    wait_for_text(reader, "which may change `model`")
+    wait_for_text(reader, "a background job that may change `model`")
 
     project.restart_and_run_all()
     wait_for_text(training, "attached to job")
