@@ -29,7 +29,7 @@ import stores
 import wine
 from environments import NEWEST, OLDEST, ROOT, VERSIONS, WITH_HUB, WITH_OLD_LIBRARIES
 
-sys.path.append(str(ROOT))
+sys.path.insert(1, str(ROOT))  # before an installed checkout, whose tasks.py would run its own tests
 import tasks
 
 REST = "not timing and not quick"
