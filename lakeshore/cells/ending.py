@@ -19,7 +19,6 @@ from lakeshore.base.text import first_line, size
 from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.descriptions import descriptions
-from lakeshore.cells.own_modules.module_origins import origin_of
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling import links
 from lakeshore.cells.pickling.changes import Changes
@@ -29,6 +28,7 @@ from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.stored import write_ending
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.cells.updates import Update, in_columns, target_of
+from lakeshore.functions.project.module_origins import origin_of
 from lakeshore.operations.stored import Ending
 from lakeshore.wire.parcel_records import UPDATES, Kind
 from lakeshore.worker.os_process import process_token

@@ -22,11 +22,11 @@ from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.cells import rebuild
 from lakeshore.cells.clients.standard import leaving_clients
-from lakeshore.cells.own_modules.module_origins import Origin, Place, is_same, origin_of
-from lakeshore.cells.own_modules.module_places import ABSENT, is_data, put, survives_copying
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.settings import environment
 from lakeshore.cells.trained.left_behind import CanSend
+from lakeshore.functions.project.module_origins import Origin, Place, is_same, origin_of
+from lakeshore.functions.project.module_places import ABSENT, is_data, put, survives_copying
 from lakeshore.shipping.moved_paths import moved
 
 _DEVICE: Final = re.compile(r"(cpu|cuda|mps|xpu)(:\d+)?")

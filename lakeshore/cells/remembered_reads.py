@@ -12,7 +12,7 @@ from pathlib import Path
 
 from lakeshore.analysis.parts import CACHED_FUNCTION
 from lakeshore.base.text import some
-from lakeshore.cells.own_modules.module_origins import Origin, recorded_origins
+from lakeshore.functions.project.module_origins import Origin, recorded_origins
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
 from lakeshore.tracking.stamps import FileUse, has_digest_of, stamp_of

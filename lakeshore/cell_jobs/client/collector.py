@@ -19,7 +19,6 @@ from lakeshore.cell_jobs.held.job_inputs import JobInputs, base_name
 from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
 from lakeshore.cell_jobs.held.variables import Group
 from lakeshore.cells.ending import variables_in
-from lakeshore.cells.own_modules.module_origins import Origin
 from lakeshore.cells.parcel import Packer
 from lakeshore.cells.pickling.links import LINKING
 from lakeshore.cells.pickling.table import Table
@@ -27,6 +26,7 @@ from lakeshore.cells.request import Lookups
 from lakeshore.cells.resident.footprints import tensors_among
 from lakeshore.cells.shell import read_settings
 from lakeshore.functions import windows
+from lakeshore.functions.project.module_origins import Origin
 from lakeshore.wire.parcel_records import Kind
 
 GUESSED_BYTES: Final = 32 * 1024 * 1024

@@ -20,11 +20,11 @@ from lakeshore.analysis.modules import is_own, is_own_source, loaded_own_modules
 from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.reuse.statement import digest_of_repr
 from lakeshore.cells.module_state import left_behind
-from lakeshore.cells.own_modules.module_origins import Origin, origin_of, source_of
 from lakeshore.cells.parcel import Packer
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import CellIdentity
+from lakeshore.functions.project.module_origins import Origin, origin_of, source_of
 from lakeshore.notebook.notes import listed
 from lakeshore.shipping.manifest import SentModule
 from lakeshore.shipping.shipment import Shipment

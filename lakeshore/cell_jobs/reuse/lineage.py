@@ -33,7 +33,7 @@ from lakeshore.cell_jobs.reuse.statement import Statement
 from lakeshore.cell_jobs.reuse.step import ModuleStates, Step
 from lakeshore.cell_jobs.reuse.survey import home_of
 from lakeshore.cells import generators
-from lakeshore.cells.own_modules import module_origins
+from lakeshore.functions.project import module_origins
 from lakeshore.tracking import accesses
 from lakeshore.tracking.activity import Activity
 from lakeshore.tracking.patches import reporting_entropy

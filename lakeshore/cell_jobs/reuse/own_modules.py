@@ -8,10 +8,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from lakeshore.cell_jobs.reuse.stale_files import Differences
-from lakeshore.cells.own_modules.module_origins import origin_of
 from lakeshore.cells.pickling.picklers import probe
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import Cell, has_module_places
+from lakeshore.functions.project.module_origins import origin_of
 from lakeshore.wire.parcel_records import Kind, label_of
 
 

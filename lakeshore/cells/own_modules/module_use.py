@@ -19,12 +19,12 @@ from lakeshore.base.integrations.imports import patched
 from lakeshore.base.patching import Patches, RunCode
 from lakeshore.base.text import some
 from lakeshore.cells.module_state import left_behind
-from lakeshore.cells.own_modules import module_origins
-from lakeshore.cells.own_modules.module_origins import origin_of
 from lakeshore.cells.pickling.picklers import can_pickle, digest_of
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.remembered_reads import RememberedReads
 from lakeshore.cells.request import Cell
+from lakeshore.functions.project import module_origins
+from lakeshore.functions.project.module_origins import origin_of
 from lakeshore.operations.stored import modules_frames
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads

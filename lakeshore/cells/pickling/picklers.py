@@ -39,7 +39,6 @@ from lakeshore.cells.clients.standard import leaving_clients, reduce_client
 from lakeshore.cells.module_state import imported_function, reduce_module
 from lakeshore.cells.opened import reducers as opened
 from lakeshore.cells.own_modules.module_globals import reduce_with_globals
-from lakeshore.cells.own_modules.module_origins import is_as_imported, is_replacement
 from lakeshore.cells.pickling import passes, stack
 from lakeshore.cells.pickling.deferred import size_of_part
 from lakeshore.cells.pickling.object_views import reduce_object_view
@@ -49,6 +48,7 @@ from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table
 from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, hook_items, is_hook_table
 from lakeshore.functions import capture, deferred, named_types, windows
 from lakeshore.functions.pickler import Culprit, Pickler
+from lakeshore.functions.project.module_origins import is_as_imported, is_replacement
 from lakeshore.functions.reference import is_installed_global, reference_of
 from lakeshore.functions.uses import module_of
 from lakeshore.wire.large import LARGE

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from blake3 import blake3
 
 from lakeshore.analysis.modules import is_own_source, spec_of
-from lakeshore.cells.own_modules import module_origins
+from lakeshore.functions.project import module_origins
 
 
 class _Kept(NamedTuple):

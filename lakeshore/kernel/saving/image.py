@@ -19,7 +19,6 @@ from lakeshore.cells import arrays, module_state
 from lakeshore.cells.clients import kinds
 from lakeshore.cells.opened import writers
 from lakeshore.cells.opened.written import Versions
-from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling import passes, set_order
 from lakeshore.cells.pickling.deferred import chunks_of
@@ -41,6 +40,7 @@ from lakeshore.cells.set_up.record import current as set_up
 from lakeshore.cells.settings import early_settings
 from lakeshore.cells.shell import apply_settings, read_settings
 from lakeshore.functions.finalizers import disarm
+from lakeshore.functions.project import module_origins
 from lakeshore.kernel.moving.arrival import with_own_paths
 from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_workers
 from lakeshore.kernel.saving import background, completed, kept, programs, scratch, unloaded, versions

@@ -12,9 +12,9 @@ from typing import NotRequired, TypedDict
 from lakeshore import settings
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.modules import is_own_source, loaded_own_modules, namespace_of
-from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.settings import environment, process_settings
+from lakeshore.functions.project import module_origins
 from lakeshore.kernel.saving.key_files import Origin
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.shipping.job_imports import importing_saved

@@ -19,7 +19,6 @@ from types import CodeType
 from typing import Any, Final
 
 from lakeshore.base.patching import tolerating
-from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.resume.frameworks.training import do_nothing
@@ -30,6 +29,7 @@ from lakeshore.cells.resume.process import trackers
 from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.resume.tracebacks import without_wrappers
 from lakeshore.cells.set_up.recorder import recording
+from lakeshore.functions.project import module_origins
 from lakeshore.kernel.packets import Plan
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving import background, kept

@@ -11,11 +11,11 @@ from IPython.core.getipython import get_ipython
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.cells.ending import generated_in
-from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.process.user_code import is_users
 from lakeshore.cells.shell import register_sources
+from lakeshore.functions.project import module_origins
 from lakeshore.kernel.saving.features import DISPLAY_CLASSES
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.wire.parcel_records import Kind, label_of

@@ -11,7 +11,6 @@ from typing import Any
 from lakeshore.base.text import size
 from lakeshore.cells import arrays, module_state, rebuild
 from lakeshore.cells.opened import writers, written
-from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.resident.job_variables import defining
@@ -21,6 +20,7 @@ from lakeshore.cells.resume.session import described
 from lakeshore.cells.resume.variables import name_of
 from lakeshore.cells.shell import apply_settings
 from lakeshore.functions.finalizers import disarm
+from lakeshore.functions.project import module_origins
 from lakeshore.kernel.saving.attempt import Interrupts, keeping_random_states, silenced, transient_pass
 from lakeshore.kernel.saving.features import default_databases
 from lakeshore.kernel.saving.head import Head

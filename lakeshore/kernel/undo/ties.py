@@ -20,10 +20,10 @@ from lakeshore.analysis.search import DEFINITIONS, Search
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.cells import arrays, module_state
-from lakeshore.cells.own_modules import module_origins
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.process.user_code import home_of, is_users
+from lakeshore.functions.project import module_origins
 from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.image import Image, Packed
 from lakeshore.kernel.undo.features import FROZEN, WRITTEN_THROUGH

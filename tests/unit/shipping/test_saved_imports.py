@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from lakeshore.cells.own_modules.module_origins import source_of
+from lakeshore.functions.project.module_origins import source_of
 from lakeshore.shipping.job_imports import importing_saved
 
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from lakeshore.analysis.modules import is_own_source, loaded_own_modules
-from lakeshore.cells.own_modules.module_origins import recorded_origins
+from lakeshore.functions.project.module_origins import recorded_origins
 from lakeshore.shipping.job_imports import show_edited
 from lakeshore.shipping.manifest import modules_in
 from lakeshore.shipping.module_sources import sources_of

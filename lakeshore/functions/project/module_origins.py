@@ -23,7 +23,7 @@ from lakeshore.analysis.parsing import compile_source
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations import libraries
 from lakeshore.base.patching import tolerating
-from lakeshore.cells.own_modules.module_places import (
+from lakeshore.functions.project.module_places import (
     ABSENT,
     is_data,
     is_notebooks,
