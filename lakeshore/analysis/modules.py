@@ -7,15 +7,16 @@ Module                               `is_installed`  `is_own`   `is_fixed_module
 ===================================  ==============  =========  =================
 Standard library, lakeshore          yes             no         yes
 Package in ``site-packages``         yes             no         yes
-Editable install                     yes             no         no
+Editable package                     yes             yes        no
+The same, with extension modules     yes             no         no
 File that a package loads by path    no              no         yes
 File of the user's                   no              yes        no
 ``__main__``, module without a file  no              no         no
 ===================================  ==============  =========  =================
 
 `is_installed` says that a worker can import it, so its functions are sent by name. `is_own` says that it has
-source which must be sent, and imported again after an edit. `is_fixed_module` says that its version number
-identifies its content, so that a result may be reused without looking at its files.
+source which the user edits, so that a job must get the submitter's version. `is_fixed_module` says that its
+version number identifies its content, so that a result may be reused without looking at its files.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ import sys
 import sysconfig
 from collections.abc import Iterable, Mapping, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
+from itertools import accumulate
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, NamedTuple
@@ -36,6 +38,8 @@ MAIN_MODULES: Final = ("__main__", "__mp_main__")
 """The names of the running script or notebook, which mean something else in every other process."""
 PACKAGE_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
 _OURS: Final = __name__.partition(".")[0]
+_OUR_WIDGETS: Final = f"{_OURS}_widgets"
+_EXTENSION_SUFFIXES: Final = (".so", ".pyd")
 # Debian's ``sitecustomize`` links from the standard library to /etc, so its real path looks like a user's.
 _STANDARD_OR_OURS: Final = sys.stdlib_module_names | {*sys.builtin_module_names, "sitecustomize", _OURS}
 _FIXED_PREFIXES: Final = (
@@ -58,14 +62,21 @@ class Location(NamedTuple):
 
 
 @functools.cache
-def _interpreter_roots() -> tuple[str, ...]:
-    """Return the directories whose modules any process of this interpreter can import."""
+def _site_folders() -> frozenset[str]:
+    """Return the directories of the standard library, and those that packages are installed in."""
     folders = {sysconfig.get_paths()[name] for name in ("stdlib", "platstdlib", "purelib", "platlib")}
     if hasattr(site, "getsitepackages"):  # old versions of virtualenv lack it
         folders.update(site.getsitepackages())
     if site.ENABLE_USER_SITE:
         folders.add(site.getusersitepackages())
-    for folder in list(folders):
+    return frozenset(folders)
+
+
+@functools.cache
+def _interpreter_roots() -> tuple[str, ...]:
+    """Return the directories whose modules any process of this interpreter can import."""
+    folders = set(_site_folders())
+    for folder in _site_folders():
         for file in Path(folder).glob("*.pth"):
             folders.update(_editable_folders(file))
     return tuple(os.path.realpath(folder).rstrip(os.sep) + os.sep for folder in folders)
@@ -107,6 +118,20 @@ def _roots() -> tuple[str, ...]:
 def is_among_packages(path: str) -> bool:
     """Return whether a file or directory is inside a location of installed packages, editable or not."""
     return os.path.realpath(path).startswith(_roots())
+
+
+@functools.cache
+def _is_project_root(root: str) -> bool:
+    """Return whether one of the `_roots` is the source directory of an editable package other than ours."""
+    if root in map(_real_root, _site_folders()) or _holds_packages(root):
+        return False
+    return not Path(root, _OURS, "__init__.py").is_file()
+
+
+def _is_among_libraries(path: str) -> bool:
+    """Return whether a path `is_among_packages`, other than by being in a project of the user's."""
+    real = os.path.realpath(path)
+    return any(real.startswith(root) and not _is_project_root(root) for root in _roots())
 
 
 def is_fixed_path(path: str) -> bool:
@@ -181,6 +206,8 @@ def _location_in(spec: ModuleSpec) -> Location:
 
 
 _installed: dict[tuple[str, str | None], bool] = {}
+_of_libraries: set[tuple[str, str | None]] = set()
+"""The names and files of installed modules that are not own. Searches ask about these for every object."""
 
 
 def is_installed(module: ModuleType) -> bool:
@@ -239,8 +266,47 @@ def _is_importable_as(name: str, file: str) -> bool:
     return False
 
 
+@functools.cache
+def _has_extension_modules(folder: str) -> bool:
+    for here, folders, files in os.walk(folder):
+        if any(name.endswith(_EXTENSION_SUFFIXES) for name in files):
+            return True
+        is_data = here != folder and not any(name.endswith(".py") for name in files)  # it may be huge
+        folders[:] = [] if is_data else filter(str.isidentifier, folders)
+    return False
+
+
+@functools.cache
+def _is_editable_at(name: str, location: Location) -> bool:
+    """Return whether an installed module is part of an editable package without extension modules."""
+    if is_standard_or_ours(name) or name == _OUR_WIDGETS:
+        return False
+    if location.file is not None and not location.file.endswith(".py"):
+        return False
+    package = _outermost_package(name)
+    if package is not None and not _is_editable_at(package, location_of(sys.modules.get(package))):
+        return False
+    if not location.places or any(map(_is_among_libraries, location.places)):
+        return False
+    return package is not None or not any(map(_has_extension_modules, location.folders))
+
+
+def _outermost_package(name: str) -> str | None:
+    """Return a module's first parent that has a file. Several distributions may share a namespace package."""
+    parents = accumulate(name.split(".")[:-1], "{}.{}".format)
+    return next((parent for parent in parents if _file_in(namespace_of(sys.modules.get(parent)))), None)
+
+
+def _is_own_at(name: str, location: Location, *, is_installed: bool) -> bool:
+    if is_installed:
+        return _is_editable_at(name, location)
+    if not location.places or name.partition(".")[0] == _OUR_WIDGETS:
+        return False
+    return not _is_among_libraries(location.places[0])  # such as a module that a package vendors
+
+
 def is_own(module: object) -> bool:
-    """Return whether a module is the user's own: imported from a file or directory, but not installed.
+    """Return whether a module is the user's own: a file or directory that is editable or not installed.
 
     `module` may be any value of `sys.modules`, or None.
     """
@@ -248,10 +314,16 @@ def is_own(module: object) -> bool:
     name = names.get("__name__")
     if not isinstance(name, str) or name in MAIN_MODULES or sys.modules.get(name) is not module:
         return False
-    if names.get("__spec__") is None or _is_installed(name, _file_in(names), module):
+    if names.get("__spec__") is None:
         return False
-    places = location_of(module).places
-    return bool(places) and not is_among_packages(places[0])  # such as a module that a package vendors
+    file = _file_in(names)
+    if (name, file) in _of_libraries:
+        return False
+    installed = _is_installed(name, file, module)
+    own = _is_own_at(name, location_of(module), is_installed=installed)
+    if installed and not own and file is not None:
+        _of_libraries.add((name, file))
+    return own
 
 
 def is_own_source(module: object) -> bool:
@@ -348,9 +420,7 @@ def find_own(top: str, first: Sequence[str] = (), *, before_loaded: bool = False
     if spec is None:  # as in an import, a plain directory counts only if no module has its name
         return nearby
     location = _location_in(spec)
-    if not location.places or _is_installed_at(top, location) or is_among_packages(location.places[0]):
-        return None
-    return location
+    return location if _is_own_at(top, location, is_installed=_is_installed_at(top, location)) else None
 
 
 def find_in(folders: Sequence[str], name: str) -> Location | None:

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import ast
-import contextlib
 import functools
 import importlib
 import os
 import sys
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
 from blake3 import blake3
@@ -24,7 +22,7 @@ from lakeshore.cells.parcel import Packer
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import CellIdentity
-from lakeshore.functions.project.module_origins import Origin, origin_of, source_of
+from lakeshore.functions.project.module_origins import Origin, current_origin, origin_of, source_of
 from lakeshore.notebook.notes import listed
 from lakeshore.shipping.manifest import SentModule
 from lakeshore.shipping.shipment import Shipment
@@ -53,10 +51,8 @@ class Modules:
         _reload_for(code, shell.user_ns)
         modules = cls()
         for name in sorted(loaded_own_modules()):
-            origin = origin_of(name)
+            origin = current_origin(name)
             source = source_of(sys.modules[name]) or b""
-            if source != origin.source and _is_autoreloaded(shell, origin):
-                origin = origin.renew()
             if origin.has_older_code or digests_of(source).whole != digests_of(origin.source).whole:
                 modules.edited.append(name)
             if source != origin.source:
@@ -138,13 +134,3 @@ def _reload_for(code: Code, namespace: dict[str, Any]) -> None:
                     module = namespace_of(module).get(name)
                 if is_own(module) and source_of(module) != origin_of(module.__name__).source:
                     importlib.reload(module)
-
-
-def _is_autoreloaded(shell: Any, origin: Origin) -> bool:
-    """Return whether ``%autoreload`` has applied an edit in place, which it does since IPython 9."""
-    with contextlib.suppress(AttributeError, KeyError, OSError):  # the extension is not loaded
-        reloader = shell.magics_manager.registry["AutoreloadMagics"]._reloader
-        is_seen = reloader.modules_mtimes[origin.name] == Path(origin.file or "").stat().st_mtime
-        # When it is loaded, it takes all files for current.
-        return is_seen and origin.file not in reloader.failed and origin.has_changed()
-    return False

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 import sys
 import weakref
 from collections.abc import Iterator, Mapping
@@ -43,6 +44,11 @@ class Place(NamedTuple):
     value: Any
 
 
+class _Stamp(NamedTuple):
+    modified_at: float
+    size_bytes: int
+
+
 class _Weak(weakref.ref[Any]):
     """Refers to data from the import, so that assigning or deleting a global still frees its memory."""
 
@@ -54,6 +60,8 @@ class Origin:
     ----------
     file : str or None
         None for a namespace package.
+    stamp : _Stamp or None
+        The state of the file when it last had the content `source`.
     owners : dict
         The result of `owners_in`.
     outdated : dict
@@ -71,6 +79,7 @@ class Origin:
         self.name: str = names["__name__"]
         self.spec = names["__spec__"]
         self.file = location_of(module).file
+        self.stamp = _stamp_of(self.file)
         self.source = source_of(module) or b""
         self.owners = owners_in(module)
         self.outdated: dict[str, Any] = {}
@@ -264,6 +273,38 @@ def origin_of(name: str) -> Origin:
         return old
     _origins[name] = new
     return new
+
+
+def current_origin(name: str) -> Origin:
+    """Return `origin_of` a module, with the source that this process runs even after ``%autoreload``."""
+    origin = origin_of(name)
+    stamp = _stamp_of(origin.file)
+    if stamp is None or stamp == origin.stamp:
+        return origin
+    if source_of(sys.modules[name]) == origin.source:
+        origin.stamp = stamp
+        return origin
+    return origin.renew() if _is_autoreloaded(origin, stamp) else origin
+
+
+@accesses.unobserved()
+def _stamp_of(file: str | None) -> _Stamp | None:
+    try:
+        status = os.stat(file or "")  # noqa: PTH116 - twice as fast
+    except OSError:
+        return None
+    return _Stamp(status.st_mtime, status.st_size)
+
+
+def _is_autoreloaded(origin: Origin, stamp: _Stamp) -> bool:
+    """Return whether ``%autoreload`` has applied an edit in place, which it does since IPython 9."""
+    with contextlib.suppress(AttributeError, KeyError):  # there is no shell, or the extension is not loaded
+        shell = sys.modules["IPython"].get_ipython()
+        reloader = shell.magics_manager.registry["AutoreloadMagics"]._reloader
+        is_seen = reloader.modules_mtimes[origin.name] == stamp.modified_at
+        # When it is loaded, it takes all files for current.
+        return is_seen and origin.file not in reloader.failed and origin.has_changed()
+    return False
 
 
 def record_new() -> None:

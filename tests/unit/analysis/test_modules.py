@@ -92,7 +92,7 @@ def test_a_module_with_a_class_of_its_own_is_listed_once(write):
     assert [name for name in modules.loaded_own_modules() if name.startswith("ls_")] == ["ls_a"]
 
 
-def test_an_editable_install_with_a_finder_is_installed_but_not_fixed(write, monkeypatch):
+def test_an_editable_install_with_a_finder_is_installed_and_own(write, monkeypatch):
     file = write("project/source/__init__.py", on_path=False)
     finder = ModuleType("__editable___ls_a_finder")
     finder.MAPPING = {"ls_a": str(file.parent)}
@@ -107,9 +107,34 @@ def test_an_editable_install_with_a_finder_is_installed_but_not_fixed(write, mon
     finder._EditableFinder = Finder
     monkeypatch.setitem(sys.modules, finder.__name__, finder)
     monkeypatch.setattr(sys, "meta_path", [*sys.meta_path, Finder])
-    assert (modules.find_source("ls_a"), modules.find_own("ls_a")) == (str(file), None)
+    assert (modules.find_source("ls_a"), modules.find_own("ls_a").file) == (str(file), str(file))
     assert modules.is_installed(importlib.import_module("ls_a"))
+    assert modules.is_own(sys.modules["ls_a"])
     assert not modules.is_fixed_module("ls_a")
+
+
+@pytest.mark.parametrize(
+    ("files", "name", "installed", "own"),
+    [
+        (["ls_a.py"], "ls_a", True, True),
+        (["ls_a/__init__.py", "ls_a/b.py"], "ls_a.b", True, True),
+        (["ls_a/b.py"], "ls_a.b", True, True),
+        (["ls_a/__init__.py", "ls_a/b.py", "ls_a/lib/fast.so"], "ls_a.b", True, False),
+        (["ls_a.py", "ls_a-1.dist-info/RECORD"], "ls_a", True, False),
+        (["notebooks/ls_a.py"], "ls_a", False, True),
+    ],
+)
+def test_the_modules_in_the_directory_of_a_pth_file(
+    write, monkeypatch, tmp_path, files, name, installed, own
+):
+    for file in files:
+        write(f"repo/{file}")
+    monkeypatch.syspath_prepend(tmp_path / "repo/notebooks")
+    roots = (*modules._interpreter_roots(), f"{(tmp_path / 'repo').resolve()}{os.sep}")
+    monkeypatch.setattr(modules, "_interpreter_roots", lambda: roots)
+    assert (modules.find_own("ls_a") is not None) == own
+    module = importlib.import_module(name)
+    assert (modules.is_installed(module), modules.is_own(module)) == (installed, own)
 
 
 def test_the_submodules_of_an_installed_package_need_no_search(write, monkeypatch):
