@@ -25,6 +25,7 @@ RELEASES = [
     Release("fa3eebf880bb80744b39c75bf00865b328356447", "0.1.0", "fa3eebf8"),
     Release("43802ecda1eb71469d2fffb22e95f78b48913881", "0.3.0", "43802ecd"),
     Release("cba276ff3d548fce2310dbdda37f5163da03040f", "0.3.0", "cba276ff"),
+    Release("29303f6c36c2b2e11a1de4d75847361d72b3c392", "0.4.0", "29303f6c"),
 ]
 
 

@@ -22,6 +22,7 @@ THIRD = FIRST / "49769ae"
 FOURTH = FIRST / "fa3eebf8"
 FIFTH = FIRST / "43802ecd"
 SIXTH = FIRST / "cba276ff"
+SEVENTH = FIRST / "29303f6c"
 _COPY = re.compile(r"^(COPY [^\n]* FROM stdin;)\n(.*?)^\\\.\n", re.MULTILINE | re.DOTALL)
 
 runs_stored_functions = pytest.mark.skipif(

@@ -44,7 +44,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from released.stores import FIFTH, SIXTH, runs_stored_functions
+from released.stores import FIFTH, SEVENTH, SIXTH, runs_stored_functions
 from support.notebook import notebooks
 
 CELLS = {
@@ -56,7 +56,7 @@ CELLS = {
 
 @pytest.mark.slow
 @runs_stored_functions
-@pytest.mark.parametrize("release", [FIFTH, SIXTH], ids=lambda folder: folder.name)
+@pytest.mark.parametrize("release", [FIFTH, SIXTH, SEVENTH], ids=lambda folder: folder.name)
 def test_a_released_kernel_is_restored(release, home, tmp_path):
     subprocess.run(["tar", "-xmf", release / "kernels.tar.gz", "--no-same-owner", "-C", home], check=True)
     (record,) = home.glob("kernels/*.record")
@@ -79,9 +79,10 @@ def history_folder():
 
 @pytest.mark.slow
 @runs_stored_functions
-def test_a_reopened_notebook_has_its_databases_and_its_earlier_states(history_folder, home):
+@pytest.mark.parametrize("release", [SIXTH, SEVENTH], ids=lambda folder: folder.name)
+def test_a_reopened_notebook_has_its_databases_and_its_earlier_states(release, history_folder, home):
     pytest.importorskip("duckdb")
-    unpack = ["tar", "-xmf", SIXTH / "history.tar.gz", "--no-same-owner"]
+    unpack = ["tar", "-xmf", release / "history.tar.gz", "--no-same-owner"]
     subprocess.run([*unpack, "-C", history_folder, "project"], check=True)
     subprocess.run([*unpack, "-C", home, "--strip-components=1", "home"], check=True)
     with notebooks(history_folder / "project", home) as open_notebook:
@@ -93,4 +94,4 @@ def test_a_reopened_notebook_has_its_databases_and_its_earlier_states(history_fo
         nb.ok("%lakeshore kernel restore 3")
         earlier = nb.ok("len(df), int(df.city.isna().sum())")
     today = [f"> saved: {saved}", f"> databases: {databases}", f"> earlier state: {earlier}"]
-    assert today == (SIXTH / "history.txt").read_text("utf-8").splitlines()
+    assert today == (release / "history.txt").read_text("utf-8").splitlines()

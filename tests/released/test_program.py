@@ -10,12 +10,23 @@ import sys
 from pathlib import Path
 
 import pytest
-from released.stores import FIFTH, FIRST, FOURTH, KINDS, SECOND, SIXTH, THIRD, runs_stored_functions, sqlite
+from released.stores import (
+    FIFTH,
+    FIRST,
+    FOURTH,
+    KINDS,
+    SECOND,
+    SEVENTH,
+    SIXTH,
+    THIRD,
+    runs_stored_functions,
+    sqlite,
+)
 
 MAY_GROW = ("row", "errors", "names")
 """The lines that list names: a later release may add to them."""
 each_release = pytest.mark.parametrize(
-    "release", [SECOND, THIRD, FOURTH, FIFTH, SIXTH], ids=lambda folder: folder.name
+    "release", [SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH], ids=lambda folder: folder.name
 )
 
 
@@ -83,7 +94,7 @@ def test_released_workflows_are_finished(release, restore, tmp_path, notebook_fo
 @pytest.mark.slow
 @runs_stored_functions
 @pytest.mark.parametrize("restore", KINDS)
-@pytest.mark.parametrize("release", [THIRD, FOURTH, FIFTH, SIXTH], ids=lambda folder: folder.name)
+@pytest.mark.parametrize("release", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH], ids=lambda folder: folder.name)
 def test_released_cells_are_loaded_and_finished(release, restore, tmp_path):
     today = printed(tmp_path, "cells.py", restore(release, tmp_path))
     assert [line for line in today if line.startswith("> ")] == recorded(release / "cells.txt")
@@ -91,7 +102,7 @@ def test_released_cells_are_loaded_and_finished(release, restore, tmp_path):
 
 @pytest.mark.slow
 @runs_stored_functions
-@pytest.mark.parametrize("release", [FOURTH, FIFTH, SIXTH], ids=lambda folder: folder.name)
+@pytest.mark.parametrize("release", [FOURTH, FIFTH, SIXTH, SEVENTH], ids=lambda folder: folder.name)
 def test_released_held_variables_and_snapshots_are_loaded_and_resumed(release, tmp_path):
     (tmp_path / "home").mkdir(mode=0o700)
     sqlite(release, tmp_path / "home")

@@ -410,9 +410,15 @@ def test_only_a_worker_with_enough_gpus_runs_the_job(q, plane, daemon, start, gp
             large.terminate()
 
 
+WITHOUT_RANKS = [each for each in RELEASES if each.version in ("0.1.0", "0.3.0")]
+
+
 @pytest.mark.parametrize(
     "release",
-    [pytest.param(each, id=each.commit[:7], marks=() if each is RELEASES[-1] else LONG) for each in RELEASES],
+    [
+        pytest.param(each, id=each.commit[:7], marks=() if each is WITHOUT_RANKS[-1] else LONG)
+        for each in WITHOUT_RANKS
+    ],
 )
 def test_a_worker_of_an_earlier_release_does_not_run_the_job(tmp_path, release):
     with contextlib.closing(Dispatch(":memory:")) as plane:
