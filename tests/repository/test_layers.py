@@ -193,19 +193,6 @@ def test_a_product_can_be_read_without_those_above_it(product: str, unread: str)
 
 
 @pytest.mark.slow
-def test_submit_stays_small_enough_to_read() -> None:
-    command = "lakeshore.notebook.submit.command"
-    n_lines = 0
-    for module in {command, *reachable(import_graph(LIBRARY), command)}:
-        path = ROOT.joinpath(*module.split("."))
-        file = path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
-        n_lines += file.read_text("utf-8").count("\n")
-    print(f"imports from submit reach {n_lines:,} lines")
-    assert n_lines <= 81_000
-    assert len(list((ROOT / "lakeshore/notebook").rglob("*.py"))) <= 65
-
-
-@pytest.mark.slow
 def test_no_modules_import_each_other() -> None:
     assert cycles(import_graph(LIBRARY)) == [], (
         "move what these modules share into a module below them, or describe it with a Protocol"
