@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Unpack, cast
 from weakref import WeakKeyDictionary
 
 from lakeshore.base.warning import warn_user
@@ -36,6 +36,7 @@ from lakeshore.wire.readers import ACCEPTS
 
 if TYPE_CHECKING:
     from lakeshore.shipping.manifest import FileOptions
+    from lakeshore.wire.job_config import JobConfig
 
 MAX_RETRIES = 100
 MAX_BACKOFF = 86400.0
@@ -117,10 +118,11 @@ class Options:
         given = {name: value for name, value in options.items() if value is not None}
         return replace(self, **given) if given else self
 
-    def cfg(self) -> dict[str, Any]:
+    def cfg(self) -> JobConfig:
         """Return the options that a worker reads, as the envelope's `cfg`."""
         names = ("retries", "backoff", "timeout", "name", "log", "ranks")
-        return {name: value for name in names if (value := getattr(self, name)) is not None}
+        given = {name: value for name in names if (value := getattr(self, name)) is not None}
+        return cast("JobConfig", given)
 
 
 NO_OPTIONS = Options()
@@ -243,7 +245,7 @@ class Thunk:
         self._name: JobName | None = None
         self._after: tuple[JobName, ...] = ()
         self._after_any: tuple[JobName, ...] = ()
-        self._cfg: Mapping[str, Any] = {}
+        self._cfg: JobConfig = {}
         self._any_arguments = False
         self._originals: tuple[Thunk, ...] = ()  # the calls that this one was copied from
         self.tags: tuple[str, ...] = ()
@@ -313,7 +315,7 @@ class Thunk:
         )
         return call
 
-    def with_cfg(self, **entries: Any) -> Thunk:
+    def with_cfg(self, **entries: Unpack[JobConfig]) -> Thunk:
         """Return a copy with extra entries in the envelope's `cfg`. For internal use.
 
         The values must be plain msgpack types, not tuples or objects. They override the call's own entries.
@@ -495,7 +497,8 @@ class Thunk:
         placement = None if plane is None else host_of(plane).placement()
         if placement is not None:
             cfg["origin"] = {"folder": working_folder(), **cfg.get("origin", {}), **placement}
-            cfg.update(self._file_options(cfg["origin"]["folder"], plane, shared, split))
+            files = self._file_options(cfg["origin"]["folder"], plane, shared, split)
+            cfg.update(cast("JobConfig", files))
         context = active_context()
         prefix = "" if context is None else context.prefix
         if parent is None and context is not None:

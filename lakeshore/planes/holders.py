@@ -6,8 +6,11 @@ prefers.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from lakeshore.wire.job_config import JobConfig
 
 NOTICED_SECONDS: Final = 0.25
 """The time within which every claim knows of a new holder. Until then, claims may overlook it."""
@@ -84,7 +87,7 @@ class Wish(NamedTuple):
     is_required: bool = False
 
     @classmethod
-    def of(cls, cfg: Mapping[str, Any]) -> Wish | None:
+    def of(cls, cfg: JobConfig) -> Wish | None:
         """Read the wish from a job's options. Return None if the job is not a cell."""
         match cfg:
             case {

@@ -104,7 +104,7 @@ def submissions_for(schedule: Schedule, id: str) -> list[Submission]:
         envelope = wire.Envelope.from_bytes(schedule.envelope)
     except UnpackError:  # a plain payload contains no id to replace
         return [job]
-    cfg = dict(envelope.cfg)
+    cfg = envelope.cfg.copy()
     notice = cfg.pop(NOTICE, None)
     jobs = [replace(job, envelope=replace(envelope, id=id, cfg=cfg).to_bytes())]
     if notice is not None:

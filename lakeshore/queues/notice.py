@@ -26,6 +26,7 @@ from lakeshore.planes.contract import Plane, Submission
 from lakeshore.planes.limits import name_in
 from lakeshore.planes.schedules import NOTICE, NOTICE_PRIORITY
 from lakeshore.states import State
+from lakeshore.wire.job_config import JobConfig
 
 Notify = bool | str | Sequence[str]
 """The notification target: False for none, True for LAKESHORE_NOTIFY, a webhook URL, or a command."""
@@ -174,7 +175,7 @@ def _notice(
     fn: dict[str, Any] = {"kind": KIND, "qualname": KIND, "where": "a notice", "of": name, "page": has_page}
     if address is not None:
         fn["address"] = address
-    cfg = {"name": f"notice of {what}", "retries": RETRIES, "backoff": BACKOFF}
+    cfg: JobConfig = {"name": f"notice of {what}", "retries": RETRIES, "backoff": BACKOFF}
     id = new_id()
     envelope = wire.Envelope(id=id, fn=fn, args=wire.pack([]), kwargs=wire.pack({}), cfg=cfg)
     return Submission(

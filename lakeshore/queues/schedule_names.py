@@ -32,7 +32,7 @@ def name_of(payload: Any) -> tuple[str, bool]:
 
 def identified(call: Any) -> Any:
     """Return a copy of a call with digests that identify it, since its arguments may be inside a pickle."""
-    return call.with_cfg(**{_IDENTITY: hooks.identify_call(call)})
+    return call.with_cfg(identity=hooks.identify_call(call))
 
 
 def put_same_call(plane: BasePlane, schedule: Schedule) -> float:

@@ -17,6 +17,7 @@ from lakeshore.base.install import install_command
 from lakeshore.errors import PackError, UnpackError
 from lakeshore.wire.codecs import LargeResult, Pickled, ResultOf, Stored, plain_packb
 from lakeshore.wire.content import Linked, check_name, link
+from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.large import LARGE, Packed, oversize, take_args
 from lakeshore.wire.values import decode_plain, load_small, pack
 
@@ -48,9 +49,7 @@ class Envelope:
     key : str or None
         The idempotency key of the submit.
     cfg : dict
-        Optional settings: ``retries``, ``backoff``, ``timeout``, ``code``, ``name`` and ``log``. ``params``
-        lists the names of the positional arguments. If the arguments are inside the function's pickle,
-        ``shown`` holds the `args` and `kwargs` to display in job listings.
+        The options of the job. `lakeshore.wire.job_config.JobConfig` describes the keys.
     parent : str or None
         The id of the job that submitted this job.
     v : int
@@ -68,7 +67,7 @@ class Envelope:
     kwargs: bytes
     prefix: str = ""
     key: str | None = None
-    cfg: dict[str, Any] = field(default_factory=dict)
+    cfg: JobConfig = field(default_factory=JobConfig)
     parent: str | None = None
     v: int = 1
     content: tuple[str, ...] = ()

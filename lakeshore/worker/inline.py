@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -23,6 +23,7 @@ from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:
     from lakeshore.wire import Envelope
+    from lakeshore.wire.job_config import JobConfig
     from lakeshore.worker.children.process import ChildRunner
 
 
@@ -83,7 +84,7 @@ class InlineRunner:
                     pass  # the function removed it
                 self._state.put_back()
 
-    def _needs_child(self, cfg: Mapping[str, Any]) -> bool:
+    def _needs_child(self, cfg: JobConfig) -> bool:
         if "process" in cfg or "ranks" in cfg:
             return True
         origin = cfg.get("origin")

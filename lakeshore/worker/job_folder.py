@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 from lakeshore import settings
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import short_id, working_folder
 from lakeshore.wire.envelope import Envelope
+from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.origin import Origin
 
 
-def folder_of(cfg: Mapping[str, Any]) -> str | None:
+def folder_of(cfg: JobConfig) -> str | None:
     """Return the directory of a job's notebook, or None if this process cannot enter it."""
     origin = _origin_in(cfg)
     if not origin.folder or not has_files_of(origin.machine):
@@ -23,7 +22,7 @@ def folder_of(cfg: Mapping[str, Any]) -> str | None:
     return origin.folder if os.access(origin.folder, os.X_OK) and Path(origin.folder).is_dir() else None
 
 
-def folder_to_enter(cfg: Mapping[str, Any]) -> str | None:
+def folder_to_enter(cfg: JobConfig) -> str | None:
     """Return the directory in which a job must run, or None if the worker's own will do.
 
     If the notebook's directory is gone, the worker's may be the same project under its new name. But if that
@@ -63,7 +62,7 @@ def on_other_machine() -> str:
     )
 
 
-def _origin_in(cfg: Mapping[str, Any]) -> Origin:
+def _origin_in(cfg: JobConfig) -> Origin:
     table = cfg.get("origin")
     return Origin.of_table(table if isinstance(table, dict) else {})
 

@@ -25,6 +25,7 @@ from lakeshore.worker.reporting import checkpoints
 
 if TYPE_CHECKING:
     from lakeshore.metrics.usage import Usage
+    from lakeshore.wire.job_config import JobConfig
 
 TRACEBACK_LIMIT: Final = 64 * 1024
 MESSAGE_LIMIT: Final = 16 * 1024
@@ -307,7 +308,7 @@ def _why_no_envelope(data: bytes, exc: UnpackError) -> str:
     )
 
 
-def _options(cfg: Mapping[str, Any]) -> JobOptions:
+def _options(cfg: JobConfig) -> JobOptions:
     retries = _number(cfg, "retries")
     backoff = _number(cfg, "backoff")
     timeout = _number(cfg, "timeout")
@@ -324,7 +325,7 @@ def _options(cfg: Mapping[str, Any]) -> JobOptions:
     )
 
 
-def _number(cfg: Mapping[str, Any], name: str) -> float | None:
+def _number(cfg: JobConfig, name: str) -> float | None:
     value = cfg.get(name)
     if value is None:
         return None

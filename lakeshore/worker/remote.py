@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from lakeshore.planes.contract import Plane
     from lakeshore.planes.http import HttpDispatch
     from lakeshore.planes.remote import RemotePlane
+    from lakeshore.wire.job_config import JobConfig
 
 
 class RemoteFiles:
@@ -69,13 +70,13 @@ class RemoteFiles:
                 self._plane = HttpDispatch(**self._connection)
             return self._plane
 
-    def code_of(self, cfg: Mapping[str, Any]) -> str:
+    def code_of(self, cfg: JobConfig) -> str:
         """Return the digest of the code that a job was submitted with, or "" if no code is mounted."""
         code = cfg.get("code")
         return str(code.get("digest") or "") if self.code_mounts and isinstance(code, dict) else ""
 
     @contextmanager
-    def mounted(self, cfg: Mapping[str, Any]) -> Iterator[Mount | None]:
+    def mounted(self, cfg: JobConfig) -> Iterator[Mount | None]:
         """Put this job's code first on the import path, in place of any other job's code.
 
         Raises

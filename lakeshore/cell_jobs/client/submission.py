@@ -7,7 +7,6 @@ import builtins
 import contextlib
 import functools
 import warnings
-from collections.abc import Mapping
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -39,6 +38,7 @@ from lakeshore.queues.batch import Batch
 from lakeshore.queues.differences import new_differences
 from lakeshore.queues.notice import NotifyWarning, submit_with_notice
 from lakeshore.shipping.upload import LABEL
+from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.parcel_records import Kind
 
 _kernel_id = functools.cache(traceable_id)
@@ -152,7 +152,7 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
                 environment.discard(item.id)
 
     def add(
-        self, cell: Prepared, inputs: Inputs, *, id: str | None = None, cfg: Mapping[str, Any] | None = None
+        self, cell: Prepared, inputs: Inputs, *, id: str | None = None, cfg: JobConfig | None = None
     ) -> str:
         """Store a job's inputs as they are now, and return its id. `cfg` is added to the job's options."""
         plane = self._plane

@@ -8,7 +8,7 @@ import itertools
 import math
 import shlex
 import sys
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any, Protocol
 
 from IPython.core.error import UsageError
@@ -34,6 +34,7 @@ from lakeshore.notebook.notes import listed
 from lakeshore.operations import summary
 from lakeshore.operations.members import Members
 from lakeshore.planes.contract import Plane
+from lakeshore.wire.job_config import JobConfig
 
 
 class Steps(Protocol):
@@ -162,7 +163,7 @@ class GridRun:
         members = Members.new([name] * len(points), None, [], reused=[reused[n] for n in sorted(reused)])
         ids = dict(zip(points, members.ids(), strict=True))
         seen: dict[str, Point] = {}
-        own_files: contextlib.AbstractContextManager[Mapping[str, Any]] = contextlib.nullcontext({})
+        own_files: contextlib.AbstractContextManager[JobConfig] = contextlib.nullcontext({})
         if not self._options.share_files:
             sizes = self._grid.upstream.former_sizes
             own_files = baseline(self._plane, self._cell, self._shell.user_ns, members, sizes, self._notes)
@@ -171,7 +172,7 @@ class GridRun:
                 with self._inputs_at(point) as (cell, inputs):
                     _check_stored(inputs)
                     self._check_differ(seen.setdefault(_fingerprint(inputs), point), point)
-                    cfg = {"name": name, **of_folder, **self._cfg_of(point, inputs)}
+                    cfg: JobConfig = {"name": name, **of_folder, **self._cfg_of(point, inputs)}
                     if len(points) + len(reused) > 1:
                         cfg["sweep"] = members.cfg()
                     submitter.add(cell, inputs, id=ids[number], cfg=cfg)
@@ -192,7 +193,7 @@ class GridRun:
                     "the jobs would get the same inputs. Assign it at the top of the cell."
                 )
 
-    def _cfg_of(self, point: Point, inputs: Inputs) -> dict[str, Any]:
+    def _cfg_of(self, point: Point, inputs: Inputs) -> JobConfig:
         labels = {}
         swept = {}
         for axis, value in zip(self._grid.axes, point, strict=True):

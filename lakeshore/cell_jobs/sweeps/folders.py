@@ -23,6 +23,7 @@ from lakeshore.shipping.own_folders.layout import Area, discard
 from lakeshore.shipping.own_folders.running import FolderOption, Leftover
 from lakeshore.shipping.returned import state_of
 from lakeshore.tracking.accesses import unobserved
+from lakeshore.wire.job_config import JobConfig
 
 
 @contextlib.contextmanager
@@ -33,7 +34,7 @@ def baseline(
     members: Members,
     former_sizes: dict[str, int | None],
     notes: list[str],
-) -> Iterator[dict[str, FolderOption]]:
+) -> Iterator[JobConfig]:
     """Keep the directory as it is for the jobs that the block submits. Yield their further options."""
     store = capabilities(plane).path
     leftovers = [

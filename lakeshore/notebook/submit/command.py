@@ -50,6 +50,7 @@ from lakeshore.queues.notice import NotifyWarning, common_name, submit_with_noti
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.shipping.shipment import Shipment
 from lakeshore.wire.content import Split, size_of
+from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.ranks import check_ranks
 
 INTERRUPT_SECONDS = 0.2
@@ -65,7 +66,7 @@ class Call:
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
     id: str = ""
-    cfg: dict[str, Any] = field(default_factory=dict)
+    cfg: JobConfig = field(default_factory=JobConfig)
     content: object = None
     """Replaces `fn` in the fingerprint, since the function of a whole cell contains the cell number."""
 

@@ -104,7 +104,7 @@ class Selector:
                 return _UNKNOWN
             if envelope.fn.get("kind") == NOTICE and (needed := tx.rows("first_needed", {"seq": seq})):
                 return _Origin(self._origin(tx, needed[0].seq).environment)
-            options = envelope.cfg
+            options = dict(envelope.cfg)
         match options.get("origin"):
             case {"environment": str(environment)}:
                 return _Origin(environment, "process" in options)

@@ -12,9 +12,8 @@ import math
 import socket
 import threading
 import time
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from lakeshore import settings
 from lakeshore.base.locks import Lock
@@ -28,6 +27,7 @@ from lakeshore.worker.children import gpu_use
 
 if TYPE_CHECKING:
     from lakeshore.wire import Envelope
+    from lakeshore.wire.job_config import JobConfig
     from lakeshore.worker.children.child_process import ChildProcess
 
 HOLD_SECONDS: Final = 600.0
@@ -134,7 +134,7 @@ class Keeper:
             kept.idle_at = kept.beside_at = math.inf
             return kept.child
 
-    def begin(self, child: ChildProcess, cfg: Mapping[str, Any]) -> None:
+    def begin(self, child: ChildProcess, cfg: JobConfig) -> None:
         """Keep a new process, which is about to run its first cell."""
         kernel = cfg.get("kernel")
         if not isinstance(kernel, str) or not is_traceable(kernel):

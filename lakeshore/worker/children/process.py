@@ -64,6 +64,7 @@ from lakeshore import settings, wire
 from lakeshore.base import posix
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.wire import Envelope, ranks
+from lakeshore.wire.job_config import JobConfig
 from lakeshore.worker.children.child_process import ChildProcess
 from lakeshore.worker.children.conversation import ChildCancelHandle, Conversation
 from lakeshore.worker.children.keeper import Holdings, Keeper
@@ -194,7 +195,7 @@ class ChildRunner:
     def _may_reuse(self, child: ChildProcess) -> bool:
         return child.is_usable and child.alive() and child.n_jobs != self._most_jobs
 
-    def _run_cell(self, job: RunningJob, cfg: Mapping[str, Any]) -> Outcome:
+    def _run_cell(self, job: RunningJob, cfg: JobConfig) -> Outcome:
         """Run a cell in a process that runs the cells of one kernel and nothing else, and keep it."""
         child = self._cell_child(cfg)
         holdings = None
@@ -209,7 +210,7 @@ class ChildRunner:
                 child.is_usable &= holdings is not None
                 self._keeper.end("it cannot run another cell")
 
-    def _cell_child(self, cfg: Mapping[str, Any]) -> ChildProcess:
+    def _cell_child(self, cfg: JobConfig) -> ChildProcess:
         """Return the kernel's kept process or a new one. The child of other jobs gives up its memory."""
         child = self._keeper.resume(str(cfg["process"]))
         if child is not None:

@@ -51,7 +51,9 @@ def become(rank: int, envelope: Envelope) -> Envelope:
     """Make this process a rank, and return the job that it runs. Only rank 0 stores a cell's variables."""
     global own_rank
     own_rank = rank
-    cfg = {name: value for name, value in envelope.cfg.items() if rank == 0 or name != "keep"}
+    cfg = envelope.cfg.copy()
+    if rank != 0:
+        cfg.pop("keep", None)
     return replace(envelope, fn=in_one_rank(envelope.fn), cfg=cfg)
 
 

@@ -1,0 +1,85 @@
+"""The keys of `Envelope.cfg`."""
+
+from __future__ import annotations
+
+from typing import Any, TypedDict
+
+
+class JobConfig(TypedDict, total=False):
+    """A job's options, and what lakeshore records about it. Stored values are plain msgpack types.
+
+    Keys are only ever added, and a reader ignores those that it does not know. Decoding an envelope does not
+    check these types, so code that must survive another program's envelope checks the values that it reads.
+    """
+
+    # The user's options
+    name: str
+    """The name in listings. The default is that of the function."""
+    retries: int
+    """How often the job runs again after a failure."""
+    backoff: float
+    """The delay before the first retry, in seconds."""
+    timeout: float
+    """The time limit of an attempt, in seconds."""
+    log: bool
+    """Whether the job's output is stored."""
+    ranks: int
+    """The number of processes that run the function."""
+
+    # Any call
+    params: list[str]
+    """The names of the positional arguments."""
+    shown: list[bytes]
+    """The packed `args` and `kwargs` for listings, if the real ones are inside a pickle."""
+    code: dict[str, Any]
+    """The git tree from which a server's worker imports the function."""
+    logging: dict[str, Any] | None
+    """The submitter's configuration of `logging`."""
+    origin: dict[str, Any]
+    """Where the job was submitted, and its place on a host. See `lakeshore.wire.origin`."""
+    sweep: dict[str, Any]
+    """The sweep that the job belongs to. See `lakeshore.operations.members`."""
+    holds: list[str]
+    """Stored content that the job opens by name. It moves to `Envelope.content` before the job is stored."""
+
+    # Jobs on a host
+    files: Any
+    """The manifest of the sent files, as bytes or a content name. Before the job is stored, a `Shipment`."""
+    argument_files: bytes | str
+    """The manifest of the files that only the arguments need."""
+    is_call: bool
+    """Whether the job is a function call, whose written files are not stored."""
+
+    # ``%%lakeshore submit``
+    fingerprint: str
+    """The digest by which a repeated submission is recognized."""
+    keep: dict[str, Any]
+    """The variables that a whole cell stores: their ``names``, or a limit in ``bytes``."""
+
+    # ``%%lakeshore run``
+    process: str
+    """Identifies the kernel's process. Only the job of a cell has this key."""
+    kernel: str | None
+    """Identifies the kernel across its restarts."""
+    lazy_content: bool
+    """Whether the job opens the content in its arguments itself."""
+    hash_seed: str | None
+    """The kernel's ``PYTHONHASHSEED``."""
+    holder: dict[str, Any]
+    """The worker that has the kernel's objects. See `lakeshore.planes.holders`."""
+    last_changes: dict[str, list[Any]]
+    """The job that last changed each variable. See `lakeshore.wire.last_changes`."""
+    background: bool
+    """Whether the notebook continued without waiting for the job."""
+    predecessors: list[list[str]]
+    """The ids of ``--after``, and those of ``--after-any``."""
+    grid: dict[str, Any]
+    """The swept variables of ``--grid``, by name."""
+    own_folder: Any
+    """The state of the directory of which each job of a sweep gets its own version."""
+
+    # Schedules
+    identity: list[str]
+    """The digests by which two schedules are recognized as the same call."""
+    notice: bytes
+    """The envelope of the notification that follows each job of the schedule."""
