@@ -3,11 +3,13 @@
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from lakeshore.base import hooks
+    from lakeshore.base import call_hooks, hooks
     from lakeshore.cell_jobs.fetch import bring_back_all
     from lakeshore.cell_jobs.ipython_cell import submit_cell
     from lakeshore.cell_jobs.reuse.call_identity import identify
     from lakeshore.cell_jobs.variables import load_on_click
+    from lakeshore.cells.call_settings.job import applied
+    from lakeshore.cells.call_settings.sender import read
     from lakeshore.cells.ending import keeping
     from lakeshore.cells.load import variables
     from lakeshore.functions.pickler import loads
@@ -21,6 +23,8 @@ if TYPE_CHECKING:
     from lakeshore.shipping.own_folders.layout import pruning
     from lakeshore.worker.thread import start_worker
 
+    call_hooks.apply_surroundings = applied
+    call_hooks.read_surroundings = read
     hooks.bring_back_files = bring_back_all
     hooks.ensure_thread = ensure_thread
     hooks.fetch_key = fetch_key

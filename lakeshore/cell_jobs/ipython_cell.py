@@ -29,7 +29,7 @@ from lakeshore.planes.contract import Plane
 from lakeshore.wire.parcel_records import label_of
 
 _SHARED_OPTIONS: Final = (
-    "queue", "name", "tags", "priority", "retries", "timeout", "keep", "after", "after_any", "notify",
+    "queue", "name", "tags", "priority", "retries", "timeout", "keep", "after", "after_any", "notify", "env",
 )  # fmt: skip
 _UNSUPPORTED_OPTIONS: Final = ("cron", "dry_run", "max_size", "ranks")
 _PLAIN_PYTHON: Final = "Use plain Python instead, such as subprocess.run([...], check=True)"

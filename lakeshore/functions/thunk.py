@@ -14,6 +14,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, Unpack, cast
 from weakref import WeakKeyDictionary
 
+from lakeshore.analysis.bytecode import string_literals
 from lakeshore.base.warning import warn_user
 from lakeshore.context import active_context
 from lakeshore.errors import PackError
@@ -22,6 +23,7 @@ from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.deferred import has_lazy_annotations, without_annotations
 from lakeshore.functions.job_name import JobName
 from lakeshore.functions.logs import logging_setup
+from lakeshore.functions.project import surroundings
 from lakeshore.functions.reference import by_reference, with_code
 from lakeshore.functions.source import label_of, signature_of
 from lakeshore.ids import new_id
@@ -494,6 +496,13 @@ class Thunk:
         if setup is not None:
             cfg["logging"] = setup
         cfg.update(self._cfg)
+        if "process" not in cfg:  # a `run` cell has its own settings
+            batch = {} if shared is None else shared
+            found = surroundings.describe(
+                plane=plane, split=split, batch=batch, texts=self._texts, allowed=cfg.get("env", ())
+            )
+            if found is not None:
+                described = {**described, "project": {"surroundings": found}}
         placement = None if plane is None else host_of(plane).placement()
         if placement is not None:
             cfg["origin"] = {"folder": working_folder(), **cfg.get("origin", {}), **placement}
@@ -528,6 +537,12 @@ class Thunk:
             batch[key] = CallFiles(Path(folder), self.fn, plane, warn_user)
         files: CallFiles = batch[key]
         return files.options(self._arguments(), split)
+
+    def _texts(self) -> list[str]:
+        """Return the strings of the call, which may name environment variables."""
+        body = self.fn.fn if isinstance(self.fn, BodyWrapper) else self.fn
+        literals = string_literals(body.__code__) if type(body) is FunctionType else ()
+        return [*literals, *(value for value in self._arguments() if type(value) is str)]
 
     def _arguments(self) -> list[Any]:
         """Return the values that the function is called with, which may name files."""

@@ -51,6 +51,8 @@ class JobConfig(TypedDict, total=False):
     """Whether the job is a function call, whose written files are not stored."""
 
     # ``%%lakeshore submit``
+    env: list[str]
+    """The names that ``--env`` was given."""
     fingerprint: str
     """The digest by which a repeated submission is recognized."""
     keep: dict[str, Any]

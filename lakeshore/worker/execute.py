@@ -40,6 +40,7 @@ from lakeshore.errors import (
 from lakeshore.functions import copies, transport
 from lakeshore.functions.body import BodyWrapper, run_body
 from lakeshore.functions.logs import logs_as
+from lakeshore.functions.project import surroundings
 from lakeshore.functions.yields import Yields, is_key_manifest
 from lakeshore.keys import join, strings
 from lakeshore.metrics.logged import Logger
@@ -301,6 +302,23 @@ class _Run:
             return self._call(mount, relocate)
 
     def _call(self, mount: Mount | None, relocate: MoveCall | None = None) -> Done | Failed:
+        project = self._envelope.fn.get("project")
+        sent = project.get("surroundings") if isinstance(project, dict) else None
+        if sent is None or not self._rules.allow_pickled:
+            surroundings.note_ignored(sent, self._note)
+            return self._load_and_call(mount, relocate, lambda: None)
+        with surroundings.applied(
+            sent,
+            open_content=self._open,
+            note=self._note,
+            is_automatic=self._rules.is_automatic,
+            is_child=type(self._sink).__name__ == "Reports",
+        ) as after_loading:
+            return self._load_and_call(mount, relocate, after_loading)
+
+    def _load_and_call(
+        self, mount: Mount | None, relocate: MoveCall | None, after_loading: Callable[[], None]
+    ) -> Done | Failed:
         rules, envelope = self._rules, self._envelope
         if envelope.fn.get("kind") == NOTICE:
             return self._notify()
@@ -321,6 +339,7 @@ class _Run:
             return failed(exc, refused=True)
         finally:
             wire.fetch_result.reset(fetching)
+        after_loading()
         folder = (
             job_folder.folder_of(envelope.cfg) if rules.is_automatic and not settings.read().root else None
         )

@@ -288,9 +288,11 @@ def test_the_rule_of_init_files(source: str, is_allowed: bool) -> None:
 def test_mypy_checks_the_function_that_each_hook_calls() -> None:
     targets = ROOT / "lakeshore/hook_targets.py"
     imported = {module for _, module in imports(targets)}
-    source = (ROOT / "lakeshore/base/hooks.py").read_text("utf-8")
+    source = "".join(file.read_text("utf-8") for file in ROOT.glob("lakeshore/base/*hooks.py"))
     hooks = re.findall(r'^(\w+).* = _lazy\("(.+)", "(.+)"\)', source, re.MULTILINE)
-    assert len(hooks) == len(imported - {"typing.TYPE_CHECKING", "lakeshore.base.hooks"})
+    assert len(hooks) == len(
+        imported - {"typing.TYPE_CHECKING", "lakeshore.base.hooks", "lakeshore.base.call_hooks"}
+    )
     for hook, module, function in hooks:
         assert f"lakeshore.{module}.{function}" in imported
         assert f"hooks.{hook} = {function}\n" in targets.read_text("utf-8")

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import functools
-import importlib
 import linecache
 import os
 import site
@@ -11,12 +9,10 @@ import sys
 from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path, PurePath
-from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.bytecode import string_constants
-from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import parse_source
 from lakeshore.base.file_names import is_usable_path
 from lakeshore.cell_jobs.client.code import Code
@@ -35,7 +31,7 @@ from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer, Parcel, references_digest
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource, VariableIdentity, add_replay
-from lakeshore.cells.settings import environment, unread
+from lakeshore.cells.settings import environment, of_notebook, unread
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.errors import CaptureError
 from lakeshore.functions.uses import imports_of
@@ -170,8 +166,9 @@ def collect(
     names = [name for name in packer.probes if Kind.VARIABLE.includes(name)]
     texts = [*code.texts, *collector.texts]
 
-    stored, private = environment.split(_environment(lineage, options.allowed), options.allowed)
-    imports = _imports(shell, lineage)
+    changed = of_notebook.variables(lineage.set_by_imports, options.allowed)
+    stored, private = of_notebook.split(changed, options.allowed)
+    imports = of_notebook.imports(lineage.imports, variables_in(namespace).values())
     digests = {name: probe.digest for name, probe in packer.probes.items()}
     environ = environment.named_in(texts) | stored | private
     if kernel_seed() is not None:
@@ -339,29 +336,6 @@ def _used_modules(code: Code, collector: Collector, job_inputs: JobInputs) -> se
     held = (group.description["code"]["used"] for group in job_inputs.groups)
     pickled.update(name for used in held for name in used if name in sys.modules)
     return pickled.union(*map(imports_of, codes))
-
-
-@functools.cache
-def _environment_at_start() -> dict[str, str]:
-    try:
-        return dict(importlib.import_module("psutil").Process().environ())  # ipykernel depends on psutil
-    except Exception:  # noqa: BLE001 - not available on this system; the errors have no common base
-        return dict(os.environ)
-
-
-def _environment(lineage: Lineage, allowed: Collection[str]) -> environment.Changes:
-    """Return the environment variables that the notebook has set, plus those in `allowed`."""
-    changes = environment.changes(_environment_at_start(), lineage.set_by_imports)
-    return changes | {name: os.environ.get(name) for name in allowed}
-
-
-def _imports(shell: Any, lineage: Lineage) -> list[str]:
-    """Return the modules that the notebook has imported; an import may have side effects that cells need."""
-    names = dict(lineage.imports)
-    for value in variables_in(shell.user_ns).values():  # these include the imports before `%load_ext`
-        if issubclass(type(value), ModuleType):
-            names[namespace_of(value).get("__name__", "")] = None
-    return [name for name in names if name in sys.modules and not name.startswith(("google.colab", "__"))]
 
 
 def _import_path() -> list[str]:

@@ -20,7 +20,7 @@ from lakeshore.cells.job import run_cell
 from lakeshore.cells.parameters import parameters_of
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import Snapshots
-from lakeshore.cells.settings import environment
+from lakeshore.cells.settings import environment, of_notebook
 from lakeshore.errors import (
     CaptureTooLarge,
     LakeshoreError,
@@ -43,6 +43,7 @@ from lakeshore.wire.parcel_records import Kind
 
 _kernel_id = functools.cache(traceable_id)
 """Lets a worker on the same machine notice that this kernel was killed."""
+_named_variables: WeakKeyDictionary[Plane, dict[str, str]] = WeakKeyDictionary()
 _proven_files: WeakKeyDictionary[Plane, set[str]] = WeakKeyDictionary()
 """For each host, the content of the files that the last cell has used successfully.
 
@@ -185,10 +186,23 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
             self._skipping = batch
         batch.store(item)
         self._items.append(item)
+        self._name_stored_variables(inputs)
         is_file = capabilities(plane).path is not None  # so the worker may be an automatic one
         if (inputs.private and inputs.shipment is None) or is_file:
             environment.hand_over(id, inputs.private, with_all=is_file)
         return id
+
+    def _name_stored_variables(self, inputs: Inputs) -> None:
+        """Say which environment variables a shared plane gets, unless it already has these values."""
+        values = inputs.cell["identity"]["environment"] | inputs.cell["environment"]
+        stored = {
+            name: value
+            for name, value in values.items()
+            if isinstance(value, str) and name not in of_notebook.SET_BY_THE_KERNEL
+        }
+        if stored and not self._plane.trusted and _named_variables.get(self._plane) != stored:
+            _named_variables[self._plane] = stored
+            say([of_notebook.stored_note(stored)])
 
     def _call(self, cell: Prepared, inputs: Inputs, parts: list[Any], batch: Batch) -> Thunk:
         options = self._options

@@ -18,12 +18,12 @@ from lakeshore.cells import generators
 from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.cells.request import CellIdentity, GeneratorIdentity, VariableIdentity
 from lakeshore.cells.settings import environment, process_settings
+from lakeshore.cells.settings.of_notebook import SET_BY_THE_KERNEL
 from lakeshore.planes.place import environment_id
 from lakeshore.wire.parcel_records import SHELL, Kind
 
 _SOURCE_BYTES: Final = 256 * 1024 * 1024
 """The size limit for a variable whose content is compared because a random input was derived from it."""
-_SET_BY_THE_KERNEL: Final = ("TERM", "CLICOLOR", "CLICOLOR_FORCE", "FORCE_COLOR", "PAGER", "GIT_PAGER")
 
 
 def cell_tag(tree: ast.Module, *, is_quiet: bool, placement: Mapping[str, Any] | None) -> str:
@@ -150,7 +150,7 @@ def _environment(environ: environment.Changes) -> dict[str, str | bytes | None]:
     values: dict[str, str | bytes | None] = dict(stored)
     for name, value in private.items():
         values[name] = environment.slow_digest(name, value or "")
-    return {name: value for name, value in values.items() if name not in _SET_BY_THE_KERNEL}
+    return {name: value for name, value in values.items() if name not in SET_BY_THE_KERNEL}
 
 
 def _versions(imports: Iterable[str]) -> dict[str, str]:

@@ -6,6 +6,7 @@ import operator
 import sys
 from typing import Any, Final
 
+from lakeshore.cells.call_settings.features import PER_THREAD
 from lakeshore.cells.generators import GLOBAL_GENERATORS, Generator
 from lakeshore.cells.settings import unread
 from lakeshore.cells.settings.base import RECORDERS, SETTINGS, Setting, used_names
@@ -53,9 +54,7 @@ def _put_settings(torch: Any, value: dict[str, Any]) -> None:
     changed = {name for name in value if value[name] != now.get(name)}
     value = now | value
     torch.set_default_dtype(value["dtype"])
-    torch.set_grad_enabled(value["grad"])
-    if "device" in value:
-        default_device.write(torch, value["device"])
+    _put_in_thread(torch, value)
     if changed & {"deterministic", "warn_only"}:
         torch.use_deterministic_algorithms(value["deterministic"], warn_only=value.get("warn_only", False))
     if "matmul" in changed and value["matmul"] is not None:
@@ -64,6 +63,16 @@ def _put_settings(torch: Any, value: dict[str, Any]) -> None:
         torch.backends.cudnn.deterministic, torch.backends.cudnn.benchmark = value["cudnn"]
     if "print" in changed:
         torch.set_printoptions(**value["print"])
+
+
+def _get_in_thread(torch: Any) -> dict[str, Any]:
+    return {"grad": torch.is_grad_enabled(), "device": default_device.read(torch)}
+
+
+def _put_in_thread(torch: Any, value: dict[str, Any]) -> None:
+    torch.set_grad_enabled(value["grad"])
+    if "device" in value:
+        default_device.write(torch, value["device"])
 
 
 @functools.cache
@@ -187,3 +196,4 @@ for _setting in (
 ):
     SETTINGS.add("torch", _setting._replace(is_sent=False))
 SETTINGS.add("torch.cuda", Setting("current GPU", _get_gpu, lambda m, gpu: m.set_device(gpu), is_sent=False))
+PER_THREAD.add("torch", Setting("PyTorch settings", _get_in_thread, _put_in_thread))

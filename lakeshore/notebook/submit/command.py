@@ -9,6 +9,7 @@ import contextlib
 import contextvars
 import linecache
 import math
+import os
 import re
 import sys
 import threading
@@ -26,6 +27,7 @@ from lakeshore import settings, wire
 from lakeshore.analysis.scopes import as_module, loads
 from lakeshore.base import hooks, posix
 from lakeshore.base.text import age, size, timestamp
+from lakeshore.cells.call_settings.sender import variables_digest
 from lakeshore.cells.pickling.picklers import call_digest
 from lakeshore.errors import CaptureTooLarge
 from lakeshore.functions import transport
@@ -232,8 +234,22 @@ def _check(shell: Any, options: argparse.Namespace, plane: Plane) -> None:
         if windows.needs_thread(plane):
             posix.require("running a job on several ranks")
     _check_schedule(options)
+    _check_variables(options.env)
     for refs in (options.after, options.after_any):
         refs[:] = [id for ref in refs for id in job_refs.resolve(plane, ref, shell.user_ns, newest=True)]
+
+
+def _check_variables(names: list[str]) -> None:
+    """Reject an `--env` that names no variable. The message omits anything that may be a value."""
+    for name in names:
+        if name in os.environ:
+            continue
+        if not re.fullmatch("[A-Z_][A-Z_0-9]*", name) or name in os.environ.values():
+            raise UsageError(
+                "--env takes only the name of an environment variable that is set, as in --env HF_TOKEN. Set "
+                "its value in another cell, because this cell's text is stored with the job"
+            )
+        raise UsageError(f"--env {name}: the notebook has no such environment variable. Set it first")
 
 
 def _submit_calls(
@@ -252,6 +268,7 @@ def _submit_calls(
                 batch.check_size(len(envelope.to_bytes()))
             _schedule(plan, calls, options, plane)
             return
+        _record_fingerprints(calls, options.ranks, variables_digest(shell))
         items = _submissions(plan, calls, options, batch)
         batch.compare(options.queue)
         marks = {call.cfg["fingerprint"] for call in calls if "fingerprint" in call.cfg}
@@ -419,6 +436,8 @@ def _thunk(call: Call, plan: planner.Plan, options: argparse.Namespace) -> Thunk
             message += " Pass arguments with -a NAME=EXPR"
         raise UsageError(message) from error
     made = made.with_cfg(**call.cfg).with_any_arguments()
+    if options.env:
+        made = made.with_cfg(env=options.env)
     if "files" in call.cfg:  # its modules are sent with it, so it needs no git working tree
         made = made.with_options(transport="pickle")
     return made.with_options(
@@ -447,7 +466,6 @@ def _submissions(
         sweep = members.cfg()
         for call in calls:
             call.cfg["sweep"] = sweep
-    _record_fingerprints(calls, options.ranks)
     order = {name: getattr(options, name) for name in ("priority", "delay", "after", "after_any")}
     return [
         submission(_thunk(call, plan, options), batch=batch, id=id, key=key, **order)
@@ -455,7 +473,7 @@ def _submissions(
     ]
 
 
-def _record_fingerprints(calls: list[Call], ranks: int | None) -> None:
+def _record_fingerprints(calls: list[Call], ranks: int | None, variables: bytes) -> None:
     """Give each call a fingerprint for detecting duplicates. Each function and argument is hashed once."""
     digests: dict[int, bytes | None] = {}
 
@@ -469,6 +487,8 @@ def _record_fingerprints(calls: list[Call], ranks: int | None) -> None:
         parts = [digest(call.fn, call.content)]
         parts += [digest(value) for value in call.args]
         parts += [digest(call.kwargs[name]) for name in names]
+        if variables:
+            parts.append(variables)
         if ranks:
             parts.append(digest(ranks))
         if "files" in call.cfg:

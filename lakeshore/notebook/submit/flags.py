@@ -91,6 +91,14 @@ def add_submit(p: Parser) -> None:
         metavar="N",
         help="run the call in N new processes on one worker, as torchrun does, such as one for each GPU",
     )
+    add(
+        "--env",
+        metavar="NAME",
+        action="append",
+        default=[],
+        help="store the environment variable NAME with the job, even if it looks like a credential or the "
+        "plane is shared. This option can be repeated.",
+    )
     add("--fn", metavar="NAME", help="run the cell in the kernel, then submit the function called NAME")
     add("--cell", action="store_true", help="submit the whole cell as one job")
     add(
