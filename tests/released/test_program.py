@@ -71,7 +71,7 @@ def test_it_prints_the_same_of_a_released_store(release, restore, tmp_path):
 @pytest.fixture
 def notebook_folder(release):
     """A queued notebook needs the directory from which it was submitted. The other releases used /tmp."""
-    folder = Path("/opt/released/t" if release == FIFTH else "/tmp")
+    folder = Path("/opt/released/t" if release in (FIFTH, SEVENTH) else "/tmp")
     with contextlib.ExitStack() as stack:
         for each in (*reversed(folder.parents), folder):
             if not each.exists():
