@@ -6,12 +6,13 @@ import contextlib
 from collections.abc import Callable, Collection
 from typing import Any
 
+from lakeshore.base.patching import tolerating
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.cell_jobs.client.background_load import BackgroundLoad
-from lakeshore.cell_jobs.client.holders import REPLACED, old_holders
 from lakeshore.cell_jobs.client.overwritten import overwritten_notes
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.fetch import bring_back_all, load_files
+from lakeshore.cell_jobs.separated import separation_notes
 from lakeshore.cell_jobs.sweeps.loading import adopted_values
 from lakeshore.cells.consent import consent_file, give_consent, has_consent
 from lakeshore.cells.load import load
@@ -94,9 +95,11 @@ def _load_variables(
     loaded = load(plane, id, names, namespace, check_trust, now=now)
     if background is not None:
         background.find_edited(loaded.values)
-    replaced = [
-        namespace[name] for name, value in loaded.values.items() if namespace.get(name, value) is not value
-    ]
+    replaced = {
+        name: namespace[name]
+        for name, value in loaded.values.items()
+        if namespace.get(name, value) is not value
+    }
     namespace.update(loaded.values)
     line = f"loaded {listed(loaded.values) or 'no variables'} from job {id}"
     if loaded.snapshot is not None:
@@ -108,7 +111,9 @@ def _load_variables(
     if background is not None:
         lines += background.finish(loaded.values, is_whole=not names)
     lines += [f"`{name}` is not available: {why}" for name, why in loaded.missing.items()]
-    return lines + old_holders(replaced, namespace, REPLACED)
+    with tolerating("find the variables that a load has separated"):
+        lines += separation_notes(replaced, loaded.values, namespace)
+    return lines
 
 
 def load_on_click(shell: Any, plane: Plane, id: str) -> list[str]:
