@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import importlib
 import itertools
@@ -17,6 +18,7 @@ from lakeshore.tracking.accesses import texts_of
 from lakeshore.worker.patches.wrappers import Function, around
 from lakeshore.worker.programs.attempt import Attempt, current
 from lakeshore.worker.programs.ending import SERVICES, VARIABLE
+from lakeshore.worker.programs.shelter import group_for
 
 FORKSERVER_MODULE: Final = "multiprocessing.popen_forkserver"
 _NAME: Final = VARIABLE.encode()
@@ -24,6 +26,8 @@ _UNMARKED: Final = rf"{SERVICES}|\blakeshore\.worker\b|\.(forkserver|resource_tr
 """The command lines of the services, and of the helpers that last as long as this process."""
 _ENVIRONMENT: Final = 5
 """The position of the environment among the arguments of ``fork_exec``, in Modules/_posixsubprocess.c."""
+_NEW_SESSION: Final = 15
+_GROUP: Final = 16
 
 
 def patch(patches: Patches) -> None:
@@ -33,8 +37,9 @@ def patch(patches: Patches) -> None:
     patches.add(lambda: subprocess, "_fork_exec", _in_attempts(_fork_exec))
     patches.add(lambda: importlib.import_module("_posixsubprocess"), "fork_exec", _in_attempts(_fork_exec))
     patches.add(lambda: os, "system", _in_attempts(_system, "os"), on_top=True)
-    for name in ("posix_spawn", "posix_spawnp", "execve", "fork", "forkpty"):
-        patches.add(lambda: os, name, _in_attempts(_fork if "fork" in name else _spawn, "os"))
+    patches.add(lambda: os, "execve", _in_attempts(_spawn, "os"))
+    for name in ("posix_spawn", "posix_spawnp", "fork", "forkpty"):
+        patches.add(lambda: os, name, _in_attempts(_fork if "fork" in name else _posix_spawn, "os"))
 
 
 def patch_forkserver(patches: Patches, module: ModuleType) -> None:
@@ -64,16 +69,26 @@ def _parsed(entries: list[bytes]) -> dict[bytes, bytes]:
     return dict(entry.partition(b"=")[::2] for entry in entries)
 
 
+def _is_unmarked(argv: Any) -> bool:
+    return bool(re.search(_UNMARKED, " ".join(texts_of(argv))))
+
+
 def _spawn(attempt: Attempt, original: Function, path: Any, argv: Any, env: Any, **options: Any) -> Any:
     """Start a program with the mark, and record it."""
     given = _parsed(_inherited()) if env is None else env
     variables = {name: value for name, value in given.items() if os.fsencode(name) != _NAME}
-    if re.search(_UNMARKED, " ".join(texts_of(argv))):
+    if _is_unmarked(argv):
         return original(path, argv, variables, **options)
     attempt.prepare()
     pid = original(path, argv, variables | {_NAME: attempt.mark.encode()}, **options)
     attempt.note(pid)
     return pid
+
+
+def _posix_spawn(attempt: Attempt, original: Function, *args: Any, **options: Any) -> Any:
+    if not options.get("setsid") and options.get("setpgroup") is None and (group := group_for(attempt)):
+        options["setpgroup"] = group
+    return _spawn(attempt, original, *args, **options)
 
 
 def _fork_exec(attempt: Attempt, original: Function, *args: Any) -> Any:
@@ -83,6 +98,9 @@ def _fork_exec(attempt: Attempt, original: Function, *args: Any) -> Any:
         entries = [b"=".join(item) for item in variables.items()]
         return original(*args[:_ENVIRONMENT], entries, *args[_ENVIRONMENT + 1 :])
 
+    has_group = args[_NEW_SESSION] or args[_GROUP] != -1
+    if not (has_group or _is_unmarked(args[0])) and (group := group_for(attempt)):
+        args = (*args[:_GROUP], group, *args[_GROUP + 1 :])
     given = args[_ENVIRONMENT]
     return _spawn(attempt, start, None, args[0], None if given is None else _parsed(given))
 
@@ -100,8 +118,12 @@ def _system(attempt: Attempt, original: Function, command: Any) -> Any:
 
 def _fork(attempt: Attempt, original: Function) -> Any:
     attempt.prepare()
+    group = group_for(attempt)
     result = original()
     pid = result if isinstance(result, int) else result[0]
+    if pid == 0 and group is not None:
+        with contextlib.suppress(OSError):  # `forkpty` has started a session
+            os.setpgid(0, group)
     attempt.note(pid or os.getpid())  # both processes do so, since either may be killed or be late
     if pid == 0:
         os.putenv(_NAME, attempt.mark)
@@ -115,8 +137,17 @@ class _Exported(str):
         return exec, (f"import os; os.environ[{VARIABLE!r}] = {self!r}", {})
 
 
+class _Joined(int):
+    """A process group that is joined by the process that unpickles it."""
+
+    def __reduce__(self) -> Any:
+        return exec, (f"import os\ntry: os.setpgid(0, {self:d})\nexcept OSError: pass", {})
+
+
 def _launch(attempt: Attempt, original: Function, self: Any, process: Any) -> None:
     attempt.prepare()
     vars(process)["_lakeshore_mark"] = _Exported(attempt.mark)
+    if group := group_for(attempt):
+        vars(process)["_lakeshore_group"] = _Joined(group)
     original(self, process)
     attempt.note(self.pid)

@@ -7,4 +7,5 @@ with which its parent was started, so the attempt also writes the ids of its pro
 
 `lakeshore.worker.patches.programs` applies the mark, `attempt` keeps the record, and `ending` finds and ends
 the processes. An attempt that starts no program has no record, and no process is examined after a success.
+`shelter` keeps the interrupt of a cell from the programs of a job on a thread.
 """

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from lakeshore import settings
@@ -51,6 +51,8 @@ class Attempt:
         The process that runs the attempt.
     is_guarded : bool
         Whether the programs end as soon as that process dies, rather than before the next attempt.
+    thread : int
+        The thread that runs the attempt.
     """
 
     job: str
@@ -59,6 +61,7 @@ class Attempt:
     is_guarded: bool = True
     has_programs: bool = False
     is_over: bool = False
+    thread: int = field(default_factory=threading.get_ident)
 
     @classmethod
     def of(cls, store: str, claimed: Claimed, pid: int) -> Attempt:
