@@ -24,6 +24,7 @@ from lakeshore.magics import commands, completion
 from lakeshore.magics.line_commands import LineCommands
 from lakeshore.notebook import detached_workers, first_line
 from lakeshore.notebook.arguments import HelpWanted
+from lakeshore.notebook.disturbances.watch import WATCH
 from lakeshore.notebook.interrupts import repeating_lost_interrupts
 from lakeshore.notebook.planes import TAB_SECONDS, impatient, plane_of
 from lakeshore.notebook.syntax_errors import restore_syntax_errors, show_syntax_error
@@ -214,6 +215,7 @@ def load(ipython: Any) -> None:
     ipython.register_magics(magics)
     completion.matchers_of(ipython).append(magics.matcher)
     session_of(ipython).start_recording(ipython)
+    WATCH.start(ipython)
     session_of(ipython).hook.start()
     session_of(ipython).hashes.start()
     watch_debugger(ipython, LakeshoreMagics.lakeshore.__code__)
@@ -247,5 +249,6 @@ def _remove(ipython: Any) -> None:
     auto_of(ipython).unload()
     session_of(ipython).hashes.stop()
     session_of(ipython).hook.stop()
+    WATCH.stop()
     session_of(ipython).stop_recording()
     Detached.command = "lakeshore cancel"

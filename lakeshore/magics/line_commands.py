@@ -25,6 +25,7 @@ from lakeshore.cell_jobs.auto.mode import auto_of
 from lakeshore.errors import DispatchError, UnknownInvocation
 from lakeshore.magics import commands
 from lakeshore.notebook import job_refs
+from lakeshore.notebook.disturbances.cancels import wait_for_threads
 from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.planes import answers, impatient, plane_of, switch_to
 from lakeshore.notebook.selection import (
@@ -270,6 +271,7 @@ class LineCommands:
             for plane, ids in _jobs_to_change("cancel", options, names)
             for id, is_cancelled in actions.cancel(plane, ids).items()
         ]
+        say(wait_for_threads({str(row["id"]) for row in rows if row["state"] == "cancelled"}))
         return Table(rows, ("id", "cancelled", "state"), empty="nothing to cancel")
 
     def _requeue(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:

@@ -30,6 +30,7 @@ from lakeshore.base.text import age, duration, zoned_timestamp
 from lakeshore.errors import DispatchError
 from lakeshore.notebook import detached_workers
 from lakeshore.notebook.detached_workers import DetachedProcess
+from lakeshore.notebook.disturbances.cancels import StopTimer
 from lakeshore.notebook.panels.surface import UI_THREAD, Display, surface
 from lakeshore.notebook.planes import flag, named_planes
 from lakeshore.notebook.render.status_line import note_html
@@ -615,6 +616,7 @@ class WorkerPanel:
         self._queue = worker.queue
         self._display = Display()
         self.hint = ""
+        self._stop_timer = StopTimer()
         self._job: _RunningJob | None = None
         self._last_text = ""
         self._next = 0.0
@@ -669,8 +671,9 @@ class WorkerPanel:
         if worker is None:
             return f"worker for {self._queue!r} ({self._kind}): stopped"
         line = _line(worker, self._kind, self._describe_job(worker.current))
-        if self.hint and worker.running:
-            return f"{line}\n{self.hint}"
+        hint = self._stop_timer.note(worker.current) or self.hint
+        if hint and worker.running:
+            return f"{line}\n{hint}"
         return line
 
     def _describe_job(self, id: str | None) -> str | None:
@@ -708,9 +711,8 @@ class WorkerPanel:
                 as_of = f", as of {zoned_timestamp(time.time())}"
             if not (isinstance(worker, KernelWorker) and worker.is_detached):
                 lifetime = " · stops with this kernel"
-            hint = self.hint
+            text, _, hint = text.partition("\n")
             if hint:
-                text = text.removesuffix(f"\n{hint}")
                 warning = note_html(hint)
         return (
             f'<div class="lakeshore-worker {NO_MATH}" role="status" style="{_STYLE}">'

@@ -23,7 +23,7 @@ from typing import Any, Final, Literal
 from urllib.parse import unquote, urlsplit
 
 from lakeshore import settings
-from lakeshore.base import posix
+from lakeshore.base import posix, thread_jobs
 from lakeshore.base.file_names import words_of
 from lakeshore.ids import NEW_ID_EVENT
 from lakeshore.tracking import stamps
@@ -224,6 +224,8 @@ def audit(event: str, arguments: tuple[Any, ...], events: frozenset[str] = _ALL_
             return
         if event == "os.chdir":
             shortcuts.clear()
+            if thread_jobs.before_chdir is not None:
+                thread_jobs.before_chdir()
             return
         caller = sys._getframe(1)
         if event == "open" and not (_wanting_reads or arguments[2] & WRITING):

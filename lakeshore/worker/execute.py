@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from lakeshore import settings, wire
-from lakeshore.base import hooks
+from lakeshore.base import hooks, thread_jobs
 from lakeshore.base.caching import remember
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.locks import Lock
@@ -371,7 +371,7 @@ class _Run:
 
             call = run_in_rank
         with context as run, logs_as(setup) if isinstance(setup, dict) else nullcontext():
-            with self._keeping_variables(), importing, spares:
+            with self._keeping_variables(), importing, spares, self._observed(fn, args, kwargs):
                 value = call(
                     fn,
                     args,
@@ -421,6 +421,17 @@ class _Run:
     def _is_too_large(self, error: DispatchError | PackError) -> bool:
         """Return whether an error says that the store, or LAKESHORE_MAX_PAYLOAD, has refused a value."""
         return error.too_large if isinstance(error, PackError) else error is self.refused
+
+    def _observed(self, fn: Any, args: Any, kwargs: Any) -> AbstractContextManager[object]:
+        """Return a context in which a notebook notices that it disturbs the function."""
+        observer = thread_jobs.observer
+        if observer is None:
+            return _NO_CONTEXT
+        values = [fn.fn if isinstance(fn, BodyWrapper) else fn, *args, *kwargs.values()]
+        is_pooled = "pooled" in self._envelope.fn
+        return observer(
+            thread_jobs.ThreadCall(self._claimed.id, values, self._note, self._cancel.stopping, is_pooled)
+        )
 
     def _keeping_variables(self) -> AbstractContextManager[object]:
         """Return a context that stores the cell's variables on exit, if the job asks for that."""
