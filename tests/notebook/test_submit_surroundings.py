@@ -200,6 +200,8 @@ def test_set_up_statements_and_plug_ins_are_repeated(start, tmp_path):
         kernel.ok(f"SIZE = {size}")
         assert call(kernel, "size()", "") == size
     assert call(kernel, "play()", "") == ["hard", 1, ["maze", "pong"]]
+    kernel.ok("import pkgutil", "arcade.register('named', '__main__:Maze')")
+    assert call(kernel, "pkgutil.resolve_name(arcade.games['named'])().size()", "--cell") == 3
 
 
 def test_a_schedule_outlives_its_kernel_and_a_thread_of_another_names_what_differs(start, kernel):

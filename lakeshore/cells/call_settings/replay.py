@@ -103,6 +103,8 @@ class Replay:
         address = assignment.address
         address.parent.follow()  # it imports the module
         before = address.read()
+        if address.module == "__main__" and getattr(before, "__module__", None) == "__main__":
+            return  # the call has brought its own copy
         address.write(assignment.value)
 
         @self._undo.callback

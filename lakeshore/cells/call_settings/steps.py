@@ -7,6 +7,7 @@ its own package, but only for the large packages that it would import.
 from __future__ import annotations
 
 import functools
+import re
 import sys
 from collections.abc import Iterator
 from types import FunctionType, ModuleType
@@ -17,12 +18,14 @@ from lakeshore.base.caching import remember
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.cells.call_settings.records import Step, has_code, small_pickle
+from lakeshore.cells.resume.process.addresses import Address
 from lakeshore.cells.set_up import effects
 from lakeshore.cells.set_up.record import Assignment, Call, current
 from lakeshore.functions import results
 
 _LARGE_MODULES: Final = 50
 """A package with this many loaded modules takes a noticeable time to import."""
+_ENTRY_POINT: Final = re.compile(r"(?:__main__|\{__name__\})[:.](\w+)")
 _OF_THE_KERNEL: Final = frozenset({"IPython", "ipykernel", "ipywidgets", "lakeshore_widgets", "traitlets"})
 
 _known: Final[dict[object, tuple[bytes, Step]]] = {}
@@ -94,6 +97,7 @@ def of_set_up() -> Iterator[Step]:
         calls, assignments = [], []
     for call in calls:
         if not effects.is_seeding(call.subject):
+            yield from _entry_points(call)
             yield _step("call", call, call.subject.module, f"the effect of `{call.subject}`")
     for each in assignments:
         if each.digest is not None:
@@ -101,6 +105,15 @@ def of_set_up() -> Iterator[Step]:
     for label, omission in list(current.omissions.items()):
         if "seed" not in label.lower() and not is_standard_or_ours(omission.package):
             yield Step("omission", omission.package, label, [omission.package])
+
+
+def _entry_points(call: Call) -> Iterator[Step]:
+    """Yield a step for each definition that a call names in a string, such as ``"__main__:Maze"``."""
+    for name in _ENTRY_POINT.findall(call.source):
+        value = current.shell.user_ns.get(name)
+        if issubclass(type(value), (type, FunctionType)):
+            definition = Assignment(call.digest, Address("__main__", (name,)), value)
+            yield _step("assignment", definition, call.subject.module, f"the definition of `{name}`")
 
 
 def _step(kind: Literal["call", "assignment"], change: Call | Assignment, module: str, label: str) -> Step:

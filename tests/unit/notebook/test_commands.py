@@ -71,7 +71,7 @@ def test_submit_flags() -> None:
         "missed": "all",
         "overlap": True,
     }
-    assert made == {**text, **numbers, **switches, **more}
+    assert made == {**text, **numbers, **switches, **more, "env": []}
     assert submit("gpu -p -1e3").priority == -1000.0
     assert submit("gpu --priority -2").priority == -2.0
     assert submit("gpu").max_size is None
