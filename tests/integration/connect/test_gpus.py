@@ -40,6 +40,8 @@ def test_a_notebook_stays_on_the_gpu_that_it_was_given(lab, tmp_path):
         for command in (f"!{CUDA}=0 printenv {CUDA}", f"%%bash\nexport {CUDA}=0\nprintenv {CUDA}"):
             outputs = kernel.run(f"%%lakeshore run given\n{command}").outputs
             assert "".join(output["text"] for _, output in outputs).strip() == "1"
+        call = f"%%lakeshore submit given --cell -w -r seen\nos.getenv('{CUDA}') + os.getenv('SPLIT')"
+        assert kernel.ok("%env SPLIT=test", call, "seen") == "'1test'"
         kernel.ok(f"%env {CUDA}=3")
         assert f"{CUDA}=3" in kernel.run(f"%%lakeshore run given\n{probe}").text
         assert kernel.ok("used") == "'1'"
