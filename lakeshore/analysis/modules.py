@@ -8,7 +8,7 @@ Module                               `is_installed`  `is_own`   `is_fixed_module
 Standard library, lakeshore          yes             no         yes
 Package in ``site-packages``         yes             no         yes
 Editable package                     yes             yes        no
-The same, with extension modules     yes             no         no
+The same, but large or compiled      yes             no         no
 File that a package loads by path    no              no         yes
 File of the user's                   no              yes        no
 ``__main__``, module without a file  no              no         no
@@ -34,12 +34,13 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.package_files import is_library
+
 MAIN_MODULES: Final = ("__main__", "__mp_main__")
 """The names of the running script or notebook, which mean something else in every other process."""
 PACKAGE_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
 _OURS: Final = __name__.partition(".")[0]
 _OUR_WIDGETS: Final = f"{_OURS}_widgets"
-_EXTENSION_SUFFIXES: Final = (".so", ".pyd")
 # Debian's ``sitecustomize`` links from the standard library to /etc, so its real path looks like a user's.
 _STANDARD_OR_OURS: Final = sys.stdlib_module_names | {*sys.builtin_module_names, "sitecustomize", _OURS}
 _FIXED_PREFIXES: Final = (
@@ -267,18 +268,8 @@ def _is_importable_as(name: str, file: str) -> bool:
 
 
 @functools.cache
-def _has_extension_modules(folder: str) -> bool:
-    for here, folders, files in os.walk(folder):
-        if any(name.endswith(_EXTENSION_SUFFIXES) for name in files):
-            return True
-        is_data = here != folder and not any(name.endswith(".py") for name in files)  # it may be huge
-        folders[:] = [] if is_data else filter(str.isidentifier, folders)
-    return False
-
-
-@functools.cache
 def _is_editable_at(name: str, location: Location) -> bool:
-    """Return whether an installed module is part of an editable package without extension modules."""
+    """Return whether an installed module is part of an editable package other than a library."""
     if is_standard_or_ours(name) or name == _OUR_WIDGETS:
         return False
     if location.file is not None and not location.file.endswith(".py"):
@@ -288,7 +279,7 @@ def _is_editable_at(name: str, location: Location) -> bool:
         return False
     if not location.places or any(map(_is_among_libraries, location.places)):
         return False
-    return package is not None or not any(map(_has_extension_modules, location.folders))
+    return package is not None or not any(map(is_library, location.folders))
 
 
 def _outermost_package(name: str) -> str | None:
@@ -359,7 +350,7 @@ def loaded_own_modules() -> list[str]:
             is_alias = namespace_of(module).get("__name__") != name
             known = (module, not is_alias and is_own(module))
             _own[name] = known
-        if known[1]:
+        if known[1] and type(module).__module__ != "importlib.util":  # a lazy module has not run yet
             names.append(name)
     return names
 

@@ -6,8 +6,10 @@ import ast
 import enum
 import functools
 import inspect
+import linecache
 import sys
 import textwrap
+import tokenize
 from collections.abc import Mapping
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
@@ -270,9 +272,12 @@ def _has_no_order(statement: ast.stmt) -> bool:
 @functools.lru_cache(maxsize=512)
 def _definition(code: CodeType) -> ast.FunctionDef | None:
     """Return the syntax tree of a function, or None if it is a lambda or has no source."""
+    # `inspect.getsource` would load all lazy modules.
+    linecache.checkcache(code.co_filename)
+    block = linecache.getlines(code.co_filename)[code.co_firstlineno - 1 :]
     try:
         with without_warnings():
-            statement = ast.parse(textwrap.dedent(inspect.getsource(code))).body[0]
-    except (OSError, SyntaxError):
+            statement = ast.parse(textwrap.dedent("".join(inspect.getblock(block)))).body[0]
+    except (IndexError, SyntaxError, tokenize.TokenError):
         return None
     return statement if isinstance(statement, ast.FunctionDef) else None

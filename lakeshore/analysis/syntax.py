@@ -42,8 +42,16 @@ def functions_of(code: CodeType) -> list[Function]:
     found = []
     for statement in statements_in(code.co_filename):
         if first_line_of(statement) <= code.co_firstlineno <= (statement.end_lineno or 0):
-            functions = (node for node in ast.walk(statement) if isinstance(node, Function))
-            found += [node for node in functions if first_line_of(node) == code.co_firstlineno]
+            found += _functions_by_line(statement).get(code.co_firstlineno, ())
+    return found
+
+
+@functools.lru_cache(maxsize=256)  # a class is asked about each of its methods
+def _functions_by_line(statement: ast.stmt) -> dict[int, list[Function]]:
+    found: dict[int, list[Function]] = {}
+    for node in ast.walk(statement):
+        if isinstance(node, Function):
+            found.setdefault(first_line_of(node), []).append(node)
     return found
 
 

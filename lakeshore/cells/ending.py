@@ -92,10 +92,8 @@ def _was_only_resolved(before: object, now: Any) -> bool:
     if not lazy_imports.has_become(before, now):
         return False
     name = lazy_imports.read(before).module
-    if names_installed_module(name):
-        return True
-    if not is_own(sys.modules[name]):
-        return False
+    if not is_own(sys.modules.get(name)):
+        return names_installed_module(name)
     origins = [origin_of(each.__name__) for each in (sys.modules[name], now) if is_own(each)]
     # A change deep within an object may be invisible, so a module with objects returns through its variable.
     return not any(origin.has_objects or origin.has_changed() for origin in origins)

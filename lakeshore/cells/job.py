@@ -18,6 +18,10 @@ from typing import Any
 
 from lakeshore import wire
 from lakeshore.analysis import lazy_imports
+from lakeshore.analysis.editable import (
+    is_editable,
+    version_of,
+)
 from lakeshore.base.install import install_command
 from lakeshore.base.patching import tolerating
 from lakeshore.base.text import encodable
@@ -29,6 +33,7 @@ from lakeshore.cells.last_value import as_result
 from lakeshore.cells.lookups import LookupWatch
 from lakeshore.cells.opened.reducers import close_outdated
 from lakeshore.cells.oversized_results import Process
+from lakeshore.cells.own_modules.editable_imports import importing_editable
 from lakeshore.cells.own_modules.module_use import ModuleUse
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling.picklers import digest_of
@@ -54,6 +59,7 @@ from lakeshore.operations.stored import Ending, files_frames, hardware_frames
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import machine_id
 from lakeshore.shipping.job_imports import importing
+from lakeshore.shipping.manifest import modules_in
 from lakeshore.shipping.moved_values import with_paths_of_host
 from lakeshore.shipping.own_folders import running
 from lakeshore.shipping.own_folders.paths import shared_path
@@ -176,8 +182,22 @@ def _job_environment(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Itera
             f"{', '.join(withheld)}. Set them in the worker's environment, or store them with the job by "
             f"adding {flags}\n"
         )
-    with edited_among(saved) as edited, importing(path, modules | edited):
+    editable = {name: saved.pop(name) for name in saved.keys() - cell["modules"].keys() if is_editable(name)}
+    editable |= cell.get("editable", {})
+    may_leave = not live_objects.current.has_unstored(cell.get("resident") or without_residency())
+    with (
+        edited_among(saved) as edited,
+        importing(path, modules | edited),
+        importing_editable(modules_in(editable), is_near=_is_beside_kernel(cell), may_leave=may_leave),
+    ):
         yield
+
+
+@accesses.unobserved()
+def _edited_libraries(cell: Cell) -> list[str]:
+    """Return the editable libraries whose files have changed since the cell was submitted."""
+    versions = cell.get("editable_libraries", {}) if _is_beside_kernel(cell) else {}
+    return [name for name, version in versions.items() if is_editable(name) and version_of(name) != version]
 
 
 @contextlib.contextmanager
@@ -310,6 +330,9 @@ def _execute(
             write_uses, inferred.places.files | inferred.places.missing, uses_times=inferred.uses_times
         )
     modules = ModuleUse(cell, table, sink, reads)
+    for name in _edited_libraries(cell):
+        reads.note_unverified(f"the edited package {name}")
+        notes.append(f"the package {name} was edited while the job was queued, and the job used that edit")
     for host in inferred.hosts:
         reads.note_unverified(network.phrase_for(host))
     # A cancellation during the restoration stores nothing, since only some variables may have been restored.
@@ -379,6 +402,7 @@ def _execute(
     if _is_beside_kernel(cell):
         _add_paths(ending, before)
     ending["is_observed"] = True
+    ending["has_editable_versions"] = True
     ending["has_commands"] = reads.has_commands
     ending["has_entropy"] = reads.has_entropy
     with accesses.unobserved():

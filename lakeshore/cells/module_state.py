@@ -16,6 +16,9 @@ from pathlib import PurePath
 from types import ModuleType
 from typing import Any, Final
 
+from lakeshore.analysis.editable import (
+    is_editable,
+)
 from lakeshore.analysis.modules import is_own, location_of, names_installed_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations import registry
@@ -98,6 +101,8 @@ def _stays(origin: Origin, place: Place, *, is_near: bool) -> bool:
         return True
     if place.path in origin.received:  # the other process may have assigned what this one has imported
         return False
+    if not is_near and is_editable(origin.name) and not origin.is_changed(place):
+        return True  # the other machine has its own installation, with its own paths and credentials
     items = [place.value]
     if is_of_function:
         items = list(place.value.values() if type(place.value) is dict else place.value)

@@ -83,6 +83,9 @@ class CellIdentity(TypedDict):
         A digest of the source and the state of each other one. It counts if the job reports that it used it.
     set_ups : dict
         For each other one, the digest of the code by which its import may set up a library.
+    editable : dict
+        A digest of each module of an editable package, and of each editable library, that the code leads to.
+        Old kernels omit it.
     settings : dict
         The digest of each library setting that counts as an input.
     generators : dict
@@ -110,6 +113,7 @@ class CellIdentity(TypedDict):
     used_modules: NotRequired[dict[str, bytes]]
     other_modules: NotRequired[dict[str, bytes]]
     set_ups: NotRequired[dict[str, bytes]]
+    editable: NotRequired[dict[str, bytes]]
     versions: dict[str, str]
     settings: dict[str, bytes]
     generators: dict[str, list[Any]]
@@ -231,6 +235,10 @@ class Cell(TypedDict):
         The result of `lazy_imports.pending`, unless it is empty.
     modules : dict
         A `SentModule` for the user's modules. Beside the kernel, it only replaces a file that was edited.
+    editable : dict
+        The same for editable packages, which earlier releases must not import again. Old kernels omit it.
+    editable_libraries : dict
+        The `version_of` each editable library that the cell uses. Old kernels omit it too.
     unsent_modules : list of str
         The modules that the cell does not seem to use, and whose changes are too large to send just in case.
     environment : dict
@@ -271,6 +279,8 @@ class Cell(TypedDict):
     imports: list[str]
     pending_imports: NotRequired[list[str]]
     modules: dict[str, list[Any]]
+    editable: NotRequired[dict[str, list[Any]]]
+    editable_libraries: NotRequired[dict[str, bytes]]
     unsent_modules: NotRequired[list[str]]
     environment: dict[str, str | None]
     private: list[str]

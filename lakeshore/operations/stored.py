@@ -103,6 +103,8 @@ class Ending(TypedDict, total=False):
         The spare variables that it has not looked up, and the variables that it has looked up in vain.
     is_observed : bool
         Whether its uses of files include those of C code and programs. Old workers omit it.
+    has_editable_versions : bool
+        Whether it ran the submitted version of editable packages. Old workers omit it.
     has_commands, has_entropy : bool
         Those of `lakeshore.tracking.reads.Reads`. Old workers omit them.
     is_partial : bool
@@ -130,6 +132,7 @@ class Ending(TypedDict, total=False):
     unused: list[str]
     missed: list[str]
     is_observed: bool
+    has_editable_versions: bool
     has_commands: bool
     has_entropy: bool
     is_partial: bool

@@ -19,6 +19,9 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, Final, TypedDict
 
+from lakeshore.analysis.editable import (
+    is_editable,
+)
 from lakeshore.analysis.modules import is_own_source
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import machine_id
@@ -175,7 +178,7 @@ def _change_owner(owner: Hashable, path: Sequence[str]) -> None:
 
 
 def _keep_or_unload(names: set[str], owner: Hashable) -> None:
-    own = [name for name in names if is_own_source(sys.modules.get(name))]
+    own = [name for name in names if is_own_source(sys.modules.get(name)) and not is_editable(name)]
     for name in own:
         if owner is None:
             sys.modules.pop(name, None)

@@ -11,6 +11,9 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import bytecode, modules, parsing
+from lakeshore.analysis.editable import (
+    is_editable,
+)
 from lakeshore.analysis.imports import likely_imports
 from lakeshore.analysis.literals import MOST_FIELDS, literals_of
 from lakeshore.analysis.modules import Location
@@ -44,6 +47,8 @@ class Mentions:
         over one of the same name that this process has loaded.
     import_path : iterable of str
         The directories that are searched right after `folder`.
+    has_packages : bool
+        Whether the other machine gets editable packages with its environment, so that they are left out.
 
     Attributes
     ----------
@@ -57,13 +62,21 @@ class Mentions:
         The path and source of each of the user's modules, or None and b"" for a namespace package.
     """
 
-    def __init__(self, folder: Path, *, is_separate: bool = False, import_path: Iterable[str] = ()) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        *,
+        is_separate: bool = False,
+        import_path: Iterable[str] = (),
+        has_packages: bool = False,
+    ) -> None:
         self.texts: set[str] = set()
         self.strings = Strings()
         self.parents: set[str] = set()
         self.modules: dict[str, list[Any]] = {}
         self._first = [str(folder), *import_path]
         self._is_separate = is_separate
+        self._has_packages = has_packages
         self._submodule_folders: dict[str, tuple[str, ...]] = {}
 
     def add_modules(self, names: Iterable[str]) -> None:
@@ -174,6 +187,11 @@ class Mentions:
     def _locate(self, name: str) -> Location | None:
         """Return where the job will find a module, or None if that is not among the user's files."""
         parent, _, leaf = name.rpartition(".")
+        top = name.partition(".")[0]
+        if self._has_packages and is_editable(top):
+            may_be_nearby = self._is_separate or top not in sys.modules
+            if not (may_be_nearby and modules.find_in(self._first, top)):
+                return None
         if not parent:
             return modules.find_own(name, self._first, before_loaded=self._is_separate)
         if self._is_separate or name not in sys.modules:

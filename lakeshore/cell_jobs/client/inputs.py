@@ -13,10 +13,16 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.bytecode import string_constants
-from lakeshore.analysis.parsing import parse_source
+from lakeshore.analysis.editable import (
+    is_editable,
+)
+from lakeshore.analysis.module_source import modules_imported
+from lakeshore.analysis.modules import namespace_of
+from lakeshore.analysis.parsing import compile_source, parse_source
 from lakeshore.base.file_names import is_usable_path
 from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.client.collector import Collector
+from lakeshore.cell_jobs.client.editable import EditableUse
 from lakeshore.cell_jobs.client.hashes import kernel_seed
 from lakeshore.cell_jobs.client.modules import Modules
 from lakeshore.cell_jobs.client.session import session_of
@@ -217,9 +223,9 @@ def collect(
         )
         identity["shipment"] = shipment.identity()
         own.ship(shipment, identity)
-        modules = {}
     elif not job_inputs.link.is_local:
         modules |= own.sources(loaded_sources(Path.cwd(), mentioned, python))
+    editable = {name: modules.pop(name) for name in list(modules) if is_editable(name)}
     cell = Cell(
         format=HELD_FORMAT if job_inputs.groups else FORMAT,
         records=records_to_stored(parcel.records),
@@ -230,7 +236,7 @@ def collect(
         sources=_sources(shell, {file, *(each.co_filename for each in collector.codes)}, packer, in_code),
         texts=[packer.hidden.redacted(line, ()) if packer.hidden else line for line in _lines_of(texts)],
         imports=imports,
-        modules=modules,
+        modules=modules if shipment is None else {},
         unsent_modules=[label_of(name) for name in packer.refused if Kind.MODULE.includes(name)],
         environment=stored,
         private=sorted(private),
@@ -249,6 +255,11 @@ def collect(
         may_retry=options.may_retry,
         lookups=lookups,
     )
+    used = _used_modules(code, collector, job_inputs)
+    codes = [code.compiled, *filter(None, map(compile_source, code.inner)), *collector.codes]
+    EditableUse(used.union(collector.modules, *map(modules_imported, codes)), own.origins).add_to(
+        cell, editable
+    )
     if pending := lazy_imports.pending():
         cell["pending_imports"] = pending
     if code.replay is not None:
@@ -266,7 +277,7 @@ def collect(
         cell=cell,
         private=private | (packer.hidden.for_private_file() if packer.hidden else {}),
         shipment=shipment,
-        used=_used_modules(code, collector, job_inputs),
+        used=used,
         references=packer.references,
         job_inputs=job_inputs,
         last_changes=lineage.variables.last_changes({*collector.firm, *job_inputs.claims}),

@@ -22,7 +22,8 @@ from lakeshore.cells.parcel import Packer
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import CellIdentity
-from lakeshore.functions.project.module_origins import Origin, current_origin, origin_of, source_of
+from lakeshore.functions.project.module_origins import Origin, current_origin, origin_of
+from lakeshore.functions.project.module_versions import source_of
 from lakeshore.notebook.notes import listed
 from lakeshore.shipping.manifest import SentModule
 from lakeshore.shipping.shipment import Shipment

@@ -203,6 +203,12 @@ def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs, role: repea
             earlier.is_repeated = repeats.should_repeat(stored, earlier.row["queue"], role)
         if stored.ending is not None and not earlier.is_worth_asking:
             earlier.unstored = repeats.unstored_by(stored.ending)
+    is_of_old_worker = stored.ending is not None and not stored.ending.get("has_editable_versions")
+    if "editable" not in old or (is_of_old_worker and not earlier.has_failed):
+        packages = sorted({name.partition(".")[0] for name in new.get("editable", ())})
+        found.changed += [
+            f"the editable package {name} (that job may have run older code)" for name in packages
+        ]
     for name in sorted(stored.modules):
         if old.get("other_modules", {}).get(name) != new.get("other_modules", {}).get(name):
             found.changed.append(f"the module {name}")

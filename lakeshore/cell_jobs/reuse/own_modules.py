@@ -27,7 +27,8 @@ def compare_modules(theirs: Cell, cell: Cell, found: Differences) -> None:
         changed = differing_names(old["modules"], new["modules"])
         used = new["used_modules"]
         found.unsure += [f"the module {name}" for name in used if origin_of(name).has_changed()]
-    found.changed += [f"the module {name}" for name in changed]
+    changed += differing_names(old.get("editable", {}), new.get("editable", {}))
+    found.changed += [f"the module {name}" for name in dict.fromkeys(changed)]
 
 
 def differing_names(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:

@@ -16,14 +16,21 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis import bytecode, dynamic, imports, lazy_imports, modules
+from lakeshore.analysis.editable import (
+    is_editable,
+)
+from lakeshore.analysis.module_source import digests_of
 from lakeshore.base.integrations import libraries
 from lakeshore.base.text import first_line
 from lakeshore.cells import arrays, rebuild
-from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.cells.pickling.picklers import Probe, digest_of
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.settings import environment
 from lakeshore.functions import capture, deferred
 from lakeshore.functions.pickler import Pickler
+from lakeshore.functions.project.module_origins import current_origin
+from lakeshore.functions.project.module_places import outline
+from lakeshore.functions.project.module_versions import source_of
 from lakeshore.functions.reference import goes_by_value
 from lakeshore.functions.source import extra_globals
 from lakeshore.functions.uses import third_party
@@ -113,7 +120,21 @@ def _package(name: str) -> object:
         else:
             sources.append(Path(place))
     stamps = [stamp_of(str(source), hashed_bytes=math.inf) for source in sorted(sources)]
-    return libraries.version_of(name), [[stamp.digest] if stamp else [] for stamp in stamps]
+    files = libraries.version_of(name), [[stamp.digest] if stamp else [] for stamp in stamps]
+    # Earlier releases may have run outdated code, so even an empty list must give another key than theirs.
+    return (*files, list(_differences_from_files(name))) if is_editable(name) else files
+
+
+def _differences_from_files(package: str) -> Iterator[object]:
+    """Yield the older sources that this process runs of an editable package, and its changes to the state."""
+    for name in sorted(modules.loaded_own_modules()):
+        if name.partition(".")[0] != package:
+            continue
+        origin = current_origin(name)
+        if origin.source != (source_of(sys.modules[name]) or b""):
+            yield name, digests_of(origin.source).whole
+        for place in filter(origin.is_changed, origin.places()):
+            yield name, place.path, digest_of([place.value], {}) or outline(place.value)
 
 
 @dataclass(slots=True)
@@ -129,7 +150,7 @@ class _Found:
         """Record one of the user's modules with its parents, or else the package of an installed one."""
         if not isinstance(name, str):  # the ``__module__`` of a function can be anything
             return
-        while modules.is_own(sys.modules.get(name)):
+        while modules.is_own(sys.modules.get(name)) and not is_editable(name):
             self.modules.add(name)
             name = name.rpartition(".")[0]
         top = name.partition(".")[0]

@@ -48,7 +48,8 @@ from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table
 from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, hook_items, is_hook_table
 from lakeshore.functions import capture, deferred, named_types, windows
 from lakeshore.functions.pickler import Culprit, Pickler
-from lakeshore.functions.project.module_origins import is_as_imported, is_replacement
+from lakeshore.functions.project.module_origins import Place, is_as_imported, is_replacement, origin_of
+from lakeshore.functions.project.module_places import is_data
 from lakeshore.functions.reference import is_installed_global, reference_of
 from lakeshore.functions.uses import module_of
 from lakeshore.wire.large import LARGE
@@ -291,7 +292,11 @@ class VariablePickler(Pickler):
     def _reduce_function(self, function: FunctionType) -> Any:
         # After `functools.wraps`, a patch has the name that means the original in the other process.
         is_notebooks = function.__globals__ is self.table.namespace
-        if not is_notebooks and is_installed_global(function):
+        if (
+            not is_notebooks
+            and is_installed_global(function)
+            and not is_own(sys.modules[function.__module__])
+        ):
             return NotImplemented
         self._is_local(function)
         if self.table.has_module_places and is_as_imported(function):
@@ -359,6 +364,26 @@ class VariablePickler(Pickler):
         reduced = reduce_module(module, self.can_send, is_near=self.table.shares_files)
         return reduced or super().reducer_override(module)
 
+    def _reduce_editable_global(self, obj: Any, home: ModuleType, name: str) -> Any:
+        """Reduce an instance that an editable package's import has made to its name and its attributes.
+
+        Unlike a copy, it remains the package's object on a worker that applies no state to that package.
+        """
+        origin = origin_of(home.__name__)
+        self.modules.add(origin.name)
+        has_state = self.table.shares_files or origin.was_changed or origin.is_changed(Place(name, home, obj))
+        if origin.imported(name) is not obj or (has_state and isinstance(obj, (dict, list, set))):
+            return None
+        by_name = rebuild.module_global, (origin.name, name, type(obj).__name__)
+        if isinstance(self, _Trial) or not type(obj).__dictoffset__ or not is_data(obj):
+            return by_name
+        attributes = {}
+        with leaving_clients():
+            for key, value in libraries.attributes_of(obj).items():
+                is_sent = has_state and self.can_send(value)
+                attributes[key] = value if is_sent else Call(getattr, (obj, key, None))
+        return *by_name, attributes, None, None, rebuild.set_dict
+
     def _reduce_instance(self, obj: Any, kind: type) -> Any:
         self.last = obj
         if self.table.reduce_live is not None and (live := self.table.reduce_live(obj)) is not None:
@@ -372,8 +397,11 @@ class VariablePickler(Pickler):
             home = sys.modules[kind.__module__]
             if "<locals>" in kind.__qualname__ and not self.table.name_in(home, obj):  # as for `sympy.test`
                 home = sys.modules.get(kind.__module__.partition(".")[0], home)
-            if name := self.table.name_in(home, obj):
+            name = self.table.name_in(home, obj)
+            if name and not (self.table.has_module_places and is_own(home)):
                 return rebuild.module_global, (home.__name__, name, kind.__name__)
+            if name and (reduced := self._reduce_editable_global(obj, home, name)) is not None:
+                return reduced
         if kind.__name__ == "PyCapsule":  # `from numpy import *` gives one in NumPy 1
             for package in registry.imported():
                 if name := self.table.name_in(sys.modules[package], obj):

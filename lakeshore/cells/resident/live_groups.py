@@ -120,6 +120,7 @@ class LiveGroup:
         self.stored = {name for name in values if group["variables"][name]["why_not_stored"] is None}
         self.base = base
         self.layout = layout
+        self.has_unstored_changes = bool(group["unkept"] or group["lost"])
         self.has_own_code = bool(group["code"]["own_modules"])
         self._outdated = [base[index] for index in group["outdated"]]
         self._rebuilt = {id(base[index]) for index in group["rebuilt"]}

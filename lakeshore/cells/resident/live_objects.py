@@ -15,7 +15,7 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resident.group_parcels import table_of
 from lakeshore.cells.resident.live_groups import LiveGroup, pack_group
 from lakeshore.cells.resident.own_modules import OwnModules
-from lakeshore.cells.resident.request import Remaining, from_runs
+from lakeshore.cells.resident.request import Remaining, from_runs, is_value_name
 from lakeshore.cells.settings.environment import Changes
 from lakeshore.wire.held_records import HeldGroup
 from lakeshore.worker.children import gpu_use
@@ -75,6 +75,16 @@ class LiveObjects:
         for version, group in list(self.groups.items()):
             if group.has_own_code and group.stored == group.values.keys():
                 del self.groups[version]
+
+    def has_unstored(self, request: Remaining) -> bool:
+        """Return whether the notebook still has something that would be lost with this process."""
+        for version in self.groups.keys() & request["held"].keys():
+            group = self.groups[version]
+            unstored = group.values.keys() - group.stored
+            variables = [name for name in request["held"][version] if not is_value_name(name)]
+            if group.has_unstored_changes or not unstored.isdisjoint(variables):
+                return True
+        return bool(self.credentials)
 
     def keep_unstored(self, table: Table, group: HeldGroup, why: str) -> None:
         """Treat a new group that the store could not take as if ``--keep`` had excluded all of it."""

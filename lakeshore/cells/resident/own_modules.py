@@ -13,6 +13,9 @@ from typing import NamedTuple
 
 from blake3 import blake3
 
+from lakeshore.analysis.editable import (
+    is_editable,
+)
 from lakeshore.analysis.modules import is_own_source, spec_of
 from lakeshore.functions.project import module_origins
 
@@ -54,7 +57,7 @@ class OwnModules:
             for name in sys.modules.keys() - before:
                 module = sys.modules[name]
                 is_new = name not in self._kept or self._kept[name].module is not module
-                if is_new and is_own_source(module):
+                if is_new and is_own_source(module) and not is_editable(name):
                     self._kept[name] = _Kept(module, _digest_if_older(module, started_at))
 
     @contextlib.contextmanager

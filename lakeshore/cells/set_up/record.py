@@ -5,11 +5,13 @@ from __future__ import annotations
 import contextlib
 import enum
 import functools
+import sys
 from collections.abc import Iterator
 from pathlib import PurePath
 from types import BuiltinFunctionType, EllipsisType, FunctionType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.integrations.registry import has_trait, package_of
@@ -19,6 +21,8 @@ from lakeshore.cells.settings import environment, process_settings
 
 _LARGEST_BYTES: Final = 1024 * 1024
 """The size limit for one value, since it is sent with every cell."""
+_HAS_STATE: Final = "__has_state__"
+"""Among the variables of a call, this says that the state of the call's package travels too."""
 _MOST_ITEMS: Final = 10_000
 _MOST_LEVELS: Final = 8
 _PLAIN_CLASSES: Final = (
@@ -87,6 +91,17 @@ def has_credential(name: str, texts: list[str]) -> bool:
     return any(environment.is_private(names, text) for text in texts)
 
 
+def _has_state(module: str) -> bool:
+    """Return whether a module is of the user's editable package, whose state travels like a variable."""
+    return is_own(sys.modules.get(module))
+
+
+def _as_sent(call: Call) -> Call:
+    return (
+        call._replace(values={**call.values, _HAS_STATE: True}) if _has_state(call.subject.module) else call
+    )
+
+
 def _outside_databases(packages: dict[str, str]) -> list[str]:
     return [
         label for label, package in packages.items() if not has_trait(package, Trait.HAS_DEFAULT_DATABASE)
@@ -151,7 +166,8 @@ class Record:
         for label, omission in omissions.items():
             if label not in self.omissions or self.omissions[label].times < omission.times:
                 self.omissions[label] = omission
-                self.missing[label] = omission.package
+                if not _has_state(omission.package):
+                    self.missing[label] = omission.package
 
     def has_changed(self, package: str) -> bool:
         """Return whether any statement has set a package up."""
@@ -161,7 +177,7 @@ class Record:
     def unsaved(self) -> list[str]:
         """Return the changes that a kernel's save lacks. Unlike a job, it has the default databases."""
         omitted = {label: each.package for label, each in self.omissions.items() if label not in self.missing}
-        return sorted(_outside_databases(omitted))
+        return sorted(label for label in _outside_databases(omitted) if not _has_state(omitted[label]))
 
     def take_missing(self) -> list[str]:
         """Return what this process lacks, and forget it. A restored kernel names all its losses at once."""
@@ -176,11 +192,12 @@ class Record:
         assignments = list(filter(None, map(self._assignment_of, sorted(self.originals, key=str))))
         if not self.calls and not assignments:
             raise KeyError
-        return list(self.calls), assignments
+        return list(map(_as_sent, self.calls)), assignments
 
     def _assignment_of(self, address: Address) -> Assignment | None:
         value = address.read()
-        if is_same(value, self.originals[address]):
+        # With the state of a package, the other process has got another original value.
+        if is_same(value, self.originals[address]) and not _has_state(address.module):
             return Assignment(None, address, None)
         if is_plain(value) and not has_credential(str(address.steps[-1]), texts_in(value)):
             digest = self.digest_of(value)
@@ -222,6 +239,15 @@ class Record:
         return []
 
     def _run(self, call: Call) -> None:
+        if _HAS_STATE not in call.values:
+            self._execute(call)
+            return
+        from lakeshore.cells.set_up.own_state import keeping_state  # it imports cloudpickle
+
+        with keeping_state(package_of(call.subject.module)):
+            self._execute(call)
+
+    def _execute(self, call: Call) -> None:
         names = {name: address.follow() for name, address in call.libraries.items()}
         with Patches() as patches:
             # The notebook already has the displays of the call, such as the scripts of a plotting library.
@@ -237,7 +263,9 @@ class Record:
         original = self.originals.setdefault(address, present)
         if assignment.digest is None:
             address.write(original)
-        elif not self.is_kernel or self.digest_of(present) != assignment.digest:
+        elif (
+            not (self.is_kernel or _has_state(address.module)) or self.digest_of(present) != assignment.digest
+        ):
             address.write(assignment.value)
 
     @contextlib.contextmanager

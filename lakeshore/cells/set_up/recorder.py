@@ -15,6 +15,9 @@ from typing import Any, Final
 
 from lakeshore.analysis import bytecode, parsing, syntax
 from lakeshore.analysis.bytecode import Dotted
+from lakeshore.analysis.editable import (
+    is_editable,
+)
 from lakeshore.analysis.modules import is_users_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.scopes import DEFINITIONS
@@ -134,7 +137,8 @@ def _address_of(name: Dotted, code: Code) -> Address | None:
             homes.append(Address(value.__module__, (value.__name__,)))
     for home in filter(None, homes):
         with ignoring_errors():
-            if home.module in sys.modules and not is_users_module(home.module) and home.follow() is value:
+            is_of_package = not is_users_module(home.module) or is_editable(home.module)
+            if home.module in sys.modules and is_of_package and home.follow() is value:
                 return home.then(*name.attributes)
     return None
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import os
 import sys
 import weakref
 from collections.abc import Iterator, Mapping
@@ -18,6 +17,10 @@ from typing import Any, NamedTuple
 
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.code_objects import is_same_code
+from lakeshore.analysis.editable import (
+    is_own_editable,
+    loaded_editable_modules,
+)
 from lakeshore.analysis.module_source import modules_imported, plain_definitions
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, loaded_own_modules, location_of, namespace_of
 from lakeshore.analysis.parsing import compile_source
@@ -32,7 +35,12 @@ from lakeshore.functions.project.module_places import (
     owners_in,
     places_of,
 )
-from lakeshore.tracking import accesses
+from lakeshore.functions.project.module_versions import (
+    is_seen_by_autoreload,
+    record_versions,
+    source_of,
+    stamp_of,
+)
 from lakeshore.tracking.stamps import FileUse
 
 
@@ -42,11 +50,6 @@ class Place(NamedTuple):
     path: str
     owner: Any
     value: Any
-
-
-class _Stamp(NamedTuple):
-    modified_at: float
-    size_bytes: int
 
 
 class _Weak(weakref.ref[Any]):
@@ -60,7 +63,7 @@ class Origin:
     ----------
     file : str or None
         None for a namespace package.
-    stamp : _Stamp or None
+    stamp : FileStamp or None
         The state of the file when it last had the content `source`.
     owners : dict
         The result of `owners_in`.
@@ -79,7 +82,7 @@ class Origin:
         self.name: str = names["__name__"]
         self.spec = names["__spec__"]
         self.file = location_of(module).file
-        self.stamp = _stamp_of(self.file)
+        self.stamp = stamp_of(self.file)
         self.source = source_of(module) or b""
         self.owners = owners_in(module)
         self.outdated: dict[str, Any] = {}
@@ -250,16 +253,6 @@ def is_same(a: object, b: object) -> bool:
     return (type(a) in (int, str, bytes) or issubclass(type(a), PurePath)) and a == b
 
 
-@accesses.unobserved()
-def source_of(module: object) -> bytes | None:
-    """Return what importing a module again would run, or None if it has no file."""
-    spec = namespace_of(module).get("__spec__")
-    try:
-        return bytes(spec.loader.get_data(spec.origin))  # type: ignore[union-attr]
-    except (AttributeError, OSError, TypeError):
-        return None
-
-
 def origin_of(name: str) -> Origin:
     """Return the record of a loaded module that `is_own`. A reloaded module gets a new one."""
     module = sys.modules[name]
@@ -278,33 +271,15 @@ def origin_of(name: str) -> Origin:
 def current_origin(name: str) -> Origin:
     """Return `origin_of` a module, with the source that this process runs even after ``%autoreload``."""
     origin = origin_of(name)
-    stamp = _stamp_of(origin.file)
+    stamp = stamp_of(origin.file)
     if stamp is None or stamp == origin.stamp:
         return origin
     if source_of(sys.modules[name]) == origin.source:
         origin.stamp = stamp
         return origin
-    return origin.renew() if _is_autoreloaded(origin, stamp) else origin
-
-
-@accesses.unobserved()
-def _stamp_of(file: str | None) -> _Stamp | None:
-    try:
-        status = os.stat(file or "")  # noqa: PTH116 - twice as fast
-    except OSError:
-        return None
-    return _Stamp(status.st_mtime, status.st_size)
-
-
-def _is_autoreloaded(origin: Origin, stamp: _Stamp) -> bool:
-    """Return whether ``%autoreload`` has applied an edit in place, which it does since IPython 9."""
-    with contextlib.suppress(AttributeError, KeyError):  # there is no shell, or the extension is not loaded
-        shell = sys.modules["IPython"].get_ipython()
-        reloader = shell.magics_manager.registry["AutoreloadMagics"]._reloader
-        is_seen = reloader.modules_mtimes[origin.name] == stamp.modified_at
-        # When it is loaded, it takes all files for current.
-        return is_seen and origin.file not in reloader.failed and origin.has_changed()
-    return False
+    # When the extension is loaded, it takes all files for current.
+    is_autoreloaded = is_seen_by_autoreload(name, origin.file, stamp) and origin.has_changed()
+    return origin.renew() if is_autoreloaded else origin
 
 
 def record_new() -> None:
@@ -317,6 +292,7 @@ def record_new() -> None:
     if _n_modules == len(sys.modules) and all(is_current):
         return
     _n_modules = len(sys.modules)
+    record_versions(loaded_editable_modules())
     names = loaded_own_modules()
     for name in _origins.keys() - names:
         del _origins[name]
@@ -332,10 +308,12 @@ def recorded_origins() -> Mapping[str, Origin]:
 
 
 def forget() -> None:
-    """Drop all records, which keep their modules alive."""
+    """Drop the records, which keep their modules alive. An editable package stays loaded with its records."""
     global _n_modules
     _n_modules = 0
-    _origins.clear()
+    for name in list(_origins):
+        if not is_own_editable(sys.modules.get(name)):
+            del _origins[name]
 
 
 def is_as_imported(function: FunctionType) -> bool:

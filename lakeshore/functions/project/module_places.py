@@ -63,7 +63,11 @@ def places_of(owner: Any) -> Mapping[str, Any]:
         with contextlib.suppress(ValueError):  # the variable is not set
             return {"cell_contents": owner.cell_contents}
         return {}
-    names = [(name, value) for name, value in list(vars(owner).items()) if type(name) is str]
+    names = [
+        (name, value)
+        for name, value in list((namespace_of(owner) or vars(owner)).items())
+        if type(name) is str
+    ]
     if issubclass(kind, type):
         return {name: value for name, value in names if _is_class_state(owner, name, value)}
     return {name: value for name, value in names if _is_module_state(owner, name, value)}
@@ -82,7 +86,7 @@ def _is_class_state(cls: type, name: str, value: object) -> bool:
 
 
 def _is_module_state(module: ModuleType, name: str, value: object) -> bool:
-    is_submodule = namespace_of(value).get("__name__") == f"{module.__name__}.{name}"
+    is_submodule = namespace_of(value).get("__name__") == f"{namespace_of(module).get('__name__')}.{name}"
     return not is_submodule and not _GENERATED.match(name)
 
 

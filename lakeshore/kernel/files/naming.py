@@ -131,7 +131,7 @@ class Naming:
     def _mentions(self, code: str) -> Mentions:
         folder = self._tree.folder
         path = [str(folder / name) for name in (*self._import_path, *self._bases)]
-        mentions = Mentions(folder, is_separate=True, import_path=path)
+        mentions = Mentions(folder, is_separate=True, import_path=path, has_packages=True)
         mentions.add_cell(code)
         if parsing.compile_source(code) is None:
             mentions.add_modules(_MODULE_OPTION.findall(code))

@@ -11,6 +11,9 @@ from typing import NotRequired, TypedDict
 
 from lakeshore import settings
 from lakeshore.analysis import lazy_imports
+from lakeshore.analysis.editable import (
+    is_editable,
+)
 from lakeshore.analysis.modules import is_own_source, loaded_own_modules, namespace_of
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.settings import environment, process_settings
@@ -123,6 +126,7 @@ class ProcessState:
         """
         pending = facts.get("pending_imports", [])
         newer = set(loaded_own_modules()).difference(self._modules, facts["modules"])
+        newer = {name for name in newer if not is_editable(name)}  # its import may work only once
         if not any(f"{each}.".startswith(f"{name}.") for each in pending for name in newer):
             return
         for name in [name for name in sorted(newer, reverse=True) if is_own_source(sys.modules[name])]:

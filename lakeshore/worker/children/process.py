@@ -68,6 +68,7 @@ from lakeshore.wire.job_config import JobConfig
 from lakeshore.worker.children.child_process import ChildProcess
 from lakeshore.worker.children.conversation import ChildCancelHandle, Conversation
 from lakeshore.worker.children.keeper import Holdings, Keeper
+from lakeshore.worker.children.outdated import OutdatedCellProcess
 from lakeshore.worker.children.spawned import Spawned
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.options import Rules
@@ -198,17 +199,24 @@ class ChildRunner:
     def _run_cell(self, job: RunningJob, cfg: JobConfig) -> Outcome:
         """Run a cell in a process that runs the cells of one kernel and nothing else, and keep it."""
         child = self._cell_child(cfg)
+        is_kept = child.n_jobs > 0
+        is_outdated = False
         holdings = None
         try:
             child.send_jobs([job.claimed], follow=True)
             outcome, holdings = self._converse(child, job, is_cell=True)
-            return outcome
+            is_outdated = (
+                is_kept and isinstance(outcome, Failed) and outcome.type == OutdatedCellProcess.__name__
+            )
         finally:
-            if holdings is not None and self._may_reuse(child):
+            if holdings is not None and not is_outdated and self._may_reuse(child):
                 self._keeper.rest(holdings, job.claimed.id)
             else:
                 child.is_usable &= holdings is not None
                 self._keeper.end("it cannot run another cell")
+        if not is_outdated:
+            return outcome
+        return self._run_cell(job, cfg) if job.reason is None else Stopped(job.reason)
 
     def _cell_child(self, cfg: JobConfig) -> ChildProcess:
         """Return the kernel's kept process or a new one. The child of other jobs gives up its memory."""

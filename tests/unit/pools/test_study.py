@@ -14,6 +14,7 @@ from typing import Any
 import joblib
 import numpy as np
 import pytest
+from support.editable import Editable
 
 from lakeshore import SyncQueue
 
@@ -241,3 +242,15 @@ def test_a_result_of_a_worker_without_the_programs_variable_is_not_reused(
     f = cell("def f():\n    import os\n    return os.environ.get('OWN_DATASET')")
     assert study(elsewhere, (f,)) == study(elsewhere, (f,)) == [None]
     assert elsewhere.count("succeeded") == 2
+
+
+@pytest.mark.slow
+def test_the_state_and_the_loaded_version_of_an_editable_package_count(tmp_path: Path) -> None:
+    lab = Editable(tmp_path)
+    lab.write("__init__.py", "N = 1\ndef f():\n    return N\n")
+    script = """import importlib, lab, lakeshore.cell_jobs.reuse.study_identity as it
+for step in "", "lab.N = 2", "lab.N = 1", "open(lab.__file__, 'a').write('N = 3')", "importlib.reload(lab)":
+    exec(step)
+    print(it.TaskIdentity(lab.f, {}).digest)"""
+    digests = subprocess.check_output([lab.python, "-c", script]).split()
+    assert list(map(digests.index, digests)) == [0, 1, 0, 3, 4]

@@ -1,0 +1,19 @@
+"""A cell on a host runs the notebook's version of an editable package."""
+
+from support.editable import AUTORELOAD, Editable
+from support.lab_machine import SYSTEM_PYTHON
+
+
+def test_a_cell_follows_an_edit(lab, home, tmp_path, tmp_path_factory):
+    editable = Editable(tmp_path_factory.mktemp("editable"))
+    editable.write(
+        "__init__.py", "import sys\nassert not hasattr(sys, 'has_lab')\nsys.has_lab = True\nLR = 1"
+    )
+    editable.write("losses.py", "def loss():\n    return 1\n")
+    cell = "%%lakeshore run gpu\nloss(), lab.LR"
+    with editable.kernel(tmp_path, home) as kernel:
+        kernel.ok(AUTORELOAD, "import lab\nfrom lab.losses import loss\nlab.LR = 5")
+        kernel.ok(f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")
+        assert kernel.literal(cell) == kernel.literal(cell) == (1, 5)
+        editable.write("losses.py", "def loss():\n    return 22\n")
+        assert kernel.literal(cell) == (22, 5)
