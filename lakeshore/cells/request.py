@@ -224,7 +224,7 @@ class Cell(TypedDict):
     deletes : list of str
         The variables that it only deletes. They are not sent, but must exist.
     sources : dict
-        A `CellSource` by file name, for tracebacks and `inspect`.
+        A `CellSource` by file name, for tracebacks and `inspect`. Other cells are only an `excerpt`.
     texts : list of str
         Strings in the cell and its variables, which may name files.
     own_files : list of str

@@ -20,6 +20,7 @@ from weakref import WeakKeyDictionary
 
 from lakeshore.analysis.bytecode import globals_of_class_bodies, nested_codes, string_literals
 from lakeshore.analysis.code_objects import is_same_code
+from lakeshore.analysis.excerpts import excerpt
 from lakeshore.analysis.parsing import WORD
 from lakeshore.base.locks import Lock
 from lakeshore.functions.body import BodyWrapper
@@ -228,7 +229,7 @@ def block_of(code: CodeType) -> Block | None:
     block = _blocks.get(code)
     # Code objects from different files can compare equal.
     if block is None or block.file != code.co_filename:
-        lines = linecache.getlines(code.co_filename)[code.co_firstlineno - 1 :]
+        lines = _lines_around(code)[code.co_firstlineno - 1 :]
         if not lines:
             return None
         try:
@@ -237,6 +238,14 @@ def block_of(code: CodeType) -> Block | None:
             return None
         block = _blocks[code] = Block(code.co_filename, code.co_firstlineno, text)
     return block
+
+
+def _lines_around(code: CodeType) -> list[str]:
+    lines = linecache.getlines(code.co_filename)
+    if code.co_name != "<lambda>" or not lines:
+        return lines
+    # A lambda shares its lines with other code, which may have a credential.
+    return [f"{line}\n" for line in excerpt("".join(lines), frozenset([code])).split("\n")]
 
 
 def shown_file(file: str) -> str:

@@ -34,4 +34,4 @@ def definitions_in(envelope: wire.Envelope) -> str | None:
 
 @lru_cache(maxsize=64)  # the jobs of a sweep have the same cells
 def _definitions(text: str) -> str:
-    return "\n".join(_DEFINITION.findall(text[:_SEARCHED_CHARACTERS]))
+    return "\n".join(map(str.rstrip, _DEFINITION.findall(text[:_SEARCHED_CHARACTERS])))

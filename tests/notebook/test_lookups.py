@@ -5,6 +5,7 @@
 import pytest
 from support.cells import RUN
 from support.projects import project
+from support.stored_texts import found_in
 
 pytestmark = pytest.mark.slow
 
@@ -61,9 +62,7 @@ def test_a_pickle_counts_only_the_definitions_that_it_uses(start):
         assert k.ok("width, plot()[0], type(model) is original, began == started") == repr(
             (width, colour, True, True)
         )
-        assert not any(
-            b"a-secret-value" in file.read_bytes() for file in k.folder.parent.glob("home/**/*.db*")
-        )
+        assert found_in(k.home, "def width", "a-secret-value") == ["def width"]
         return k.ok("token")
 
     assert run_all(8, "red") == run_all(8, "blue") != run_all(16, "blue")

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from lakeshore.cell_jobs.client import results
 from lakeshore.cell_jobs.client.inputs import Inputs
+from lakeshore.cell_jobs.client.known_lines import with_known_lines
 from lakeshore.cell_jobs.client.restore import restore_inputs
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.held import download
@@ -63,8 +64,9 @@ class ResultApplier:
     def take(self, result: Result, inputs: Inputs, earlier: Earlier | None) -> Applied:
         """Apply a result to the inputs, which first get the values that an `earlier` job got."""
         with uninterrupted(), without_collections():
+            self._link.stored_cells.add(inputs.cell["file"])
             if earlier is not None:
-                register_sources(self._shell, sources_of(earlier.cell))
+                register_sources(self._shell, with_known_lines(sources_of(earlier.cell)))
                 self._notes += restore_inputs(earlier, inputs, self._session.lineage)
                 self._session.jobs.has_restored |= bool(earlier.redrawn)
             return self.apply(result, inputs, earlier)

@@ -13,6 +13,7 @@ from lakeshore.cell_jobs.client import code as cell_code
 from lakeshore.cell_jobs.client.apply_result import Result, ResultApplier, held_variables_of
 from lakeshore.cell_jobs.client.holders import REPLACED, old_holders
 from lakeshore.cell_jobs.client.inputs import Inputs, JobOptions, collect_reachable
+from lakeshore.cell_jobs.client.known_lines import with_known_lines
 from lakeshore.cell_jobs.client.numbering import Numbering, digests_of, number_like
 from lakeshore.cell_jobs.client.restore import restore_in_place
 from lakeshore.cell_jobs.client.session import session_of
@@ -99,7 +100,7 @@ class InPlace:
         results = changed_by(self._ending)
         # These have another job's results, or other random numbers, and get this job's inputs first.
         restorable = (differing & results & ours.keys()).difference(self._edited, inputs.job_inputs.claims)
-        register_sources(self._shell, sources_of(self._job.cell))
+        register_sources(self._shell, with_known_lines(sources_of(self._job.cell)))
         numbering = number_like(self._job, inputs, restorable)
         if numbering is None:
             return False

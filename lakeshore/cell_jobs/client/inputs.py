@@ -9,6 +9,7 @@ import sys
 from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path, PurePath
+from types import CodeType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import lazy_imports
@@ -16,6 +17,7 @@ from lakeshore.analysis.bytecode import string_constants
 from lakeshore.analysis.editable import (
     is_editable,
 )
+from lakeshore.analysis.excerpts import excerpt
 from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import compile_source, parse_source
@@ -233,7 +235,7 @@ def collect(
         firm=sorted((packer.probes.keys() if collector.reads_any else collector.firm) - bases),
         assigned_here=lineage.variables.assigned_here(collector.firm),
         deletes=sorted(code.deletes & namespace.keys()),
-        sources=_sources(shell, {file, *(each.co_filename for each in collector.codes)}, packer, in_code),
+        sources=_sources(shell, file, collector, in_code),
         texts=[packer.hidden.redacted(line, ()) if packer.hidden else line for line in _lines_of(texts)],
         imports=imports,
         modules=modules if shipment is None else {},
@@ -355,13 +357,22 @@ def _import_path() -> list[str]:
     return [str(entry) for entry in entries]
 
 
-def _sources(shell: Any, files: set[str], packer: Packer, used: list[str]) -> dict[str, list[Any]]:
-    """Return `Cell.sources` for the files whose text is available."""
+def _sources(shell: Any, own_file: str, collector: Collector, used: list[str]) -> dict[str, list[Any]]:
+    """Return `Cell.sources`: the cell itself, and the definitions that it needs from other cells."""
     numbers = getattr(shell.compile, "_filename_map", {})
+    packer = collector.packer
+    codes: dict[str, set[CodeType]] = {own_file: set()}
+    for code in collector.codes:
+        codes.setdefault(code.co_filename, set()).add(code)
+    whole = {own_file}
+    if collector.job_inputs.groups:  # they may have any function of the jobs that have made them
+        whole |= collector.job_inputs.link.stored_cells
     sources = {}
-    for file in files:
+    for file, needed in codes.items():
         text = "".join(linecache.getlines(file)).removesuffix("\n")
-        if packer.hidden:  # the cell that defines a function may also create a client
+        if file not in whole:
+            text = excerpt(text, frozenset(needed))
+        if packer.hidden:  # a definition may also create a client
             text = packer.hidden.redacted(text, used)
         if text:
             sources[file] = list(CellSource(numbers.get(file), text))

@@ -39,6 +39,8 @@ class Link:
         All workers that have run one.
     modules : dict
         The digests of the user's modules at the time of that job.
+    stored_cells : set of str
+        The file names of the cells that have run as jobs, whose whole text the plane therefore has.
     fetched : dict
         See `Remaining.fetched`.
     uses_gpu, awaits_job : bool
@@ -53,6 +55,7 @@ class Link:
     holder: str | None = None
     workers: set[str] = field(default_factory=set)
     modules: dict[str, bytes] = field(default_factory=dict)
+    stored_cells: set[str] = field(default_factory=set)
     fetched: dict[str, int] = field(default_factory=dict)
     uses_gpu: bool = False
     awaits_job: bool = False
