@@ -18,8 +18,6 @@ from lakeshore.analysis.package_files import code_files_in
 
 _OUR_WIDGETS: Final = "lakeshore_widgets"
 
-_loaded: dict[str, tuple[int, tuple[str, ...]]] = {}
-"""The `id` and the roots of top-level modules. A reference would keep a finished job's modules alive."""
 _adopted: set[str] = set()
 
 
@@ -51,11 +49,10 @@ def roots_of(top: str) -> tuple[str, ...]:
             return ()
         file = spec.origin if spec.has_location else None
         return _roots_at(top, modules.Location(file, tuple(spec.submodule_search_locations or ())))
-    if top not in _loaded or _loaded[top][0] != id(module):
-        _loaded[top] = id(module), _roots_at(top, modules.location_of(module))
-    return _loaded[top][1]
+    return _roots_at(top, modules.location_of(module))
 
 
+@functools.cache
 def _roots_at(top: str, location: modules.Location) -> tuple[str, ...]:
     roots = _editable_among(location.folders or location.places)
     stand_in = ModuleType(top)  # the module itself may be absent or lazy

@@ -18,10 +18,7 @@ from typing import Any
 
 from lakeshore import wire
 from lakeshore.analysis import lazy_imports
-from lakeshore.analysis.editable import (
-    is_editable,
-    version_of,
-)
+from lakeshore.analysis.editable import is_editable, roots_of, version_of
 from lakeshore.base.install import install_command
 from lakeshore.base.patching import tolerating
 from lakeshore.base.text import encodable
@@ -197,7 +194,7 @@ def _job_environment(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Itera
 def _edited_libraries(cell: Cell) -> list[str]:
     """Return the editable libraries whose files have changed since the cell was submitted."""
     versions = cell.get("editable_libraries", {}) if _is_beside_kernel(cell) else {}
-    return [name for name, version in versions.items() if is_editable(name) and version_of(name) != version]
+    return [name for name, version in versions.items() if roots_of(name) and version_of(name) != version]
 
 
 @contextlib.contextmanager

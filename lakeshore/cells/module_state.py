@@ -16,9 +16,7 @@ from pathlib import PurePath
 from types import ModuleType
 from typing import Any, Final
 
-from lakeshore.analysis.editable import (
-    is_editable,
-)
+from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_own, location_of, names_installed_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations import registry

@@ -19,9 +19,7 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, Final, TypedDict
 
-from lakeshore.analysis.editable import (
-    is_editable,
-)
+from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_own_source
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import machine_id

@@ -11,9 +11,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import bytecode, modules, parsing
-from lakeshore.analysis.editable import (
-    is_editable,
-)
+from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.imports import likely_imports
 from lakeshore.analysis.literals import MOST_FIELDS, literals_of
 from lakeshore.analysis.modules import Location

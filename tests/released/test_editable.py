@@ -29,12 +29,16 @@ def test_only_its_results_without_editable_code_are_reused(lab, release, home, t
     start = f"{AUTORELOAD}\nimport os\nfrom lab.losses import loss"
     codes = ["a = loss(); a", "import lab.losses; b = lab.losses.loss(); b", "c = os.getpid(); c"]
     cells = [RUN + code for code in codes]
-    with lab.kernel(tmp_path, home, env=release) as kernel:
+    link = lab.package.parents[1] / "release"  # the variable is a part of a job's identity, so it stays
+    link.symlink_to(release["PYTHONPATH"])
+    with lab.kernel(tmp_path, home, env={"PYTHONPATH": str(link)}) as kernel:
         kernel.ok(start, RUN + "warm = loss()")
         lab.write("losses.py", "def loss():\n    return 22\n")
         *outdated, process = map(kernel.ok, cells)
         assert outdated == ["1", "1"]
-    with lab.kernel(tmp_path, home) as kernel:
+        kernel.ok("%lakeshore worker stop")
+    link.unlink()
+    with lab.kernel(tmp_path, home, env={"PYTHONPATH": str(link)}) as kernel:
         kernel.ok(start)
         seen = list(map(kernel.run, cells))
         assert [each.value for each in seen] == ["22", "22", process], seen[-1].text

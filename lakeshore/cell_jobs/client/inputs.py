@@ -9,17 +9,14 @@ import sys
 from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path, PurePath
-from types import CodeType, ModuleType
+from types import CodeType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.bytecode import string_constants
-from lakeshore.analysis.editable import (
-    is_editable,
-)
+from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.excerpts import excerpt
 from lakeshore.analysis.module_source import modules_imported
-from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import compile_source, parse_source
 from lakeshore.base.file_names import is_usable_path
 from lakeshore.cell_jobs.client.code import Code

@@ -16,9 +16,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis import bytecode, dynamic, imports, lazy_imports, modules
-from lakeshore.analysis.editable import (
-    is_editable,
-)
+from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.module_source import digests_of
 from lakeshore.base.integrations import libraries
 from lakeshore.base.text import first_line

@@ -12,66 +12,18 @@ import importlib.util
 import linecache
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from importlib.machinery import ModuleSpec, SourceFileLoader
-from pathlib import Path
-from types import CodeType, ModuleType
+from collections.abc import Iterator, Mapping
 
 from lakeshore.analysis.editable import adopt, loaded_editable_modules
 from lakeshore.base.text import some
 from lakeshore.errors import TransportError
 from lakeshore.functions.project.module_versions import Version, record_versions, recorded_versions, stamp_of
-from lakeshore.shipping.job_imports import show_source
 from lakeshore.shipping.manifest import SentModule
-from lakeshore.tracking import accesses
+from lakeshore.shipping.sent_versions import SentFinder, SentLoader, content_of
 from lakeshore.worker.children.outdated import OutdatedCellProcess
 
 _reloaded_objects: dict[object, object] = {}
 """The earlier versions of reloaded functions and classes, which IPython updates at each reload."""
-
-
-class _SentLoader(SourceFileLoader):
-    """Loads a module as if its file had another content."""
-
-    def __init__(self, name: str, path: str, source: bytes) -> None:
-        super().__init__(name, path)
-        self.source = source
-
-    def get_data(self, path: str) -> bytes:
-        return self.source if path == self.path else super().get_data(path)
-
-    def get_code(self, fullname: str) -> CodeType:
-        # Cached bytecode belongs to the file, and even misses an edit within the same second.
-        return compile(self.source, self.path, "exec", dont_inherit=True)
-
-
-class _SentFinder:
-    """Finds a module where this machine has it, beside its data, but gives it the source that was sent."""
-
-    def __init__(self, sent: Mapping[str, SentModule]) -> None:
-        self._sent = sent
-
-    @accesses.unobserved()
-    def find_spec(
-        self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
-        if name not in self._sent:
-            return None
-        file, source = self._sent[name]
-        others = [
-            each for each in sys.meta_path[sys.meta_path.index(self) + 1 :] if hasattr(each, "find_spec")
-        ]
-        spec = next(filter(None, (each.find_spec(name, path, target) for each in others)), None)
-        if file is None:
-            return spec or ModuleSpec(name, None, is_package=True)
-        if spec is not None and spec.origin is not None and Path(spec.origin).name == Path(file).name:
-            file = spec.origin
-        if _content_of(file) != source:
-            show_source(file, source, is_final=True)
-        elif spec is not None and type(spec.loader) is not SourceFileLoader:  # such as a type checker's
-            return spec
-        loader = _SentLoader(name, file, bytes(source))
-        return importlib.util.spec_from_file_location(name, file, loader=loader)
 
 
 @contextlib.contextmanager
@@ -101,7 +53,7 @@ def importing_editable(sent: Mapping[str, SentModule], *, is_near: bool, may_lea
         )
     adopt(sent)
     started_at = time.time()
-    finder = _SentFinder(sent)
+    finder = SentFinder(sent)
     sys.meta_path.insert(0, finder)
     try:
         if outdated:
@@ -113,20 +65,13 @@ def importing_editable(sent: Mapping[str, SentModule], *, is_near: bool, may_lea
         record_versions(loaded_editable_modules(), started_at)
 
 
-def _content_of(file: str) -> bytes | None:
-    try:
-        return Path(file).read_bytes()
-    except OSError:
-        return None
-
-
 def _is_outdated(version: Version, sent: SentModule | None, *, is_near: bool) -> bool:
     if sent is not None:
         return version.source != sent.source
-    may_differ_from_file = is_near and isinstance(version.spec.loader, _SentLoader)
+    may_differ_from_file = is_near and isinstance(version.spec.loader, SentLoader)
     if version.stamp == stamp_of(version.file) and not may_differ_from_file:
         return False
-    return version.source is None or version.source != _content_of(version.file)
+    return version.source is None or version.source != content_of(version.file)
 
 
 def _reload(outdated: Mapping[str, Version]) -> None:

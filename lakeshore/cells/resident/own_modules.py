@@ -13,9 +13,7 @@ from typing import NamedTuple
 
 from blake3 import blake3
 
-from lakeshore.analysis.editable import (
-    is_editable,
-)
+from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_own_source, spec_of
 from lakeshore.functions.project import module_origins
 

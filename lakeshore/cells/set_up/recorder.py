@@ -15,9 +15,7 @@ from typing import Any, Final
 
 from lakeshore.analysis import bytecode, parsing, syntax
 from lakeshore.analysis.bytecode import Dotted
-from lakeshore.analysis.editable import (
-    is_editable,
-)
+from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_users_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.scopes import DEFINITIONS

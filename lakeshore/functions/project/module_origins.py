@@ -17,10 +17,7 @@ from typing import Any, NamedTuple
 
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.code_objects import is_same_code
-from lakeshore.analysis.editable import (
-    is_own_editable,
-    loaded_editable_modules,
-)
+from lakeshore.analysis.editable import is_own_editable, loaded_editable_modules
 from lakeshore.analysis.module_source import modules_imported, plain_definitions
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, loaded_own_modules, location_of, namespace_of
 from lakeshore.analysis.parsing import compile_source

@@ -11,9 +11,7 @@ from typing import NotRequired, TypedDict
 
 from lakeshore import settings
 from lakeshore.analysis import lazy_imports
-from lakeshore.analysis.editable import (
-    is_editable,
-)
+from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_own_source, loaded_own_modules, namespace_of
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.settings import environment, process_settings
