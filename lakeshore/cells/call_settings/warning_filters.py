@@ -26,7 +26,8 @@ def _pattern(matcher: Any) -> str:
 
 def read() -> list[_Filter]:
     """Return the filters, apart from those that lakeshore sets during a submit."""
-    return _described(tuple(warnings.filters))
+    entries: tuple[Any, ...] = tuple(warnings.filters)
+    return _described(entries)
 
 
 @functools.lru_cache(maxsize=2)
