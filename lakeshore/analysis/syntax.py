@@ -39,7 +39,7 @@ def statements_of(code: CodeType) -> list[ast.stmt]:
 
 def functions_of(code: CodeType) -> list[Function]:
     """Return the definition of a function. Lambdas that start on one line cannot be told apart."""
-    found = []
+    found: list[Function] = []
     for statement in statements_in(code.co_filename):
         if first_line_of(statement) <= code.co_firstlineno <= (statement.end_lineno or 0):
             found += _functions_by_line(statement).get(code.co_firstlineno, ())

@@ -6,6 +6,7 @@ import ast
 import atexit
 import contextlib
 import gc
+import importlib
 import linecache
 import os
 import sys
@@ -210,6 +211,16 @@ def job_shell() -> JobShell:
         plotting.draw_inline()  # the worker restores the environment after each job
     shell: JobShell = JobShell.instance()
     return shell
+
+
+_reloaded_objects: dict[object, object] = {}
+"""The earlier versions of reloaded functions and classes, which IPython updates at each reload."""
+
+
+def reload_in_place(module: ModuleType) -> None:
+    """Reload a module, and update its earlier functions and instances as ``%autoreload`` does."""
+    autoreload = importlib.import_module("IPython.extensions.autoreload")
+    autoreload.superreload(module, importlib.reload, _reloaded_objects)
 
 
 def register_sources(shell: Any, sources: Mapping[str, CellSource]) -> None:

@@ -7,8 +7,6 @@ Such a package stays loaded between cells, and its import may work only once in 
 from __future__ import annotations
 
 import contextlib
-import importlib
-import importlib.util
 import linecache
 import sys
 import time
@@ -16,14 +14,12 @@ from collections.abc import Iterator, Mapping
 
 from lakeshore.analysis.editable import adopt, loaded_editable_modules
 from lakeshore.base.text import some
+from lakeshore.cells import shell
 from lakeshore.errors import TransportError
 from lakeshore.functions.project.module_versions import Version, record_versions, recorded_versions, stamp_of
 from lakeshore.shipping.manifest import SentModule
 from lakeshore.shipping.sent_versions import SentFinder, SentLoader, content_of
 from lakeshore.worker.children.outdated import OutdatedCellProcess
-
-_reloaded_objects: dict[object, object] = {}
-"""The earlier versions of reloaded functions and classes, which IPython updates at each reload."""
 
 
 @contextlib.contextmanager
@@ -75,8 +71,7 @@ def _is_outdated(version: Version, sent: SentModule | None, *, is_near: bool) ->
 
 
 def _reload(outdated: Mapping[str, Version]) -> None:
-    """Update modules in place, with their functions and instances, as ``%autoreload`` does."""
-    autoreload = importlib.import_module("IPython.extensions.autoreload")
+    """Bring the modules of a process that must stay up to date, and say so."""
     why = "the worker's process has values that are not stored, so it cannot be replaced"
     for name, version in outdated.items():
         if not version.file.endswith(".py") or stamp_of(version.file) is None:
@@ -85,7 +80,7 @@ def _reload(outdated: Mapping[str, Version]) -> None:
         linecache.cache.pop(version.file, None)
         module = sys.modules[name]
         try:
-            autoreload.superreload(module, importlib.reload, _reloaded_objects)
+            shell.reload_in_place(module)
         except Exception as error:
             module.__spec__ = version.spec  # it remains outdated
             raise TransportError(
