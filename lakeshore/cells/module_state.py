@@ -86,6 +86,8 @@ def _is_sendable(origin: Origin, place: Place, can_send: CanSend) -> bool:
         return True
     if not origin.is_rebound(place) and not survives_copying(place.owner, place.value):
         return False
+    if not origin.is_rebound(place) and is_editable(origin.name) and "intern" in origin.identifiers:
+        return False  # such a module compares strings by identity, which their copies do not keep
     with leaving_clients():
         return can_send(place.value)
 

@@ -94,6 +94,7 @@ del spec
 def test_the_state_and_the_set_up_of_a_package_arrive_once(lab, home, tmp_path):
     lab.write("__init__.py", ONCE + STATE)
     lab.write("lazy.py", "open('loaded', 'w').close()")
+    lab.write("tokens.py", "import sys\nEND = sys.intern('end')\nKINDS = [END]")
     write(tmp_path / "helper.py", "N = 1")
     with lab.kernel(tmp_path, home) as kernel:
         kernel.ok("import importlib, lab, helper\nfrom lab import CONFIG")
@@ -113,3 +114,4 @@ def test_the_state_and_the_set_up_of_a_package_arrive_once(lab, home, tmp_path):
         kernel.ok("importlib.reload(helper)\nlab.LR = 1")
         assert kernel.literal(RUN + "lab.read(), helper.N") == ((1, ["a", "b"], 3), 2)
         assert not (tmp_path / "loaded").exists()
+        assert kernel.literal("from lab import tokens", RUN + "tokens.KINDS[0] is tokens.END")
