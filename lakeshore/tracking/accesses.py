@@ -216,7 +216,11 @@ def is_tracking_itself(caller: FrameType) -> bool:
 def audit(event: str, arguments: tuple[Any, ...], events: frozenset[str] = _ALL_EVENTS) -> None:
     """Report an audit event to the listeners. This is the hook for `sys.addaudithook`."""
     # Every call of `id` gets here. `events` is a parameter because Python sets the globals to None at exit.
-    if event not in events or not (_listeners or _event_listeners):
+    if event not in events:
+        return
+    if event == "os.chdir" and thread_jobs and thread_jobs.before_chdir:
+        thread_jobs.before_chdir()
+    if not (_listeners or _event_listeners):
         return
     try:
         if event == "open" and (shortcut := shortcuts.get(arguments)):
@@ -224,8 +228,6 @@ def audit(event: str, arguments: tuple[Any, ...], events: frozenset[str] = _ALL_
             return
         if event == "os.chdir":
             shortcuts.clear()
-            if thread_jobs.before_chdir is not None:
-                thread_jobs.before_chdir()
             return
         caller = sys._getframe(1)
         if event == "open" and not (_wanting_reads or arguments[2] & WRITING):

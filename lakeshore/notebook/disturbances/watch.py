@@ -9,6 +9,7 @@ import os
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from types import CodeType
 from typing import Any, Final
 
@@ -87,7 +88,7 @@ class Watch:
         if thread == threading.main_thread().ident:  # the job is a part of the cell that runs the worker
             yield
             return
-        job = Job(call, _folder(), list(self._statements) if call.is_pooled else ())
+        job = Job(call, list(self._statements) if call.is_pooled else ())
         try:
             with self._lock:
                 if time.monotonic() > self._read_at + _FRESH_SECONDS:
@@ -96,16 +97,18 @@ class Watch:
             yield
         finally:
             try:
-                if job.rivals or len(self._jobs) > 1 or job.folder != _folder() or self._may_cell_disturb():
+                if job.rivals or len(self._jobs) > 1 or job.folder or self._may_cell_disturb():
                     self._compare_for_jobs()
             finally:
                 self._jobs.pop(thread, None)
 
     def _before_chdir(self) -> None:
-        """Notice a change of the directory that is about to be undone, within one statement or job."""
-        with self._lock:
+        """Record the directory of the jobs, or notice an earlier change, which may be about to be undone."""
+        with self._lock, tolerating(_ACTION):
             for thread, job in self._jobs.copy().items():
-                if thread != threading.get_ident():
+                if job.folder is None:
+                    job.folder = _folder()
+                elif thread != threading.get_ident():
                     _check_folder(job)
 
     def _may_cell_disturb(self) -> bool:
@@ -165,8 +168,8 @@ def _attribute(state: SharedState, jobs: list[Job], statements: list[Statement],
 
 
 def _check_folder(job: Job) -> None:
-    folder = _folder()
-    if folder and job.folder and folder != job.folder:
+    folder = job.folder and _folder()
+    if folder and folder != job.folder:
         job.report(
             "folder",
             f"the working directory changed from {job.folder} to {folder} during this job, so relative paths "
@@ -176,7 +179,7 @@ def _check_folder(job: Job) -> None:
 
 def _folder() -> str | None:
     try:
-        return os.getcwd()  # noqa: PTH109 - this runs for every job
+        return str(Path.cwd())
     except OSError:  # it was deleted
         return None
 
