@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from lakeshore.cells.call_settings.job import applied
     from lakeshore.cells.call_settings.sender import read
     from lakeshore.cells.ending import keeping
+    from lakeshore.cells.generators import kept
     from lakeshore.cells.load import variables
     from lakeshore.functions.pickler import loads
     from lakeshore.joblib import Backend
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from lakeshore.worker.thread import start_worker
 
     call_hooks.apply_surroundings = applied
+    call_hooks.keeping_generators = kept
     call_hooks.read_surroundings = read
     hooks.bring_back_files = bring_back_all
     hooks.ensure_thread = ensure_thread

@@ -30,6 +30,8 @@ from lakeshore.cell_jobs.reuse.studies import Instructions, StudyCall, function_
 from lakeshore.cell_jobs.reuse.study_identity import Unidentified
 from lakeshore.context import current
 from lakeshore.functions.pickler import dumps, loads
+from lakeshore.functions.project import running
+from lakeshore.functions.project.needs import Needs
 from lakeshore.functions.source import label_of
 from lakeshore.functions.thunk import Options, Thunk
 from lakeshore.ids import new_id
@@ -194,13 +196,15 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
                 key, options["record"], earlier = call.study.key_of(name, tasks, self._initializer)
             except Unidentified as reason:
                 call.unidentified[str(reason)] += len(tasks)
+        pickles, needs = self._pickled(tasks)
         job = PooledCall(
             self._id,
             self._run,
-            ("", *self._pickled(tasks)),
+            ("", *pickles),
             options,
             Options(retries=0, name=name),
             pickled_values=[tasks, self._initializer],
+            needs=needs,
         )
         sent = outcomes.Sent((function_of(fn), args, kwargs) for fn, args, kwargs in tasks)
         self._start(_Request(job.sharing(self._described), key, sent, len(tasks), outcome), earlier=earlier)
@@ -254,7 +258,7 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
                 return _Job(id, is_new=False, state=state)
             replaced = id  # submit a new job, because a requeued one would use outdated data
 
-    def _pickled(self, tasks: list[Call]) -> list[Any]:
+    def _pickled(self, tasks: list[Call]) -> tuple[list[Any], Needs]:
         """Return one pickle for a batch or, if it has large buffers, an empty batch and a pickle per task.
 
         Separate pickles give each task its own memory, so that it can modify its arguments.
@@ -263,10 +267,11 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
             tasks = [(self._initializer.call, (fn, *args), kwargs) for fn, args, kwargs in tasks]
         splits = functools.partial(stores_content, self._queue.plane)
         nested = self.get_nested_backend()
-        whole = mapped.dumps(BatchedCalls(tasks, nested), splits)
+        whole, needs = mapped.dumps(BatchedCalls(tasks, nested), splits)
         if not whole.buffers:
-            return [whole.data]
-        return [dumps(BatchedCalls([], nested)), *(mapped.dumps(task, splits) for task in tasks)]
+            return [whole.data], needs
+        separate = [mapped.dumps(task, splits)[0] for task in tasks]
+        return [dumps(BatchedCalls([], nested)), *separate], needs
 
     apply_async = submit  # its name before joblib 1.5
 
@@ -375,10 +380,10 @@ def _run(
     with contextlib.ExitStack() as stack:
         if record is not None:
             stack.enter_context(reporting_looks())
-        batched = shared_values.load_batch(data, search, fetch)
+        batched = _ready(shared_values.load_batch(data, search, fetch))
         # Use generators, so that the copied arguments of all tasks are never in memory at once.
         if tasks:
-            calls = (loads(task.data, task.buffers) for task in tasks)
+            calls = (_ready(loads(task.data, task.buffers)) for task in tasks)
         else:
             calls = (_with_own_arguments(call) for call in batched.items)
         batched.items = [(Batch().run, (calls,), {})]  # `batched` sets the backend for nested calls
@@ -391,6 +396,13 @@ def _run(
         (results,) = batched()
         seconds = time.monotonic() - began
     return results, seconds, *records
+
+
+def _ready(loaded: Any) -> Any:
+    """Return tasks that have just been unpickled, once the job's modules are ready for them."""
+    if (job := running.current()) is not None:
+        job.begin()
+    return loaded
 
 
 def _with_own_arguments(call: Call) -> Call:

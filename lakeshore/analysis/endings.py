@@ -82,7 +82,7 @@ def _constants_of(function: FunctionType) -> Iterator[Any]:
     for code in bytecode.all_codes(function.__code__):
         for variable, *attributes in bytecode.dotted_reads(code):
             value: Any = function.__globals__.get(variable)
-            while attributes and type(value) is ModuleType:
+            while attributes and issubclass(type(value), ModuleType):
                 value = vars(value).get(attributes.pop(0))
             is_function = type(value) is FunctionType
             if not is_function or value.__globals__ is function.__globals__ or is_users_definition(value):

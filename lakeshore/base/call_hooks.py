@@ -12,3 +12,4 @@ apply_surroundings: Callable[[Any, Callable[[str], object], bool, bool], Abstrac
 apply_surroundings = _lazy("cells.call_settings.job", "applied")
 read_surroundings: Callable[[Any, Any, dict[Any, Any], Callable[[], Iterable[str]], Collection[str]], Any]
 read_surroundings = _lazy("cells.call_settings.sender", "read")
+keeping_generators: Callable[[], AbstractContextManager[None]] = _lazy("cells.generators", "kept")

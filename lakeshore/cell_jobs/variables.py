@@ -16,6 +16,7 @@ from lakeshore.cell_jobs.separated import separation_notes
 from lakeshore.cell_jobs.sweeps.loading import adopted_values
 from lakeshore.cells.consent import consent_file, give_consent, has_consent
 from lakeshore.cells.load import load
+from lakeshore.cells.own_modules import copied_globals
 from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.cells.request import cell_of
 from lakeshore.errors import PickleRefused
@@ -100,7 +101,7 @@ def _load_variables(
         for name, value in loaded.values.items()
         if namespace.get(name, value) is not value
     }
-    namespace.update(loaded.values)
+    copied_globals.assign(loaded.values, namespace)
     line = f"loaded {listed(loaded.values) or 'no variables'} from job {id}"
     if loaded.snapshot is not None:
         line += f", as of its {loaded.snapshot}"

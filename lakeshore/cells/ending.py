@@ -19,6 +19,12 @@ from lakeshore.base.text import first_line, size
 from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.descriptions import descriptions
+from lakeshore.cells.own_modules.copied_globals import (
+    by_name,
+    complete_copies,
+    globals_of_copies,
+    is_jobs_module,
+)
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling import links
 from lakeshore.cells.pickling.changes import Changes
@@ -28,6 +34,7 @@ from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.stored import write_ending
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.cells.updates import Update, in_columns, target_of
+from lakeshore.functions.project import running
 from lakeshore.functions.project.module_origins import origin_of
 from lakeshore.operations.stored import Ending
 from lakeshore.wire.parcel_records import UPDATES, Kind
@@ -174,34 +181,49 @@ def keeping(namespace: dict[str, Any], keep: Mapping[str, Any], sink: Sink) -> I
         ``"names"`` selects the variables. ``"bytes"`` limits their total size; the smallest are kept first.
     """
     wanted: Collection[str] | None = keep.get("names")
+    job = running.current()
+    hidden = contextlib.nullcontext if job is None else job.hidden  # the reader may lack the copied modules
 
     def chosen() -> dict[str, Any]:
         return {
             name: value for name, value in variables_in(namespace).items() if not wanted or name in wanted
         }
 
+    def of_copies() -> dict[str, Any]:
+        found = globals_of_copies(job)
+        return {name: found[name] for name in found if not wanted or name.partition(".")[0] in wanted}
+
     def version_of(value: object) -> tuple[int, bytes | None]:
-        return id(value), digest_of(value, namespace)
+        return id(value), None if is_jobs_module(value, job) else digest_of(value, namespace)
 
     def store() -> None:
         now = chosen()
         changed = {
-            name: value
+            name: by_name(value) if is_jobs_module(value, job) else value
             for name, value in now.items()
             if name not in before or before[name] != version_of(value)
         }
+        for name, value in of_copies().items():
+            # A partial copy gains globals when its source runs, and those are no changes.
+            is_comparable = name in in_modules or name.rpartition(".")[0] in complete
+            if is_comparable and in_modules.get(name) != version_of(value):
+                changed[name] = value
         refused, parcel = _pack_up_to(changed, Table(namespace), keep.get("bytes") or math.inf)
         deleted = sorted(before.keys() - now.keys())
         ending = Ending(deleted=deleted, refused=refused, descriptions=descriptions(now, changed))
         write_ending(sink, ending, parcel)
 
-    before = {name: version_of(value) for name, value in chosen().items()}
+    with hidden():
+        before = {name: version_of(value) for name, value in chosen().items()}
+        in_modules = {name: version_of(value) for name, value in of_copies().items()}
+    complete = complete_copies(job)
     try:
         yield
     finally:
         if sink.process == process_token():  # not in a process that the cell forked
             sink.finish(has_failed=sys.exception() is not None)
-            store()
+            with hidden():
+                store()
 
 
 def _pack_up_to(values: Mapping[str, Any], table: Table, most: float) -> tuple[dict[str, str], Parcel]:

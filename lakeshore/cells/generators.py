@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -75,6 +76,17 @@ def restore(saved: Mapping[str, Any]) -> None:
         module = libraries.loaded(name)
         if module is not None:
             GENERATORS[name].put(module, state)
+
+
+@contextlib.contextmanager
+def kept() -> Iterator[None]:
+    """Undo what the block does to the generators."""
+    before = states()
+    try:
+        yield
+    finally:
+        now = states()
+        restore({name: state for name, state in before.items() if now.get(name) != state})
 
 
 def shows_seed(name: str) -> bool:

@@ -30,28 +30,33 @@ _ABSENT: Final = "absent"
 _BY_NAME: Final = (FunctionType, BuiltinFunctionType, ModuleType, type)
 
 
-class _Known(NamedTuple):
+class Known(NamedTuple):
+    """A description, which `is_call` if it was made for a job, and what it was made from."""
+
+    is_call: bool
     described: dict[str, Any]
     functions: list[tuple[FunctionType, tuple[str, ...]]]  # with the globals that each one uses
     parts: list[Any]  # everything that they capture; the references prevent ids from being reused
     modules: int  # the size of `sys.modules`, because a pickle lists the imported submodules that it uses
 
 
-_known: dict[int, _Known] = {}
+_known: dict[int, Known] = {}
 _lock = Lock()
 
 
-def look_up(body: object) -> dict[str, Any] | None:
+def look_up(body: object) -> Known | None:
     """Return the cached description of a function, or None if there is none or the function has changed."""
     known = _known.get(id(body))
     if known is None or known.modules != len(sys.modules):
         return None
     parts = _parts(known.functions)
     same = len(parts) == len(known.parts) and all(map(operator.is_, parts, known.parts))
-    return known.described if same else None
+    return known if same else None
 
 
-def keep(body: object, described: dict[str, Any], functions: Iterable[FunctionType]) -> None:
+def keep(
+    body: object, described: dict[str, Any], functions: Iterable[FunctionType], *, is_call: bool
+) -> None:
     """Cache a description, unless the functions capture something whose changes cannot be detected."""
     if len(described["blob"]) > MOST_BYTES:
         return
@@ -60,7 +65,8 @@ def keep(body: object, described: dict[str, Any], functions: Iterable[FunctionTy
     if not used or used[0][0] is not body or not all(map(_is_fixed, parts)):
         return
     with _lock:
-        caching.remember(_known, id(body), _Known(described, used, parts, len(sys.modules)), most=MOST)
+        known = Known(is_call, described, used, parts, len(sys.modules))
+        caching.remember(_known, id(body), known, most=MOST)
 
 
 def _globals_of(function: FunctionType) -> set[str]:

@@ -19,7 +19,7 @@ from cloudpickle import cloudpickle as engine
 
 from lakeshore.analysis import bytecode, lazy_imports
 from lakeshore.analysis.code_objects import constructor_arguments
-from lakeshore.analysis.modules import find_own, is_installed
+from lakeshore.analysis.modules import find_own, is_installed, is_own
 from lakeshore.base import panics
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Trait
@@ -42,7 +42,9 @@ from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.branches import heavy_branches
 from lakeshore.functions.columns import Columns
 from lakeshore.functions.layouts import LAYOUTS, Layout
-from lakeshore.functions.reference import by_reference
+from lakeshore.functions.project import running
+from lakeshore.functions.project.record import CHANGES, COPY
+from lakeshore.functions.reference import by_reference, goes_by_value
 from lakeshore.functions.separate import Entangled, SeparatingPickler
 from lakeshore.functions.source import Block, block_of, extra_globals, traveling_file
 from lakeshore.functions.uses import module_of
@@ -171,6 +173,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, obj: Any) -> Any:
         """Return the reduction of `obj`. The pickler calls this for each object."""
         kind = type(obj)
+        if issubclass(kind, running.JobsModule):
+            return self._reduce_jobs_module(obj)
         if windows.IS_WINDOWS and (portable := windows.reduce(obj, may_be_unused=self._has_whole_module)):
             self.by_name_only = False
             return portable
@@ -195,7 +199,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return self._with_registration(obj, complete)
             return reduced
         elif kind is ModuleType:
-            if not is_installed(obj):
+            if not is_installed(obj) or (goes_by_value(obj.__name__) and is_own(obj)):
                 self.by_name_only = False
                 return self._reduce_module(obj)
         elif kind is not CellType:
@@ -232,6 +236,22 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return layout.reduce(obj)
         return super().reducer_override(obj)
 
+    def _reduce_jobs_module(self, module: ModuleType) -> Any:
+        """Reduce a module whose class a running job has changed, like any other."""
+        self.used.add(module.__name__)
+        if is_installed(module) and not goes_by_value(module.__name__):
+            return engine.subimport, (module.__name__,)
+        self.by_name_only = False
+        return self._reduce_module(module)
+
+    def framed(self, value: object) -> object:
+        """Return what `apart` pickles for a value."""
+        return value
+
+    def fresh(self, *args: Any, **kwargs: Any) -> Self:
+        """Return a new pickler with the same rules."""
+        return type(self)(*args, **kwargs)
+
     def _with_registration(self, cls: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
         """Add a class's outline and registry entries, in two places that cloudpickle itself ignores."""
         make, args, (attributes, *_), *rest = reduced
@@ -252,7 +272,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         file.is_too_large = self._needs_parts
         try:
             with contextlib.suppress(_Full):
-                self.dump(value)
+                self.dump(self.framed(value))
                 return self, file.getvalue(), self.buffers
         finally:
             file.is_too_large = None  # a reference cycle would keep the value alive
@@ -275,14 +295,14 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self, value: object, memo: Memo[Any] | None, branches: Iterable[object] = ()
     ) -> tuple[Self, bytes]:
         file = io.BytesIO()
-        finer = type(self)(file, self._label, splits=self._splits, least_bytes=_BUNDLED_BYTES)
+        finer = self.fresh(file, self._label, splits=self._splits, least_bytes=_BUNDLED_BYTES)
         assert finer._buffer_callback is not None
         dumper: pickle.Pickler = finer
         if not self.is_for_any_release:
             dumper = SeparatingPickler(file, finer, finer._buffer_callback, memo, branches)
         try:
             with panics.AsErrors():
-                dumper.dump(value)
+                dumper.dump(finer.framed(value))
         finally:
             self.last = finer.last
         return finer, file.getvalue()
@@ -361,12 +381,12 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return code, space, name, defaults, closure
 
 
-def _pending_members(code: CodeType, values: Iterable[object]) -> list[Any]:
+def _pending_members(code: CodeType, values: Iterable[Any]) -> list[Any]:
     """Return a lazy import for each pending member of an installed package that the code may read."""
     pending = lazy_imports.pending()
     if not pending:
         return []
-    packages = [each.__name__ for each in values if type(each) is ModuleType and is_installed(each)]
+    packages = [each.__name__ for each in values if issubclass(type(each), ModuleType) and is_installed(each)]
     prefixes = tuple(f"{name}." for name in packages)
     identifiers = bytecode.identifiers(code)
     return [
@@ -475,7 +495,11 @@ class Unportable(Exception):
 
 def loads(data: bytes | memoryview, buffers: Iterable[Any] = ()) -> Any:
     """Load a pickle from `dumps`. By-value classes are recreated even if this process has the originals."""
-    return Unpickler(io.BytesIO(data), buffers=buffers).load()
+    unpickler = Unpickler(io.BytesIO(data), buffers=buffers)
+    try:
+        return unpickler.load()
+    finally:
+        unpickler.forget()
 
 
 def _import_listed(name: str) -> Any:
@@ -490,6 +514,18 @@ def _import_listed(name: str) -> Any:
         if not str(error.name).startswith("lakeshore."):
             raise
         return None
+
+
+def _make_module(name: str, names: dict[str, Any]) -> ModuleType:
+    """Create a module that a pickle has by value. In a job, a copy is the job's one module of that name."""
+    job = running.current()
+    if job is not None and COPY in names:
+        return job.copy(name, names)
+    if job is not None and name == CHANGES:
+        for module, values in names.items():
+            job.changes.setdefault(module, {}).update(values)
+    made: ModuleType = engine.dynamic_subimport(name, names)
+    return made
 
 
 class Unpickler(windows.Unpickler):
@@ -518,7 +554,13 @@ class Unpickler(windows.Unpickler):
             "_make_skeleton_enum": lambda *args: engine._make_skeleton_enum(*args[:5], None, *args[6:]),
             "_make_typevar": lambda *args: engine._make_typevar(*args[:5], None),
             "subimport": _import_listed,
+            "dynamic_subimport": engine.dynamic_subimport if trial else _make_module,
         }
+
+    def forget(self) -> None:
+        """Drop what was loaded. The memo has methods of this object, so it would wait for a collection."""
+        self.memo.clear()
+        self._makers.clear()
 
     def persistent_load(self, loaded: Any) -> Any:
         """Return an object of a `SeparatingPickler`, whose persistent id loads as the object itself."""

@@ -14,7 +14,6 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, Unpack, cast
 from weakref import WeakKeyDictionary
 
-from lakeshore.analysis.bytecode import string_literals
 from lakeshore.base.warning import warn_user
 from lakeshore.context import active_context
 from lakeshore.errors import PackError
@@ -23,7 +22,6 @@ from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.deferred import has_lazy_annotations, without_annotations
 from lakeshore.functions.job_name import JobName
 from lakeshore.functions.logs import logging_setup
-from lakeshore.functions.project import surroundings
 from lakeshore.functions.reference import by_reference, with_code
 from lakeshore.functions.source import label_of, signature_of
 from lakeshore.ids import new_id
@@ -37,6 +35,7 @@ from lakeshore.wire.ranks import check_ranks, on_ranks
 from lakeshore.wire.readers import ACCEPTS
 
 if TYPE_CHECKING:
+    from lakeshore.functions.project.needs import Needs
     from lakeshore.shipping.manifest import FileOptions
     from lakeshore.wire.job_config import JobConfig
 
@@ -429,11 +428,14 @@ class Thunk:
         CaptureError, TransportError
             If the function cannot be serialized.
         """
-        from lakeshore.functions.transport import describe  # loads cloudpickle, which `@udf` does not need
+        # These load cloudpickle, which `@udf` does not need.
+        from lakeshore.functions.project import sending
 
         fn, limit, cfg = self.fn, self.options.capture_limit, self.options.cfg()
         transport = self.options.transport or "auto"
-        known = self._shared if shared is None else self._known_in(shared)
+        has_project = "process" not in self._cfg  # a `run` cell has its own modules and settings
+        strings = sending.names_in([*self.args, *self.kwargs.values()]) if has_project else None
+        known = self._shared if shared is None else self._known_in(shared, strings)
         refused: PackError | None = None
         if split is not None:
             split.label = self._label
@@ -457,8 +459,14 @@ class Thunk:
             args, kwargs, code, setup = _NO_ARGS, _NO_KWARGS, None, logging_setup()
             if split is not None:
                 split.take()  # discard the parts of the arguments that were packed before the error
-            described = describe(
-                fn, transport=transport, capture_limit=limit, args=self.args, kwargs=self.kwargs, split=split
+            described = sending.describe(
+                fn,
+                strings,
+                transport=transport,
+                capture_limit=limit,
+                args=self.args,
+                kwargs=self.kwargs,
+                split=split,
             )
             from lakeshore.functions.results import shown  # loads cloudpickle, too
 
@@ -475,10 +483,14 @@ class Thunk:
             remote = None if plane is None or transport == "pickle" else capabilities(plane).remote
             if remote is not None:
                 pushed = with_code(fn, remote, force=transport == "ref")
-            described, code = pushed or (
-                describe(fn, transport=transport, capture_limit=limit, split=split),
-                None,
-            )
+            if pushed is None:
+                described = sending.describe(
+                    fn, strings, transport=transport, capture_limit=limit, split=split
+                )
+                code = None
+            else:
+                reference, code = pushed
+                described = reference if transport == "ref" else sending.beyond_git_tree(reference)
             if known is not None:
                 parts = split and {name: split.parts[name] for name in described.get("content", ())}
                 known.append((described, code, setup, parts))
@@ -496,13 +508,10 @@ class Thunk:
         if setup is not None:
             cfg["logging"] = setup
         cfg.update(self._cfg)
-        if "process" not in cfg:  # a `run` cell has its own settings
-            batch = {} if shared is None else shared
-            found = surroundings.describe(
-                plane=plane, split=split, batch=batch, texts=self._texts, allowed=cfg.get("env", ())
-            )
-            if found is not None:
-                described = {**described, "project": {"surroundings": found}}
+        if has_project:
+            needs = self._needs_beyond(described.get("needs"))
+            call = sending.Call(self.fn, self._arguments, needs, cfg)
+            described = sending.with_project(described, call, plane, split, {} if shared is None else shared)
         placement = None if plane is None else host_of(plane).placement()
         if placement is not None:
             cfg["origin"] = {"folder": working_folder(), **cfg.get("origin", {}), **placement}
@@ -538,11 +547,9 @@ class Thunk:
         files: CallFiles = batch[key]
         return files.options(self._arguments(), split)
 
-    def _texts(self) -> list[str]:
-        """Return the strings of the call, which may name environment variables."""
-        body = self.fn.fn if isinstance(self.fn, BodyWrapper) else self.fn
-        literals = string_literals(body.__code__) if type(body) is FunctionType else ()
-        return [*literals, *(value for value in self._arguments() if type(value) is str)]
+    def _needs_beyond(self, of_function: Needs | None) -> Needs | None:
+        """Return what the call needs from the user's project, given what its function does."""
+        return of_function
 
     def _arguments(self) -> list[Any]:
         """Return the values that the function is called with, which may name files."""
@@ -571,9 +578,9 @@ class Thunk:
         named = dict(zip(known.names if known else (), self.args, strict=False))
         return name_holding(origin, self.fn, self.args[len(named) :], named | self.kwargs)
 
-    def _known_in(self, batch: dict[Any, tuple[Any, list[Any]]]) -> list[Any]:
+    def _known_in(self, batch: dict[Any, tuple[Any, list[Any]]], strings: object) -> list[Any]:
         """Return the list that the calls of this function share in a batch."""
-        key = (id(self.fn), self.options.transport, self.options.capture_limit)
+        key = (id(self.fn), self.options.transport, self.options.capture_limit, strings)
         return batch.setdefault(key, (self.fn, []))[1]  # keep `fn` alive, so that its id is not reused
 
 

@@ -14,11 +14,10 @@ import platform
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import FunctionType, ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import cloudpickle
 
-from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.text import nearest
 from lakeshore.base.text import size as shown_size
 from lakeshore.base.warning import warn_user
@@ -45,6 +44,8 @@ from lakeshore.functions.pickler import (
     size_of,
     try_load,
 )
+from lakeshore.functions.project.import_path import has_entry
+from lakeshore.functions.project.mentions import is_self_contained
 from lakeshore.functions.reference import by_reference, from_registry, resolve_mounted, resolve_reference
 from lakeshore.functions.source import Block, label_of, qualname_of, register_lines, source_text, where
 from lakeshore.inventory import current_inventory
@@ -82,6 +83,7 @@ def describe(
     args: Sequence[Any] = (),
     kwargs: Mapping[str, Any] | None = None,
     split: Split | None = None,
+    strings: frozenset[str] | None = None,
 ) -> dict[str, Any]:
     """Serialize a function and return the envelope's `fn` field.
 
@@ -97,6 +99,9 @@ def describe(
     split : Split, optional
         Collects the pickle's large buffers, and the pickle itself if it is large. The ``content`` entry of
         the result lists their names.
+    strings : frozenset of str, optional
+        For the call of a job, `needs.names_in` its other arguments. The result then has the call's `Needs`
+        under ``needs``, if there are any. The caller must replace that entry.
 
     Raises
     ------
@@ -109,7 +114,7 @@ def describe(
     if transport == "ref" or (transport == "auto" and not args and not kwargs):
         reference = by_reference(fn, force=transport == "ref")
         if reference is not None:
-            return reference
+            return reference if strings is None or transport == "ref" else with_needs(reference, strings)
         if transport == "ref":
             raise TransportError(
                 f"cannot send {label_of(fn)}() by reference (as a name to import), because a worker cannot "
@@ -117,37 +122,26 @@ def describe(
                 "transport='pickle'."
             )
     body = fn.fn if isinstance(fn, BodyWrapper) else fn
-    is_plain = capture_limit is None and not args and not kwargs and type(body) is FunctionType
-    if is_plain and (known := cache.look_up(body)) is not None:
-        return known
+    is_plain = (
+        capture_limit is None and not args and not kwargs and not strings and type(body) is FunctionType
+    )
+    known = cache.look_up(body) if is_plain else None
+    if known is not None and known.is_call == (strings is not None):
+        return known.described
     source, qualname, place = source_text(body), qualname_of(fn), where(body)
-    file = SmallFile()
-    pickler = Pickler(file, label_of(fn), splits=None if split is None else split.is_possible)
-    call = functools.partial(body, *args, **kwargs) if args or kwargs else body
-    try:
-        pickler, blob, buffers = pickler.apart(call, file, None if split is None else split.pickles)
-    except PlaneUnavailable:  # from asking the plane whether it stores content
-        raise
-    except Exception as error:  # a user's object may raise anything when pickled
-        raise _capture_error(body, args, kwargs, pickler.last, error) from error
-    # Loading large data takes long, so a batch tries only its first call that uses the same modules.
-    trial = frozenset(pickler.used)
-    if pickler.risky and not (file.is_full and split is not None and trial in split.trials):
-        try:
-            try_load(blob, buffers)
-        except Exception as error:  # or when unpickled
-            raise _capture_error(body, args, kwargs, None, error) from error
-        if split is not None:
-            split.trials.add(trial)
+    has_project = strings is not None and bool(args or kwargs or not is_self_contained(body))
+    call = _Call(body, args, kwargs, label_of(fn), capture_limit, split)
+    pickler, blob, buffers, is_full = call.pickled_with_project(strings) if has_project else call.pickled()
     size = len(blob) + sum(view.nbytes for view in buffers)
-    is_split = file.is_full or (size >= LARGE and split is not None and split.is_possible())
-    if (size > WARN_BYTES and not is_split) or (capture_limit is not None and size > capture_limit):
+    is_split = is_full or (size >= LARGE and split is not None and split.is_possible())
+    if size > WARN_BYTES and not is_split:
         _check_size(body, args, kwargs, size, capture_limit)
+    needs = pickler.result() if has_project else None
     for name in capture.undefined(pickler.functions):
         place = f"{capture.line_of(name)}: {name.name!r} is not defined, so the job will fail at this line"
         warn_user(f"{place}.{nearest(name.name, name.user.__globals__)}", capture.UndefinedNameWarning)
     described: dict[str, Any] = {
-        "kind": _IN_PARTS if file.is_full else "pickle",
+        "kind": _IN_PARTS if is_full else "pickle",
         **_stored(blob, buffers, split if is_split else None),
         "source": source,
         "qualname": qualname,
@@ -161,9 +155,73 @@ def describe(
         described["sources"] = list(map(list, pickler.blocks.values()))
     if args or kwargs:
         described["bound"] = True
-    if is_plain and pickler.by_name_only and not is_split:
-        cache.keep(body, described, pickler.functions)
+    if needs is not None:
+        described["needs"] = needs
+    if is_plain and pickler.by_name_only and not is_split and (needs is None or needs.is_lasting):
+        cache.keep(body, described, pickler.functions, is_call=strings is not None)
     return described
+
+
+def with_needs(reference: dict[str, Any], strings: frozenset[str]) -> dict[str, Any]:
+    """Add the `Needs` to a reference. It stays one, for earlier releases and workers that refuse pickles."""
+    if not strings and not has_entry(reference["module"].partition(".")[0]):
+        return reference
+    from lakeshore.functions.project.call_pickler import needs_of_module  # a worker does not need it
+
+    return {**reference, "needs": needs_of_module(reference["module"], strings)}
+
+
+class _Pickled(NamedTuple):
+    pickler: Any
+    blob: bytes
+    buffers: list[memoryview]
+    is_full: bool
+
+
+class _Call(NamedTuple):
+    """A function with the arguments that are pickled together with it."""
+
+    body: Callable[..., Any]
+    args: Sequence[Any]
+    kwargs: Mapping[str, Any]
+    label: str
+    limit: int | None
+    split: Split | None
+
+    def pickled_with_project(self, strings: frozenset[str] | None) -> _Pickled:
+        """Pickle the call in the first manner that works."""
+        from lakeshore.functions.project.call_pickler import CallPickler, in_first_manner  # as above
+
+        kind = getattr(type(self.body), "pickler_class", CallPickler)
+        return in_first_manner(
+            lambda manner: self.pickled(kind, strings=strings, manner=manner), CaptureError
+        )
+
+    def pickled(self, kind: type[Pickler] = Pickler, **options: Any) -> _Pickled:
+        """Pickle the call, and check that it loads and is within the limit."""
+        body, args, kwargs, label, limit, split = self
+        file = SmallFile()
+        pickler = kind(file, label, splits=None if split is None else split.is_possible, **options)
+        call = functools.partial(body, *args, **kwargs) if args or kwargs else body
+        try:
+            pickler, blob, buffers = pickler.apart(call, file, None if split is None else split.pickles)
+        except PlaneUnavailable:  # from asking the plane whether it stores content
+            raise
+        except Exception as error:  # a user's object may raise anything when pickled
+            raise _capture_error(body, args, kwargs, pickler.last, error) from error
+        # Loading large data takes long, so a batch tries only its first call that uses the same modules.
+        trial = frozenset(pickler.used)
+        if pickler.risky and not (file.is_full and split is not None and trial in split.trials):
+            try:
+                try_load(blob, buffers)
+            except Exception as error:  # or when unpickled
+                raise _capture_error(body, args, kwargs, None, error) from error
+            if split is not None:
+                split.trials.add(trial)
+        size = len(blob) + sum(view.nbytes for view in buffers)
+        if limit is not None and size > limit:
+            _check_size(body, args, kwargs, size, limit)
+        return _Pickled(pickler, blob, buffers, file.is_full)
 
 
 def _stored(blob: bytes, buffers: list[memoryview], split: Split | None) -> dict[str, Any]:
@@ -314,38 +372,30 @@ def resolve(
     return body.fn if isinstance(body, BodyWrapper) else body
 
 
+class _Loaded(NamedTuple):
+    """A small pickle that has passed the checks, and its function if that `is_self_contained`."""
+
+    key: tuple[object, ...]
+    function: FunctionType | None
+
+
 _SMALL = 64 * 1024
-_last: tuple[Mapping[str, Any], str, FunctionType | None] | None = None
-"""The most recently loaded small by-value function: its `fn`, the policy that it passed, and a copy."""
+_last = _Loaded((), None)
 
 
-def _copy(function: object) -> FunctionType | None:
-    """Return a copy equivalent to unpickling again, or None if copies would share mutable state."""
-    if type(function) is not FunctionType or function.__closure__ or function.__kwdefaults__:
-        return None
+def _copy(function: Any) -> FunctionType | None:
+    """Return what unpickling a self-contained function again would give. Small jobs need this shortcut."""
     state = annotation_state(function) | generic_state(function)
     evaluator = state.get("__annotate__")
-    if "__type_params__" in state or (evaluator is not None and evaluator.__closure__):
+    if function.__dict__ or "__type_params__" in state or (evaluator is not None and evaluator.__closure__):
         return None
-    names, notes = dict(function.__globals__), dict(state.get("__annotations__", {}))
-    parts = [value for name, value in names.items() if name != "__builtins__"]
-    if function.__dict__ or not all(
-        map(_is_fixed, (*parts, *(function.__defaults__ or ()), *notes.values()))
-    ):
-        return None
+    names = dict(function.__globals__)
     copy = FunctionType(function.__code__, names, function.__name__, function.__defaults__)
     copy.__qualname__, copy.__doc__ = function.__qualname__, function.__doc__
-    copy.__module__, copy.__annotations__ = function.__module__, notes
+    copy.__module__, copy.__annotations__ = function.__module__, dict(state.get("__annotations__", {}))
     if evaluator is not None:
         copy.__annotate__ = FunctionType(evaluator.__code__, names)  # type: ignore[attr-defined]
     return copy
-
-
-def _is_fixed(part: object) -> bool:
-    """Return whether a value is immutable, or is shared by all jobs in the process anyway."""
-    if isinstance(part, ModuleType):
-        return sys.modules.get(part.__name__) is part
-    return type(part) in ATOMS or (type(part) is type and part.__module__ == "builtins")
 
 
 def _load(
@@ -364,8 +414,9 @@ def _load(
             "with --allow-pickled or use run_worker(..., allow_pickled=True)."
         )
     last = _last
-    is_known = last is not None and last[:2] == (fn, runtime_policy)
-    if last is not None and is_known and (copy := _copy(last[2])) is not None:
+    key = (blob, fn.get("hash"), fn.get("runtime"), fn.get("sources"), fn.get("content"), runtime_policy)
+    is_known = last.key == key
+    if is_known and last.function is not None and (copy := _copy(last.function)) is not None:
         return copy
     if not is_known:
         if runtime_policy != "off":
@@ -404,7 +455,8 @@ def _load(
                 if isinstance(block, list) and list(map(type, block)) == [str, int, str]
             ]
         )
-        _last = (fn, runtime_policy, _copy(loaded)) if is_small else None
+        is_reusable = is_small and is_self_contained(loaded)
+        _last = _Loaded(key if is_small else (), _copy(loaded) if is_reusable else None)
     return loaded  # type: ignore[no-any-return]
 
 

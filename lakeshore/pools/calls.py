@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import functools
 import operator
-import pickle
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.functions.body import BodyWrapper
-from lakeshore.functions.pickler import loads
 from lakeshore.functions.pooled import needs_pickle
+from lakeshore.functions.project.needs import Needs
 from lakeshore.functions.reference import by_reference
 from lakeshore.functions.source import label_of
 from lakeshore.functions.thunk import Thunk
-from lakeshore.planes.base import stores_content
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.place import machine_id, working_folder
 from lakeshore.pools import mapped
@@ -28,16 +26,28 @@ class PooledCall(Thunk):
     """A call that `lakeshore.functions.pooled` runs, in the caller's directory if on the same machine.
 
     `pool` uniquely identifies the executor or backend that submits the call. `pickled_values` are what its
-    arguments contain as pickles, in which the files for a host could not be found.
+    arguments contain as pickles, in which the files for a host could not be found, and `needs` are those
+    of the pickles.
     """
 
-    __slots__ = ("_pickled_values", "_pool")
+    __slots__ = ("_needs", "_pickled_values", "_pool")
 
-    def __init__(self, pool: str, *call: Any, pickled_values: Sequence[Any] = (), **options: Any) -> None:
+    def __init__(
+        self,
+        pool: str,
+        *call: Any,
+        pickled_values: Sequence[Any] = (),
+        needs: Needs | None = None,
+        **options: Any,
+    ) -> None:
         super().__init__(*call, **options)
         self._pool = pool
+        self._needs = needs
         self._any_arguments = True
         self._pickled_values = pickled_values
+
+    def _needs_beyond(self, of_function: Needs | None) -> Needs | None:
+        return self._needs or of_function or Needs()  # as in a process pool, any call has the import path
 
     def _arguments(self) -> list[Any]:
         return [*super()._arguments(), *self._pickled_values]
@@ -76,11 +86,10 @@ class _Pickled:
 class _WithMaps(functools.partial[Any]):
     """A call that contains memory maps. It unpickles as a plain `functools.partial`."""
 
-    splits: Callable[[], bool]
+    pickler_class = mapped.MappingPickler
 
     def __reduce__(self) -> tuple[Any, ...]:
-        inner = mapped.dumps(functools.partial(self.func, *self.args, **self.keywords), self.splits)
-        return loads, (inner.data, [pickle.PickleBuffer(view) for view in inner.buffers])
+        return operator.getitem, ((functools.partial(self.func, *self.args, **self.keywords),), 0)
 
 
 def pooled(
@@ -104,7 +113,6 @@ def pooled(
     is_simple = is_simple or ATOMS.issuperset(map(type, values))
     if (not is_plain_function and mapped.has_mapped(fn)) or (not is_simple and mapped.has_mapped(values)):
         whole = _WithMaps(fn.fn if isinstance(fn, BodyWrapper) else fn, *args, **kwargs)
-        whole.splits = functools.partial(stores_content, plane)
         return PooledCall(pool, whole, options=options.updated(name=options.name or label_of(fn)))
     # The workers of an untrusted plane may reject pickles.
     if not is_simple and needs_pickle(values) and (plane.trusted or by_reference(fn) is None):

@@ -15,6 +15,8 @@ from lakeshore.cells import arrays
 from lakeshore.errors import TransportError
 from lakeshore.functions import capture
 from lakeshore.functions.pickler import Pickler, SmallFile
+from lakeshore.functions.project.call_pickler import CallPickler, Manner, in_first_manner
+from lakeshore.functions.project.needs import Needs
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import machine_id
 from lakeshore.wire import Pickled
@@ -22,7 +24,7 @@ from lakeshore.wire import Pickled
 _LONG: Final = 256
 
 
-class MappingPickler(Pickler):
+class MappingPickler(CallPickler):
     """Pickles a writable memory map as its file name, and any other memory map as a copy."""
 
     def reducer_override(self, obj: Any) -> Any:
@@ -62,11 +64,15 @@ def copy_of_mapped(kind: type, array: Any, is_writable: bool) -> Any:
     return array
 
 
-def dumps(value: object, splits: Callable[[], bool]) -> Pickled:
-    """Pickle a value. If `splits` returns True, its large buffers are kept out of band."""
-    file = SmallFile()
-    _, data, buffers = MappingPickler(file, "", splits=splits).apart(value, file)
-    return Pickled(type(value).__name__, "", data, {}, tuple(buffers))
+def dumps(value: object, splits: Callable[[], bool]) -> tuple[Pickled, Needs]:
+    """Pickle the calls of a job. If `splits` returns True, their large buffers are kept out of band."""
+
+    def pickled(manner: Manner) -> tuple[Pickled, Needs]:
+        file = SmallFile()
+        pickler, data, buffers = MappingPickler(file, "", splits=splits, manner=manner).apart(value, file)
+        return Pickled(type(value).__name__, "", data, {}, tuple(buffers)), pickler.result()
+
+    return in_first_manner(pickled, Exception)
 
 
 class _Finder(Pickler):

@@ -104,7 +104,10 @@ class Batch:
             return
         check_submission(replace(item, parent=item.parent or None))  # a schedule's parent is ""
         parts = self.split.take()
-        if self._skipped is None or host_of(self.plane).placement() is None:
+        is_repeated = all(
+            type(part.origin) is Label for part in parts.values()
+        )  # such as a project's sources
+        if self._skipped is None or not (is_repeated or host_of(self.plane).placement() is not None):
             self._upload(parts)
             return
         since = time.monotonic() - _RECENT_SECONDS

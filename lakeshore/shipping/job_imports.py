@@ -236,7 +236,7 @@ class Caller(TypedDict):
 
 
 def describe_caller(pool: str) -> Caller:
-    """Describe this process for `importing_like`."""
+    """Describe this process for the workers of earlier releases."""
     path = [entry for entry in sys.path if type(entry) is str and not entry.startswith(_INTERPRETER)]
     with contextlib.suppress(OSError):  # the working directory was deleted
         path = [os.path.abspath(entry) for entry in path]  # noqa: PTH100 - several times as fast
@@ -244,7 +244,10 @@ def describe_caller(pool: str) -> Caller:
 
 
 def importing_like(caller: Caller | None) -> contextlib.AbstractContextManager[None]:
-    """Return the context in which a job imports like its caller, if that is another process nearby."""
+    """Return the context in which a job imports like its caller, if that is another process nearby.
+
+    Only a worker of 0.4.0 calls this, if it is still running after an upgrade and imports this module late.
+    """
     is_this_process = caller is not None and (caller["machine"], caller["pid"]) == (machine_id(), os.getpid())
     if caller is None or is_this_process or not has_files_of(caller["machine"]):
         return contextlib.nullcontext()

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import ctypes
 import threading
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any, NoReturn
 
 from lakeshore.base.locks import Lock
@@ -83,6 +83,16 @@ class CancelScope:
     def shield_while_open(self) -> AbstractContextManager[None]:
         """Return `shield`, or a no-op after `close`, when a stopped cell still has to store its variables."""
         return self.shield() if self._open else nullcontext()
+
+    @contextmanager
+    def postponed(self) -> Iterator[None]:
+        """Run a clean-up in the function's thread to its end, even if the function has been stopped."""
+        was_open = self._open
+        self.close()
+        try:
+            yield
+        finally:
+            self._open = was_open
 
     def stop(self, reason: Reason, *, at_once: bool = False) -> None:
         """Raise `JobCancelled` in the function's thread at its next bytecode, unless it has finished."""

@@ -34,14 +34,18 @@ from lakeshore.base.locks import Lock, RLock
 from lakeshore.errors import ClaimLost, DispatchError, JobCancelled, UnknownInvocation
 from lakeshore.functions import transport
 from lakeshore.planes.contract import Claimed
+from lakeshore.queues.notice import KIND as NOTICE
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.worker import job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children import gpu_use, pipe
+from lakeshore.worker.children.outdated import OutdatedProcess, asks_for_process
 from lakeshore.worker.execute import perform
+from lakeshore.worker.garbage import Collector
+from lakeshore.worker.job_project import has_copies, kernel_of
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState
-from lakeshore.worker.outcome import Done, Failed
+from lakeshore.worker.outcome import Done, Failed, Outcome
 from lakeshore.worker.programs.attempt import export_marks
 from lakeshore.worker.sigterm_effects import watch
 
@@ -435,6 +439,9 @@ class ChildMain:
         self._release: Callable[[], object] | None = None  # drops the notebook's objects
         self._free_deleted: Callable[[bytes], object] | None = None
         self._is_unusable = False
+        self._is_replaceable = False
+        self._kernel: str | None = None  # `kernel_of` the calls so far
+        self._collector = Collector()
         self._directory, self._state = Path.cwd(), ProcessState(environ=True)
         self._last_directory: Path | str = self._directory
         self._cancel: SignalCancelScope | None = None
@@ -520,6 +527,7 @@ class ChildMain:
 
     def _take_rules(self, root: str, gates: dict[str, Any], registry: dict[str, Any], holder: str) -> None:
         self._holder = holder
+        self._is_replaceable = gates.pop("is_replaceable", False)  # not by a worker from before an upgrade
         gates["allow_modules"] = tuple(gates["allow_modules"])
         if gates["remote"] is not None:
             from lakeshore.worker.remote import RemoteFiles  # only needed with a control plane
@@ -529,7 +537,7 @@ class ChildMain:
             name: transport.resolve(fn, registry=None, allow_pickled=True, runtime_policy="off", trusted=True)
             for name, fn in registry.items()
         }
-        self._rules = Rules(root=Path(root), registry=functions, **gates)
+        self._rules = Rules(root=Path(root), registry=functions, is_child=True, **gates)
         # Keep the changes made by importing the registered functions.
         self._state = ProcessState(environ=True)
         os_process.exit_if_forked(self._line.process)  # a module may fork while it is imported
@@ -560,7 +568,8 @@ class ChildMain:
                 if self._rules.job_folders and (folder := job_folder.folder_to_enter(job.cfg)) is not None:
                     os.chdir(folder)
                     self._last_directory = folder
-            outcome = perform(job, claimed, self._rules, reports, cancel)
+            began = time.monotonic()
+            outcome = self._perform(job, claimed, reports, cancel)
         finally:
             cancel.close()
             self._cancel = None
@@ -569,8 +578,10 @@ class ChildMain:
             os.chdir(self._directory)
         reports.close()
         self._wait_for_reader(reports)
-        if gpu_use.failure() is not None:
+        if asks_for_process(outcome) and "process" not in job.cfg:
             self._is_unusable = True  # the parent takes back the jobs that it has sent ahead
+        elif gpu_use.failure() is not None:
+            self._is_unusable = True
             reports.end("unusable")
         elif "process" in job.cfg:
             self._end_cell(reports)
@@ -581,6 +592,20 @@ class ChildMain:
         else:
             reports.end("stopped", outcome.reason, outcome.traceback, outcome.frames)
         self._state.put_back()
+        if "process" not in job.cfg:  # the objects of a cell are kept for the next
+            self._collector.after_job(time.monotonic() - began, has_copies=has_copies(job))
+
+    def _perform(
+        self, job: wire.Envelope, claimed: Claimed, reports: Reports, cancel: CancelScope
+    ) -> Outcome:
+        """Run a job, unless this process has the settings and the random state of another notebook."""
+        may_move = self._is_replaceable and self._kernel is not None
+        if job.fn.get("kind") != NOTICE:
+            kernel = kernel_of(job) if self._rules.allow_pickled else ""
+            if may_move and kernel != self._kernel:
+                return Failed(OutdatedProcess.__name__, "the process has served another notebook")
+            self._kernel = kernel
+        return perform(job, claimed, self._rules, reports, cancel, may_move=may_move)
 
     def _end_cell(self, reports: Reports) -> None:
         """Prepare to be kept for the kernel's next cell, and tell the parent what this process holds."""

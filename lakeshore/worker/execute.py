@@ -40,7 +40,6 @@ from lakeshore.errors import (
 from lakeshore.functions import copies, transport
 from lakeshore.functions.body import BodyWrapper, run_body
 from lakeshore.functions.logs import logs_as
-from lakeshore.functions.project import surroundings
 from lakeshore.functions.yields import Yields, is_key_manifest
 from lakeshore.keys import join, strings
 from lakeshore.metrics.logged import Logger
@@ -57,7 +56,9 @@ from lakeshore.wire.owned import FillingOpener
 from lakeshore.wire.paths import are_arguments
 from lakeshore.worker import display, job_folder, os_process, output, patches, result_table
 from lakeshore.worker.cancel import CancelScope
+from lakeshore.worker.children.outdated import OutdatedProcess
 from lakeshore.worker.full_disk import NoSpace
+from lakeshore.worker.job_project import JobProject
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import Document, Done, Failed, Outcome, Stopped, failed, user_traceback
 from lakeshore.worker.output import COMMIT_BYTES, Sink
@@ -89,7 +90,13 @@ _ITEMS_CHECKED: Final = 20
 
 
 def perform(
-    envelope: wire.Envelope, claimed: Claimed, rules: Rules, sink: Sink, cancel: CancelScope
+    envelope: wire.Envelope,
+    claimed: Claimed,
+    rules: Rules,
+    sink: Sink,
+    cancel: CancelScope,
+    *,
+    may_move: bool = False,
 ) -> Outcome:
     """Run one job function in this thread, in a copy of the thread's context variables.
 
@@ -99,13 +106,15 @@ def perform(
     ----------
     cancel : CancelScope
         A scope that was created for this run, in this thread.
+    may_move : bool
+        Whether the caller can give the job a new process if the outcome `asks_for_process`.
 
     Raises
     ------
     ClaimLost
         If a frame was rejected because another worker has the job.
     """
-    run = _Run(envelope, claimed, rules, sink, cancel)
+    run = _Run(envelope, claimed, rules, sink, cancel, may_move)
     attempt = Attempt.of(rules.store, claimed, os.getpid())
     cancel.unblock = attempt.unblock
     context = copy_context()
@@ -116,6 +125,8 @@ def perform(
         outcome = _outcome_of(run, cancel, *cancel.run(context.run, run.steps))
         return outcome
     finally:
+        if run.project is not None:  # a cancellation may have come just before its clean-up
+            context.run(run.project.close)
         # As in a kernel, the next cell may use the programs of one that has failed. A retry ends them first.
         if not isinstance(outcome, Failed) or (attempt.has_programs and "process" not in envelope.cfg):
             attempt.close(keeps_programs=isinstance(outcome, Done))
@@ -150,10 +161,18 @@ class _Run:
     """One attempt at a job function: load it, call it in its run context, and serialize its result."""
 
     def __init__(
-        self, envelope: wire.Envelope, claimed: Claimed, rules: Rules, sink: Sink, cancel: CancelScope
+        self,
+        envelope: wire.Envelope,
+        claimed: Claimed,
+        rules: Rules,
+        sink: Sink,
+        cancel: CancelScope,
+        may_move: bool,
     ) -> None:
         self._envelope, self._claimed, self._rules = envelope, claimed, rules
         self._sink, self._cancel = sink, cancel
+        self._may_move = may_move
+        self.project: JobProject | None = None
         self.frames = 0
         self._published: dict[str, str] = {}  # the `stamp_of` each uploaded file, by key
         self._has_resumed = self._has_saved = self._has_failed_to_save = self._has_earlier_values = False
@@ -302,44 +321,45 @@ class _Run:
             return self._call(mount, relocate)
 
     def _call(self, mount: Mount | None, relocate: MoveCall | None = None) -> Done | Failed:
-        project = self._envelope.fn.get("project")
-        sent = project.get("surroundings") if isinstance(project, dict) else None
-        if sent is None or not self._rules.allow_pickled:
-            surroundings.note_ignored(sent, self._note)
-            return self._load_and_call(mount, relocate, lambda: None)
-        with surroundings.applied(
-            sent,
-            open_content=self._open,
-            note=self._note,
-            is_automatic=self._rules.is_automatic,
-            is_child=type(self._sink).__name__ == "Reports",
-        ) as after_loading:
-            return self._load_and_call(mount, relocate, after_loading)
+        fn = self._envelope.fn
+        if fn.get("kind") == NOTICE:
+            return self._notify()
+        if "project" not in fn and "pooled" not in fn and self._rules.rank is None:
+            return self._load_and_call(mount, relocate, None)
+        project = self.project = JobProject(self._envelope, self._rules, self._open, self._note)
+        try:
+            return self._load_and_call(mount, relocate, project)
+        finally:
+            if not self._is_forked():
+                with self._cancel.postponed():
+                    project.close()
 
     def _load_and_call(
-        self, mount: Mount | None, relocate: MoveCall | None, after_loading: Callable[[], None]
+        self, mount: Mount | None, relocate: MoveCall | None, project: JobProject | None
     ) -> Done | Failed:
         rules, envelope = self._rules, self._envelope
-        if envelope.fn.get("kind") == NOTICE:
-            return self._notify()
         loaded: list[Any] = []
         fetching = wire.fetch_result.set(self._result_of)
         try:
             opener = self._sink.content.open if envelope.content else None
             with Assigned(copies.collected, loaded):
-                fn = _resolved(envelope.fn, rules, mount, opener)
+                if project is not None:
+                    project.open(mount, may_move=self._may_move)
+                fn = _resolved(envelope.fn, _rules_for(envelope.fn, rules, project), mount, opener)
             self._names = getattr(fn.fn if isinstance(fn, BodyWrapper) else fn, "__globals__", {})
             args, kwargs = _arguments(envelope, opener)
             move_back = None
             if relocate is not None and not envelope.cfg.get("lazy_content"):  # a cell moves its own paths
-                move_back = relocate([fn, args, kwargs])
-        except _REFUSALS as exc:
+                parts = [fn, args, kwargs]
+                move_back = relocate(parts) if project is None else project.moved(relocate, parts)
+        except (*_REFUSALS, OutdatedProcess) as exc:
             if isinstance(exc, ContentError) and self._cancel.reason is not None:  # an interrupted download
                 raise
             return failed(exc, refused=True)
         finally:
             wire.fetch_result.reset(fetching)
-        after_loading()
+        if project is not None:
+            project.begin()
         folder = (
             job_folder.folder_of(envelope.cfg) if rules.is_automatic and not settings.read().root else None
         )
@@ -361,9 +381,9 @@ class _Run:
             )
         except KeyContractError as exc:
             return failed(exc, refused=True)
-        setup, importing = envelope.cfg.get("logging"), _NO_CONTEXT
+        setup = envelope.cfg.get("logging")
         if isinstance(pool := envelope.fn.get("pooled"), dict):
-            fn, importing = _for_pool(fn, pool, rules)
+            fn = _for_pool(fn, pool, rules)
         spares = copies.discarding_unchanged(loaded) if loaded else _NO_CONTEXT
         call: Callable[..., Any] = run_body
         if rules.rank is not None:
@@ -371,7 +391,7 @@ class _Run:
 
             call = run_in_rank
         with context as run, logs_as(setup) if isinstance(setup, dict) else nullcontext():
-            with self._keeping_variables(), importing, spares, self._observed(fn, args, kwargs):
+            with self._keeping_variables(), spares, self._observed(fn, args, kwargs):
                 value = call(
                     fn,
                     args,
@@ -795,16 +815,19 @@ class _Run:
             self._sink.display(display.bundle(obj))
 
 
-def _for_pool(
-    fn: Callable[..., Any], pool: Mapping[str, Any], rules: Rules
-) -> tuple[Callable[..., Any], AbstractContextManager[object]]:
-    """Wrap the function of an `Executor` or joblib job, and return it with the context for its imports."""
-    from lakeshore.functions import pooled  # only such jobs need them
-    from lakeshore.shipping.job_imports import importing_like
+def _for_pool(fn: Callable[..., Any], pool: Mapping[str, Any], rules: Rules) -> Callable[..., Any]:
+    """Wrap the function of an `Executor` or joblib job."""
+    from lakeshore.functions import pooled  # only such jobs need it
 
     may_pickle = rules.trusted and rules.allow_pickled and pool.get("loads_pickles") is True
-    caller = pool.get("caller") if rules.allow_pickled else None  # its import path could load arbitrary code
-    return pooled.Pooled(fn, may_pickle=may_pickle), importing_like(caller)
+    return pooled.Pooled(fn, may_pickle=may_pickle)
+
+
+def _rules_for(fn: Mapping[str, Any], rules: Rules, project: JobProject | None) -> Rules:
+    """Return the rules for a function. One that comes with its source is as good as a pickle."""
+    if project is None or not project.has_source_of(fn.get("module")):
+        return rules
+    return replace(rules, trusted=True, runtime_policy="off", known={})
 
 
 def _size_of(path: Path) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -12,9 +13,12 @@ from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.worker import patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children.keeper import Keeper
+from lakeshore.worker.children.outdated import asks_for_process, in_new_process
 from lakeshore.worker.execute import perform
+from lakeshore.worker.garbage import Collector
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.job_folder import folder_to_enter
+from lakeshore.worker.job_project import has_copies
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState, ProcessToken, owns_the_process, process_token
 from lakeshore.worker.outcome import Done, Outcome
@@ -32,6 +36,7 @@ class InlineRunner:
 
     Three kinds of job still get child processes: cells of ``%%lakeshore run``, jobs with ranks, and jobs from
     a notebook in another directory, because other code may depend on this process's working directory.
+    So does a job that needs another version of a module whose top level must not run twice.
     """
 
     def __init__(
@@ -53,6 +58,8 @@ class InlineRunner:
         self._installed.__enter__()
         self._carrying: carrying | None = None
         self._child: ChildRunner | None = None
+        self._has_children = hasattr(os, "fork") and not rules.registry  # which may not be picklable
+        self._collector = Collector()
 
     def send_ahead(self, claims: Sequence[Claimed]) -> None:
         """Do nothing, because this runner cannot start jobs ahead of `run`."""
@@ -65,6 +72,14 @@ class InlineRunner:
         """Run one job function and return its outcome."""
         if envelope.cfg and self._needs_child(envelope.cfg):
             return self._run_in_child(job, envelope)
+        began = time.monotonic()
+        outcome = self._run_here(job, envelope)
+        if asks_for_process(outcome):
+            return in_new_process(job, lambda: self._run_in_child(job, envelope))
+        self._collector.after_job(time.monotonic() - began, has_copies=has_copies(envelope))
+        return outcome
+
+    def _run_here(self, job: RunningJob, envelope: Envelope) -> Outcome:
         cancel = CancelScope()
         journals = _InlineJournals(self._plane, job, self._flusher, cancel=cancel, tee=self._tee)
         journals.process = self._process
@@ -73,7 +88,9 @@ class InlineRunner:
             self._carrying.__enter__()
         job.cancel = cancel
         try:
-            outcome = perform(envelope, job.claimed, self._rules, journals, cancel)
+            outcome = perform(
+                envelope, job.claimed, self._rules, journals, cancel, may_move=self._has_children
+            )
             journals.close(has_result=isinstance(outcome, Done))
             return outcome
         finally:

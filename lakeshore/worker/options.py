@@ -52,6 +52,8 @@ class Rules:
         The name of the store in the marks of programs. See `lakeshore.worker.programs`.
     rank : int or None
         The number of this process among the ranks of a job. See `lakeshore.worker.ranks`.
+    is_child : bool
+        Whether this is a child process, which each job has to itself.
     """
 
     root: Path
@@ -67,6 +69,7 @@ class Rules:
     remote: RemoteFiles | None = None
     store: str = ""
     rank: int | None = None
+    is_child: bool = False
 
 
 class Event(NamedTuple):

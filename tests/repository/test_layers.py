@@ -321,9 +321,9 @@ def test_only_integrations_name_the_libraries_of_users() -> None:
 
 
 def test_there_is_one_import_hook() -> None:
-    """The finders in `shipping` load the user's code, and patch nothing."""
+    """The finders in `shipping` and `functions.project` load the user's code, and patch nothing."""
     finders = [name(path) for path in LIBRARY if "def find_spec(" in path.read_text("utf-8")]
-    assert [file for file in finders if "/shipping/" not in file] == [
+    assert [file for file in finders if "/shipping/" not in file and "/project/" not in file] == [
         "lakeshore/base/integrations/imports.py"
     ]
 

@@ -19,7 +19,7 @@ from lakeshore.errors import TransportError
 from lakeshore.functions.project.module_versions import Version, record_versions, recorded_versions, stamp_of
 from lakeshore.shipping.manifest import SentModule
 from lakeshore.shipping.sent_versions import SentFinder, SentLoader, content_of
-from lakeshore.worker.children.outdated import OutdatedCellProcess
+from lakeshore.worker.children.outdated import OutdatedProcess
 
 
 @contextlib.contextmanager
@@ -35,7 +35,7 @@ def importing_editable(sent: Mapping[str, SentModule], *, is_near: bool, may_lea
 
     Raises
     ------
-    OutdatedCellProcess
+    OutdatedProcess
         If this process has another version of a module, and `may_leave`.
     """
     versions = recorded_versions()
@@ -43,7 +43,7 @@ def importing_editable(sent: Mapping[str, SentModule], *, is_near: bool, may_lea
         name for name, each in versions.items() if _is_outdated(each, sent.get(name), is_near=is_near)
     ]
     if outdated and may_leave:
-        raise OutdatedCellProcess(
+        raise OutdatedProcess(
             f"the worker's process has an older version of {some(outdated)}. Run %lakeshore release, and "
             "then the cell again."
         )

@@ -272,10 +272,9 @@ def _submit_calls(
         _record_fingerprints(calls, options.ranks, variables_digest(shell))
         items = _submissions(plan, calls, options, batch)
         batch.compare(options.queue)
-        marks = {call.cfg["fingerprint"] for call in calls if "fingerprint" in call.cfg}
         repeats = None
-        if marks and not (options.key or options.quiet):
-            repeats = duplicate_note(plane, options.queue, marks)
+        if not (options.key or options.quiet):
+            repeats = duplicate_note(plane, options.queue, [item.envelope for item in items])
         has_page = False
         if options.notify and not options.quiet:
             from lakeshore.notebook.panels.surface import shows_notices  # imported lazily, see `_show`

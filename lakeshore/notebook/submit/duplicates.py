@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection
+from collections.abc import Iterable
 
 from lakeshore.base.text import age
 from lakeshore.errors import DispatchError
@@ -18,8 +18,11 @@ _REQUESTS = 4
 """Maximum number of requests. Each response contains at most a few megabytes of envelopes."""
 
 
-def duplicate_note(plane: Plane, queue: str, fingerprints: Collection[str]) -> str | None:
-    """Return a note if a job with one of these fingerprints is queued or running in the queue."""
+def duplicate_note(plane: Plane, queue: str, envelopes: Iterable[bytes]) -> str | None:
+    """Return a note if a job with the fingerprint of one of these is queued or running in the queue."""
+    fingerprints = set(map(_fingerprint_in, envelopes)) - {None}
+    if not fingerprints:
+        return None
     same: list[JobRow] = []
     # An older control plane does not support this query. Other errors are reported by the submission.
     with contextlib.suppress(DispatchError):

@@ -68,7 +68,7 @@ from lakeshore.wire.job_config import JobConfig
 from lakeshore.worker.children.child_process import ChildProcess
 from lakeshore.worker.children.conversation import ChildCancelHandle, Conversation
 from lakeshore.worker.children.keeper import Holdings, Keeper
-from lakeshore.worker.children.outdated import OutdatedCellProcess
+from lakeshore.worker.children.outdated import asks_for_process, in_new_process
 from lakeshore.worker.children.spawned import Spawned
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.options import Rules
@@ -174,6 +174,12 @@ class ChildRunner:
         code = "" if self._rules.remote is None else self._rules.remote.code_of(envelope.cfg)
         if self._code not in (None, code):
             self._discard()  # it has loaded another job's code
+        outcome = self._run_call(job, code)
+        if not asks_for_process(outcome):
+            return outcome
+        return in_new_process(job, lambda: self._run_call(job, code))
+
+    def _run_call(self, job: RunningJob, code: str) -> Outcome:
         child = self._child
         if child is None or not child.begin(job.claimed):
             child = self._ready_child()
@@ -185,7 +191,7 @@ class ChildRunner:
             outcome = self._converse(child, job, is_cell=False).outcome
             self._ended_at = time.monotonic()
             has_ended = job.reason in (None, "cancelled", "timeout")
-            keep = job.reason is None and self._may_reuse(child)
+            keep = job.reason is None and self._may_reuse(child) and not asks_for_process(outcome)
             return outcome
         finally:
             child.is_usable &= has_ended  # otherwise another attempt may be writing the same files
@@ -205,9 +211,7 @@ class ChildRunner:
         try:
             child.send_jobs([job.claimed], follow=True)
             outcome, holdings = self._converse(child, job, is_cell=True)
-            is_outdated = (
-                is_kept and isinstance(outcome, Failed) and outcome.type == OutdatedCellProcess.__name__
-            )
+            is_outdated = is_kept and asks_for_process(outcome)
         finally:
             if holdings is not None and not is_outdated and self._may_reuse(child):
                 self._keeper.rest(holdings, job.claimed.id)
@@ -216,7 +220,7 @@ class ChildRunner:
                 self._keeper.end("it cannot run another cell")
         if not is_outdated:
             return outcome
-        return self._run_cell(job, cfg) if job.reason is None else Stopped(job.reason)
+        return in_new_process(job, lambda: self._run_cell(job, cfg))
 
     def _cell_child(self, cfg: JobConfig) -> ChildProcess:
         """Return the kernel's kept process or a new one. The child of other jobs gives up its memory."""
@@ -332,6 +336,7 @@ class ChildRunner:
             "is_automatic": rules.is_automatic,
             "store": self._store,
             "rank": rank,
+            "is_replaceable": True,
             "max_payload": rules.max_payload,
             "remote": None if rules.remote is None else rules.remote.to_child(),
         }

@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 import pkgutil
+from collections.abc import Callable
 from types import FunctionType, ModuleType
-from typing import Any
+from typing import Any, Final
 
 from lakeshore.base.patching import Patches
+from lakeshore.functions.project import running
+
+CLOUDPICKLES: Final = tuple(
+    f"{package}cloudpickle.cloudpickle" for package in ("", "joblib.externals.", "ray.")
+)
+"""cloudpickle, and the copies of it that other libraries contain."""
 
 
 def patch(patches: Patches, module: ModuleType) -> None:
@@ -19,15 +26,31 @@ def patch_joblib(patches: Patches, module: ModuleType) -> None:
     _patch_pickler(patches, module.CustomizablePickler)
 
 
+def patch_cloudpickle(patches: Patches, module: ModuleType) -> None:
+    """Make cloudpickle send the job's copies by value. loky and dask would lose their state."""
+
+    def with_copies(is_registered: Callable[[ModuleType], bool]) -> Callable[[ModuleType], bool]:
+        return lambda other: running.is_copy(other.__name__) or is_registered(other)
+
+    patches.add(lambda: module, "_is_registered_pickle_by_value", with_copies)
+
+
 def _patch_pickler(patches: Patches, pickler: type) -> None:
     """Make `pickler` send functions and classes by value if another process could not import them."""
     from lakeshore.functions.pickler import dumps, loads  # only needed if a job uses processes
 
     def reduce(pickler: object, obj: Any) -> Any:
         # `isinstance` would ask a proxy for its ``__class__``, which may raise.
-        if not issubclass(type(obj), (FunctionType, type)) or _is_importable(obj):
+        if not issubclass(type(obj), (FunctionType, type)):
             return NotImplemented
-        return loads, (dumps(obj),)
+        if not _is_importable(obj):
+            return loads, (dumps(obj),)
+        job = running.current()
+        if job is None or obj.__module__ not in job.copies:
+            return NotImplemented
+        from lakeshore.functions.project import subprocesses  # as above
+
+        return subprocesses.reduce(obj, job.token)
 
     patches.add(lambda: pickler, "reducer_override", lambda _: reduce, create=True)
 

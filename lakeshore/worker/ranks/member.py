@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import concurrent.futures.thread
 import contextlib
-import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import replace
-from pathlib import Path
 from typing import Any, Final, Literal, Protocol, cast
 
 from lakeshore import context
@@ -62,7 +60,6 @@ def run_in_rank(
 ) -> Any:
     """Act like `run_body`, once all ranks are ready."""
     sink = cast(_RankSink, output.sink())
-    sys.path.append(str(Path.cwd()))  # as for a script, so that the function can import its neighbors
     sink.meet("start")
     try:
         with patched(PATCHES):

@@ -1,0 +1,153 @@
+"""Finds what this process has changed in a module since its import, and applies that in a job."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import enum
+import sys
+from collections.abc import Mapping, MutableMapping
+from types import CodeType, FunctionType, ModuleType, SimpleNamespace
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
+
+from lakeshore.analysis.modules import is_users_definition
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.source_scan import constants_in, depends_on_machine
+from lakeshore.base.integrations.libraries import attributes_of
+from lakeshore.functions.project.mentions import Mentions
+from lakeshore.functions.project.module_origins import Origin, is_same, origin_of
+from lakeshore.functions.project.module_places import (
+    ABSENT,
+    is_data,
+    outline,
+    owners_in,
+    places_of,
+    put,
+    survives_copying,
+)
+from lakeshore.functions.project.watch import Watch
+from lakeshore.planes.place import short_id
+
+
+class State(NamedTuple):
+    """The state of a loaded module. Values are listed by the paths of their places.
+
+    Attributes
+    ----------
+    changed : dict
+        What differs from the import.
+    digest : str
+        Shows most differences between two versions of `changed`. It is empty if there are none.
+    objects : dict
+        The unchanged containers and configurations, of which a job must not get a second copy.
+    opaque : dict
+        Those of them in which a change would not show, such as arrays.
+    """
+
+    changed: dict[str, Any]
+    digest: str
+    objects: dict[str, Any]
+    opaque: dict[str, Any]
+
+
+_known: WeakKeyDictionary[Origin, tuple[Watch, State]] = WeakKeyDictionary()
+
+
+def state_of(name: str) -> State:
+    """Return the state of a loaded module that `is_own`."""
+    origin = origin_of(name)
+    known = _known.get(origin)
+    if known is None or not known[0].is_untouched():
+        known = _known[origin] = Watch(sys.modules[name], has_private=True), _read_state(origin)
+    return known[1]
+
+
+def _read_state(origin: Origin) -> State:
+    # A script has no record of the import itself, and neither has a notebook before it loads the extension.
+    literals = constants_in(origin.source)
+    changed: dict[str, Any] = {}
+    objects: dict[str, Any] = {}
+    for place in origin.places():
+        path, owner, value = place
+        if origin.is_rebound(place) or not is_same(literals.get(path, value), value):
+            changed[path] = value
+        elif _is_mutable(value) and survives_copying(owner, value) and id(value) not in origin.borrowed:
+            (changed if origin.is_changed(place) else objects)[path] = value
+        elif type(value) is tuple and origin.is_changed(place):
+            changed[path] = value
+    opaque = {path: value for path, value in objects.items() if _is_opaque(type(value))}
+    if opaque and depends_on_machine(origin.source):
+        opaque = {}
+    texts = [
+        f"{path} {outline(value)} {id(value) if callable(value) else ''}" for path, value in changed.items()
+    ]
+    return State(changed, short_id(*sorted(texts)) if texts else "", objects, opaque)
+
+
+def _is_mutable(value: object) -> bool:
+    kind = type(value)
+    if kind in ATOMS or kind is FunctionType or kind is CodeType or issubclass(kind, (tuple, enum.Enum)):
+        return False
+    is_plain = issubclass(kind, (dict, list, set, SimpleNamespace, argparse.Namespace))
+    return (is_plain or _is_opaque(kind) or is_users_definition(kind)) and is_data(value)
+
+
+def _is_opaque(kind: type) -> bool:
+    return hasattr(kind, "__array__") or (issubclass(kind, MutableMapping) and not issubclass(kind, dict))
+
+
+def constants_of(name: str) -> dict[str, Any]:
+    """Return the numbers and strings in a module, which its import may have derived from a changed value."""
+    origin = origin_of(name)
+    literals = constants_in(origin.source)
+    # A string may be a credential or a device that the worker's own environment provides.
+    kinds = {bool, int, float} if depends_on_machine(origin.source) else ATOMS
+    constants = {}
+    for path, _, value in origin.places():
+        items = value if type(value) is tuple else [value]
+        if value is not None and path not in literals and all(type(item) in kinds for item in items):
+            constants[path] = value
+    return constants
+
+
+def apply(module: ModuleType, values: Mapping[str, Any], undo: contextlib.ExitStack) -> None:
+    """Put values into the places of a job's module, until `undo` is closed."""
+    owners = owners_in(module) if any("." in path for path in values) else {"": module}
+    for path, value in values.items():
+        start, dot, name = path.rpartition(".")
+        owner = owners.get(start + dot)  # a module may define a class only on some machines
+        if owner is not None:
+            old = vars(module) if owner is module else places_of(owner)
+            undo.callback(_put_back, owner, name, old.get(name, ABSENT))
+            put(owner, name, value)
+
+
+def _put_back(owner: object, name: str, value: object) -> None:
+    with contextlib.suppress(AttributeError):  # the job has deleted it
+        put(owner, name, value)
+
+
+def may_be_written(name: str, state: State, mentions: Mentions, held: list[object]) -> bool:
+    """Return whether pickled code seems to change a module, as in ``trainer.LR = lr`` or ``CFG["lr"] = lr``.
+
+    `held` are the objects that the code refers to directly.
+    """
+    module = sys.modules[name]
+    ids = set(map(id, held))
+    is_named = id(module) in ids or name.rpartition(".")[2] in mentions.names or name in mentions.imports
+    if is_named and ("setattr" in mentions.names or not mentions.assigned.isdisjoint(vars(module))):
+        return True
+    classes = {
+        path.rstrip("."): owner for path, owner in origin_of(name).owners.items() if isinstance(owner, type)
+    }
+    for path, value in (classes | state.objects | state.changed).items():
+        if type(value) in ATOMS or not (id(value) in ids or (is_named and path in mentions.names)):
+            continue
+        is_container = issubclass(type(value), (MutableMapping, list, set))
+        if is_container and (mentions.changes_containers or mentions.assigned):
+            return True
+        attributes = vars(value) if isinstance(value, type) else attributes_of(value)
+        if "setattr" in mentions.names or not mentions.assigned.isdisjoint(attributes):
+            return True
+    return False

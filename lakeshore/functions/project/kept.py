@@ -1,0 +1,134 @@
+"""The modules that jobs have imported from source, which later jobs use for as long as they are current.
+
+Many modules cannot be imported twice in one process: they register a name, or remove a handler. If a job
+would have to do that, it asks for another process.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Collection, Hashable
+from types import ModuleType
+from typing import NamedTuple
+
+from lakeshore.analysis.source_scan import is_inert, words_in
+from lakeshore.functions.project.import_path import Stamp, stamp_of
+from lakeshore.functions.project.record import Bundle, ModuleSource
+from lakeshore.functions.project.watch import Watch
+
+
+class Imported(NamedTuple):
+    """A module, with the version that it was imported from. `stamp` is None if its file had another."""
+
+    module: ModuleType
+    version: ModuleSource
+    stamp: Stamp | None
+
+
+class Kept:
+    """The imported modules of consecutive jobs.
+
+    Modules refer to each other, so they are dropped together: either the uninstalled ones, or all.
+
+    Attributes
+    ----------
+    spent : set of str
+        The dropped modules whose top level must not run again in this process.
+    path : list of str
+        What their imports have added to `sys.path`.
+    """
+
+    def __init__(self, spent: set[str]) -> None:
+        self.modules: dict[str, Imported] = {}
+        self.spent = spent
+        self.path: list[str] = []
+        self._watches: dict[str, Watch] = {}
+        self._spoiled: set[str] = set()
+        self._owner: Hashable = None
+        self._checked: object = None
+        self._imports: set[str] = set()
+
+    def add(self, name: str, imported: Imported) -> None:
+        """Keep a module that has just been imported."""
+        self.modules[name] = imported
+        self._imports |= imported.version.imports(name)
+        self._checked = None
+
+    def spoil(self, name: str) -> None:
+        """Drop a module at the end of the job, because it has values that are that job's own."""
+        self._spoiled.add(name)
+
+    def check(
+        self, bundle: Bundle, owner: Hashable, copied: Collection[str], changed: Collection[str]
+    ) -> None:
+        """Drop what does not suit a job. An equal `owner` means the same submitter with the same files."""
+        if owner != self._owner:
+            self.drop([name for name, each in self.modules.items() if not each.version.is_editable])
+            self._owner = owner
+        unsent = self.modules.keys() - bundle.modules.keys()
+        self.drop([name for name in unsent if not _has_current_file(self.modules[name])])
+        if self._checked != (bundle, copied, changed):
+            sent = self.modules.keys() & bundle.modules.keys()
+            self.drop(
+                [name for name in sent if not _suits(self.modules[name], bundle.modules[name], changed)]
+            )
+            self.drop(self.modules.keys() & copied)
+            self._checked = (bundle, copied, changed)
+
+    def importing(self, names: Collection[str]) -> list[str]:
+        """Return the modules that import any of these, and may therefore hold their objects."""
+        if self._imports.isdisjoint(names):
+            return []
+        return [
+            name for name, each in self.modules.items() if not each.version.imports(name).isdisjoint(names)
+        ]
+
+    def touched(self) -> set[str]:
+        """Return the modules that differ from their last `watch`."""
+        return {name for name, watch in self._watches.items() if not watch.is_untouched()}
+
+    def watch(self, *, without: Collection[str] = ()) -> None:
+        """Take the present state of the modules for that of their import."""
+        for name in (self.touched() | self.modules.keys() - self._watches.keys()).difference(without):
+            self._watches[name] = Watch(self.modules[name].module, has_private=False)
+
+    def reset(self, assigned: Collection[str], *, keeps_state: bool) -> None:
+        """Undo a job's assignments. Unless it `keeps_state`, drop what it has changed otherwise."""
+        touched = self.touched() if assigned or not keeps_state else ()
+        changed = [name for name in touched if not self._watches[name].undo(assigned)]
+        self.drop(self._spoiled.union([] if keeps_state else changed) & self.modules.keys())
+        self._spoiled.clear()
+        if touched:
+            self.watch()
+
+    def drop(self, names: Collection[str]) -> None:
+        """Drop some modules, with all that may refer to them."""
+        if not names:
+            return
+        has_editable = any(self.modules[name].version.is_editable for name in names)
+        for name, (module, version, _) in list(self.modules.items()):
+            if has_editable or not version.is_editable:
+                del self.modules[name]
+                self._watches.pop(name, None)
+                if sys.modules.get(name) is module:
+                    del sys.modules[name]
+                if not is_inert(version.source):
+                    self.spent.add(name)
+        if not self.modules:
+            self.path = []
+            self._imports = set()
+
+
+def _has_current_file(imported: Imported) -> bool:
+    stamp = stamp_of(imported.version.file)
+    return stamp == imported.stamp and (stamp is not None or not imported.version.source)
+
+
+def _suits(imported: Imported, wanted: ModuleSource, changed: Collection[str]) -> bool:
+    version = imported.version
+    if (version.file, version.source) != (wanted.file, wanted.source):
+        return False
+    if wanted.mark:
+        return version.mark in ("", wanted.mark)
+    # The submitter has not imported it, so its import must see the changes to other modules.
+    return not changed or words_in(wanted.source).isdisjoint(changed)

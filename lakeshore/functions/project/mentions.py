@@ -1,0 +1,158 @@
+"""Finds how a call may reach modules and globals that its pickle does not refer to."""
+
+from __future__ import annotations
+
+import functools
+import gc
+import marshal
+import re
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from itertools import islice
+from opcode import opmap
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from lakeshore.analysis import bytecode, dynamic
+from lakeshore.analysis.imports import all_imports
+from lakeshore.analysis.module_source import modules_imported
+from lakeshore.analysis.primitives import ATOMS
+
+IMPORTS_BY_NAME: Final = frozenset(
+    {"import_module", "__import__", "resolve_name", "instantiate", "get_class", "get_method", "run_module"}
+)
+"""Functions that import a module whose name may come from anywhere, such as a configuration file."""
+READS_PACKAGE_DATA: Final = frozenset(
+    {"resources", "importlib.resources", "importlib_resources", "pkg_resources", "pkgutil", "__file__"}
+)
+INSPECTS_MODULES: Final = frozenset({"getmodule", "getsource", "reload", "get_type_hints"})
+_CHANGES_CONTAINERS: Final = frozenset({"setattr", "update", "append", "extend", "pop", "clear"})
+_HARMLESS_BUILTINS: Final = frozenset((
+    "abs", "all", "any", "bool", "bytes", "dict", "divmod", "enumerate", "float", "int", "isinstance", "len",
+    "list", "map", "max", "min", "pow", "print", "range", "repr", "round", "set", "sorted", "str", "sum",
+    "tuple", "zip",
+))  # fmt: skip
+_HARMLESS_MODULES: Final = frozenset({"math", "time"})
+_DOTTED: Final = re.compile(r"[^\W\d][\w.:]{0,200}")
+_MOST_OBJECTS: Final = 2000
+_MOST_ITEMS: Final = 300
+_CONTAINERS: Final = (dict, list, tuple, set, frozenset, deque)
+_OPAQUE: Final = (ModuleType, type, FunctionType, BuiltinFunctionType, CodeType)
+
+
+class _OfCode(NamedTuple):
+    names: frozenset[str]
+    strings: frozenset[str]
+    assigned: frozenset[str]
+    changes_containers: bool
+    reads_any_global: bool
+    may_unpickle: bool
+
+
+@functools.lru_cache(maxsize=8192)
+def _of_code(code: CodeType) -> _OfCode:
+    names = bytecode.identifiers(code)
+    codes = bytecode.all_codes(code)
+    # Decoding the instructions is slow, so cheaper tests come first.
+    opcodes = b"".join(each.co_code[::2] for each in codes)
+    assigned = bytecode.arguments_of(codes, ("STORE_ATTR",)) if opmap["STORE_ATTR"] in opcodes else ()
+    may_reach = "modules" in names or not dynamic.REACHES_GLOBALS.isdisjoint(names)
+    return _OfCode(
+        names=names,
+        strings=frozenset(strings_among(parts_of(each.co_consts for each in codes))),
+        assigned=frozenset(assigned),
+        changes_containers=opmap["STORE_SUBSCR"] in opcodes or not _CHANGES_CONTAINERS.isdisjoint(names),
+        reads_any_global=may_reach and (dynamic.reads_any_global(code) or dynamic.reaches_own_module(code)),
+        may_unpickle=dynamic.may_unpickle(code),
+    )
+
+
+@dataclass(slots=True)
+class Mentions:
+    """What the user's code in a pickle mentions.
+
+    Attributes
+    ----------
+    names, strings, assigned : set of str
+        Its globals and attributes, its strings that may be names, and the attributes that it assigns.
+    imports : set of str
+        What its import statements may import.
+    open_modules : set of str
+        The modules in which it may look up any global, as in ``globals()[name]``.
+    """
+
+    names: set[str] = field(default_factory=set)
+    strings: set[str] = field(default_factory=set)
+    assigned: set[str] = field(default_factory=set)
+    imports: set[str] = field(default_factory=set)
+    open_modules: set[str] = field(default_factory=set)
+    changes_containers: bool = False
+    may_unpickle: bool = False
+
+    def add(self, function: FunctionType) -> None:
+        """Add a function that is pickled by value."""
+        code = _code_of(function)
+        found = _of_code(code)
+        self.names |= found.names
+        self.strings |= found.strings
+        self.assigned |= found.assigned
+        self.changes_containers |= found.changes_containers
+        self.may_unpickle |= found.may_unpickle
+        if found.reads_any_global:
+            self.open_modules.add(str(function.__globals__.get("__name__")))
+        if all_imports(code) or "import_module" in found.names:
+            self.imports.update(modules_imported(code, function.__globals__.get("__package__") or ""))
+
+
+def _code_of(function: FunctionType) -> CodeType:
+    """Return a function's code, or that of the cell which `lakeshore.notebook.whole` has wrapped in it."""
+    variables = bytecode.closure_variables(function.__code__)
+    if "__cell__" not in variables or function.__closure__ is None:
+        return function.__code__
+    marshalled, *_ = function.__closure__[variables.index("__cell__")].cell_contents
+    code: CodeType = marshal.loads(marshalled)  # noqa: S302 - this process has compiled it
+    return code
+
+
+def is_self_contained(function: object) -> bool:
+    """Return whether a function only computes with its arguments and constants, and so needs no module."""
+    if type(function) is not FunctionType or function.__closure__ or function.__kwdefaults__:
+        return False
+    names = function.__globals__
+    used = set(bytecode.globals_captured(function.__code__))
+    if not used - names.keys() <= _HARMLESS_BUILTINS or all_imports(function.__code__):
+        return False
+    values = [*(names[name] for name in used & names.keys()), *(function.__defaults__ or ())]
+    return all(
+        type(value) in ATOMS or (type(value) is ModuleType and value.__name__ in _HARMLESS_MODULES)
+        for value in values
+    )
+
+
+def parts_of(values: Iterable[object]) -> list[object]:
+    """Return some values and the first objects within them, which include any configuration."""
+    parts = list(values)
+    seen = set()
+    for part in islice(parts, _MOST_OBJECTS + len(parts)):
+        kind = type(part)
+        if kind in ATOMS or issubclass(kind, _OPAQUE) or id(part) in seen:
+            continue
+        seen.add(id(part))
+        if not is_long(part) and len(parts) < 10 * _MOST_OBJECTS:
+            parts += gc.get_referents(part)
+    return parts
+
+
+def is_long(value: object) -> bool:
+    """Return whether a value is a container of data, which is not worth searching."""
+    kind = type(value)
+    if not issubclass(kind, _CONTAINERS):
+        return False
+    base: Any = next(base for base in _CONTAINERS if issubclass(kind, base))  # a subclass may run any code
+    return bool(base.__len__(value) > _MOST_ITEMS)
+
+
+def strings_among(values: Iterable[object]) -> set[str]:
+    """Return the strings that may be a plain or a dotted name."""
+    return {value for value in values if type(value) is str and _DOTTED.fullmatch(value)}

@@ -1,0 +1,61 @@
+"""Imports a module from a given source, whatever its file has now."""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+from collections.abc import Callable
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from types import CodeType, ModuleType
+
+from lakeshore.functions.project.import_path import read_file, stamp_of
+from lakeshore.shipping.moved_values import moved_code
+
+
+class PinnedLoader(SourceFileLoader):
+    """The loader of one version of a module. `execute` replaces the next `exec_module`."""
+
+    execute: Callable[[ModuleType], None] | None = None
+
+    def __init__(self, name: str, path: str, source: bytes) -> None:
+        super().__init__(name, path)
+        self.source = source
+
+    def is_current(self) -> bool:
+        """Return whether the file has this version."""
+        return read_file(self.path) == self.source
+
+    def get_data(self, path: str) -> bytes:
+        """Return the source, or the content of another file."""
+        return self.source if path == self.path else super().get_data(path)
+
+    def get_code(self, fullname: str) -> CodeType:
+        """Return the compiled source, with the paths of the job's host."""
+        code = super().get_code(fullname) if self._has_bytecode() else None
+        return moved_code(code or self.source_to_code(self.source, self.path))
+
+    def _has_bytecode(self) -> bool:
+        """Return whether the cached bytecode is newer than the file. Python compares only whole seconds."""
+        of_source = stamp_of(self.path)
+        of_cache = stamp_of(importlib.util.cache_from_source(self.path))
+        if of_source is None or of_cache is None:
+            return False
+        return of_cache.modified_ns > max(of_source.modified_ns, of_source.changed_ns) and self.is_current()
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Run the module. The module keeps its loader, which must not keep the job alive."""
+        execute, self.execute = self.execute, None
+        if execute is None:
+            super().exec_module(module)
+        else:
+            execute(module)
+
+
+def spec_for(loader: SourceFileLoader) -> ModuleSpec:
+    """Return the spec of a loader's module, without touching its file."""
+    spec = ModuleSpec(loader.name, loader, origin=loader.path)
+    spec.has_location = True
+    folder, file = os.path.split(loader.path)
+    if file == "__init__.py":
+        spec.submodule_search_locations = [folder]
+    return spec

@@ -1,0 +1,63 @@
+"""Frees a finished job's memory before the next job starts.
+
+Copied classes and functions form reference cycles with their globals, as do many models. A full collection
+takes a tenth of a second beside a large library, so a small job gets only a collection of young objects.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import mmap
+import time
+from pathlib import Path
+from typing import Final
+
+from lakeshore.worker.children import gpu_use
+
+_SMALL_SECONDS: Final = 0.005
+"""A shorter job cannot have filled much memory."""
+_GROWTH_BYTES: Final = 16 * 1024 * 1024
+_TIME_SHARE: Final = 0.05
+"""The share of the jobs' time that collections may take even if no memory seems to be at stake."""
+
+
+class Collector:
+    """Decides how much to collect after each job of one slot."""
+
+    def __init__(self) -> None:
+        self._cost_seconds = 0.02  # that of the last full collection
+        self._job_seconds = 0.0  # since then
+        self._least_bytes = 0
+
+    def after_job(self, seconds: float, *, has_copies: bool) -> None:
+        """Collect after a job that has taken so long. The caller must hold none of the job's objects."""
+        self._job_seconds += seconds
+        if has_copies:
+            gc.collect(1)
+        if seconds < _SMALL_SECONDS:
+            return
+        is_affordable = self._job_seconds * _TIME_SHARE >= self._cost_seconds
+        if is_affordable or self._has_grown() or (has_copies and _uses_gpu()):
+            began = time.monotonic()
+            gc.collect()
+            self._cost_seconds = time.monotonic() - began
+            self._job_seconds = 0.0
+            self._least_bytes = _resident_bytes()
+
+    def _has_grown(self) -> bool:
+        now_bytes = _resident_bytes()
+        self._least_bytes = min(self._least_bytes, now_bytes)
+        return now_bytes - self._least_bytes >= _GROWTH_BYTES
+
+
+def _uses_gpu() -> bool:
+    return any(library.is_used() for library in gpu_use.GPU_LIBRARIES.active())
+
+
+def _resident_bytes() -> int:
+    with contextlib.suppress(OSError):  # only Linux has this file
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * mmap.PAGESIZE
+    import psutil  # it takes longer to import than a small job
+
+    return int(psutil.Process().memory_info().rss)
