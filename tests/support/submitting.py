@@ -1,0 +1,84 @@
+"""A notebook that submits calls to one kind of worker, and that moves from one project to the next."""
+
+import contextlib
+import itertools
+import subprocess
+
+from support.editable import Editable, write
+from support.processes import stop_workers
+
+NEXT_PROJECT = """
+%reset -f
+import importlib, os, sys
+from lakeshore import SyncQueue, thunk
+from lakeshore.analysis.modules import loaded_own_modules
+for name in loaded_own_modules():
+    if name.partition('.')[0] != 'lab':
+        del sys.modules[name]
+sys.path[:] = [entry for entry in sys.path if not entry.startswith({projects!r})]
+os.chdir({folder!r})
+importlib.invalidate_caches()
+q = SyncQueue({queue!r})
+def wait_for(file):
+    import os, time
+    while not os.path.exists(file):
+        time.sleep(0.01)
+"""
+WORKERS = {"thread": "", "process": "--process", "detached": "--detach"}
+
+
+class Submitter:
+    """`worker` is one of `WORKERS`, "automatic", or any other word if the test serves the queue ``q``."""
+
+    def __init__(self, root, worker, **env):
+        self.root = root
+        self.worker = worker
+        self.editable = Editable(root)
+        self.kernel = self.editable.kernel(root, root / "home", env=env, stderr=subprocess.DEVNULL)
+        self.ok = self.kernel.ok
+        self.queue = "" if worker == "automatic" else "q"
+        self._numbers = itertools.count()
+        if worker in WORKERS:
+            self.ok(f"%lakeshore worker start q {WORKERS[worker]}")
+
+    def enter(self, files, *cells):
+        """Start a project with these files, without the variables and modules of the last one."""
+        self.folder = self.root / "projects" / str(next(self._numbers))
+        self.folder.mkdir(parents=True)
+        self.write(files)
+        places = {"projects": str(self.folder.parent), "folder": str(self.folder)}
+        self.ok(NEXT_PROJECT.format(queue=self.queue or "default", **places), *cells)
+
+    def write(self, files):
+        for name, text in files.items():
+            write((self.editable.package.parent if name.startswith("lab/") else self.folder) / name, text)
+
+    def submit(self, call, name="job", flags="-q"):
+        """Submit a call, and return what the cell has shown."""
+        seen = self.kernel.run(f"%%lakeshore submit {self.queue} --retries 0 {flags}\n{name} = {call}")
+        assert seen.status == "ok", seen.text
+        return seen.text
+
+    def result(self, name="job"):
+        return self.kernel.literal(f"value = %lakeshore result {name} --timeout 80", "value")
+
+    def call(self, call, flags="-q"):
+        self.submit(call, flags=flags)
+        return self.result()
+
+    def log(self, name="job"):
+        return self.kernel.run(f"%lakeshore logs {name}").text
+
+    @contextlib.contextmanager
+    def busy(self):
+        """Keep the worker busy, so that the jobs of the block start only after it."""
+        gate = self.root / f"gate-{next(self._numbers)}"
+        self.submit(f"wait_for({str(gate)!r})", "gate")
+        try:
+            yield
+        finally:
+            gate.touch()
+
+    def close(self):
+        self.kernel.close()
+        stop_workers(self.root / "home")
