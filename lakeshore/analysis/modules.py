@@ -349,7 +349,8 @@ def loaded_own_modules() -> list[str]:
         if known is None or known[0] is not module:
             is_alias = namespace_of(module).get("__name__") != name
             known = (module, not is_alias and is_own(module))
-            _own[name] = known
+            if namespace_of(module).get("__spec__") is not None:  # otherwise it may yet be imported in place
+                _own[name] = known
         if known[1] and type(module).__module__ != "importlib.util":  # a lazy module has not run yet
             names.append(name)
     return names

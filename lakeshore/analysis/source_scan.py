@@ -37,6 +37,7 @@ _HARMLESS: Final = frozenset((
     "staticmethod", "str", "tuple", "udf",
 ))  # fmt: skip
 """The functions and decorators that only create a value."""
+_REGISTRATION: Final = re.compile(rb"\n(@?)[\w.]*register")
 _MAIN_GUARD: Final = "__name__ == '__main__'"
 _CACHED: Final = 4096
 
@@ -100,6 +101,12 @@ def constants_in(source: bytes) -> Mapping[str, Any]:
 def depends_on_machine(source: bytes) -> bool:
     """Return whether the source may compute other globals on a worker, such as a device or a rank."""
     return _OF_MACHINE.search(source) is not None
+
+
+@functools.lru_cache(maxsize=_CACHED)
+def registers(source: bytes, *, by_decorator: bool) -> bool:
+    """Return whether the top level calls a function such as ``register``, perhaps as a decorator."""
+    return b"register" in source and any(by_decorator or not sign for sign in _REGISTRATION.findall(source))
 
 
 def has_set_up(source: bytes) -> bool:

@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import cloudpickle
 
+from lakeshore.analysis.editable import is_editable
+from lakeshore.analysis.modules import is_users_module
 from lakeshore.base.text import nearest
 from lakeshore.base.text import size as shown_size
 from lakeshore.base.warning import warn_user
@@ -44,7 +46,6 @@ from lakeshore.functions.pickler import (
     size_of,
     try_load,
 )
-from lakeshore.functions.project.import_path import has_entry
 from lakeshore.functions.project.mentions import is_self_contained
 from lakeshore.functions.reference import by_reference, from_registry, resolve_mounted, resolve_reference
 from lakeshore.functions.source import Block, label_of, qualname_of, register_lines, source_text, where
@@ -164,7 +165,7 @@ def describe(
 
 def with_needs(reference: dict[str, Any], strings: frozenset[str]) -> dict[str, Any]:
     """Add the `Needs` to a reference. It stays one, for earlier releases and workers that refuse pickles."""
-    if not strings and not has_entry(reference["module"].partition(".")[0]):
+    if not strings and not is_editable(reference["module"]) and not is_users_module(reference["module"]):
         return reference
     from lakeshore.functions.project.call_pickler import needs_of_module  # a worker does not need it
 

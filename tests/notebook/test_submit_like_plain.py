@@ -11,7 +11,7 @@ from support.far_plane import FarPlane
 from support.submitting import Submitter
 
 IS_LONG = bool(os.environ.get("LONG_TESTS"))
-WORKERS = ["thread", "automatic", *(["process", "detached"] if IS_LONG else [])]
+WORKERS = ["thread", "detached", *(["process", "automatic"] if IS_LONG else [])]
 
 
 @pytest.fixture(scope="module", params=WORKERS)
@@ -54,6 +54,18 @@ def test_a_worker_without_the_files_gives_it_too(far, name):
         assert far.result() == result
     finally:
         hidden.rename(repository)
+
+
+def test_the_automatic_worker_gives_it_too(tmp_path):
+    names = [
+        "a notebook's class is pickled",
+        "a neighbor is imported in the function",
+        "the call sets an editable global",
+    ]
+    with contextlib.closing(Submitter(tmp_path, "automatic")) as nb:
+        for files, cell, call, result, _ in map(SITUATIONS.get, names):
+            nb.enter(files, cell)
+            assert nb.call(call) == result
 
 
 def test_a_job_does_not_run_the_module_of_another_member(far, tmp_path):
@@ -110,8 +122,10 @@ def test_queued_jobs_have_the_state_of_their_submission(nb):
 
 def test_a_jobs_changes_to_an_editable_package_do_not_reach_the_next(nb):
     source = f"{TRAINER}SEEN = []\ndef see():\n    SEEN.append(1)\n    return len(SEEN)\n"
-    nb.enter({"lab/state.py": source}, f"from lab import state as trainer{TRIAL}")
-    assert nb.call("[trial(5), trainer.fit(), trainer.see(), trainer.see()]") == [5, 1, 1, 1]
+    nb.enter(
+        {"lab/state.py": source}, f"from lab import state as trainer{TRIAL}", "from lab.state import fit, see"
+    )
+    assert nb.call("[trial(5), fit(), see(), see()]") == [5, 1, 1, 1]
 
 
 def test_a_job_gets_the_utils_of_its_own_project(nb):
@@ -132,7 +146,10 @@ def test_a_job_says_that_it_imports_a_later_edit(nb):
 
 
 def test_a_traceback_shows_the_submitted_source(nb):
-    nb.enter({"bad.py": "def fail():\n    raise KeyError('old line')\n"}, "def f():\n    import bad\n    bad.fail()")
+    nb.enter(
+        {"bad.py": "def fail():\n    raise KeyError('old line')\n"},
+        "def f():\n    import bad\n    bad.fail()",
+    )
     with nb.busy():
         nb.submit("f()")
         nb.write({"bad.py": "def fail():\n    pass\n"})
@@ -151,6 +168,8 @@ def test_a_traceback_shows_the_submitted_source(nb):
     ],
 )
 def test_every_way_to_submit_has_the_same_modules(nb, way):
+    if nb.worker == "automatic":
+        pytest.skip("an automatic worker runs only cells")
     cell = f"""
 import joblib, lakeshore.joblib, trainer
 from lab import ways
@@ -162,9 +181,13 @@ def both(mode):
 def parent(queue):
     return str(SyncQueue(queue).submit(thunk(both, Mode.TRAIN)))
 """
-    files = {"trainer.py": TRAINER, "lab/ways.py": TRAINER, "modes.py": MODES, "helper.py": "from modes import Mode"}
+    files = {
+        "trainer.py": TRAINER,
+        "lab/ways.py": TRAINER,
+        "modes.py": MODES,
+        "helper.py": "from modes import Mode",
+    }
     nb.enter(files, cell)
-    nb.call("trial(1)")  # this starts the automatic worker
     assert nb.kernel.literal(way) == (5, True, True, 3)
 
 
@@ -173,7 +196,10 @@ def test_load_applies_a_cells_changes_to_the_notebooks_own_module(nb):
     nb.ok(f"%%lakeshore submit {nb.queue} --cell -o job\nimport helper\ntrainer.LR = 5\nrate = trainer.fit()")
     assert (nb.result(), nb.ok("trainer.LR")) == (5, "1")
     assert "trainer.LR" in nb.kernel.run("%lakeshore load job").text
-    assert nb.ok("rate, trainer.fit(), trainer is sys.modules['trainer'], helper is sys.modules['helper']") == "(5, 5, True, True)"
+    assert (
+        nb.ok("rate, trainer.fit(), trainer is sys.modules['trainer'], helper is sys.modules['helper']")
+        == "(5, 5, True, True)"
+    )
 
 
 def test_a_worker_frees_the_objects_of_a_job_before_the_next(nb):

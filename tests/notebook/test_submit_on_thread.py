@@ -8,7 +8,9 @@ from support.submitting import Submitter
 from support.waiting import wait_until
 
 PAUSE = "def pause(name):\n    open(name, 'w').close()\n    wait_for('go')"
-FORWARDING = "sorted(name for name, each in list(sys.modules.items()) if 'lakeshore' in type(each).__module__)"
+FORWARDING = (
+    "sorted(name for name, each in list(sys.modules.items()) if 'lakeshore' in type(each).__module__)"
+)
 TRIAL = """
 import trainer
 def trial(lr):

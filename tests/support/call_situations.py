@@ -66,10 +66,13 @@ SITUATIONS = {
         "CFG == {'lr': 1}",
     ),
     "the notebook has set an editable global": Situation(
-        {"lab/rates.py": TRAINER}, "from lab import rates\nrates.LR = 5", "rates.fit()", 5
+        {"lab/rates.py": TRAINER}, "from lab import rates\nrates.LR = 5\nfit = rates.fit", "fit()", 5
     ),
     "a module is imported between two changes": Situation(
-        {"lab/base.py": "LR = 1\n", "lab/derived.py": "from lab.base import LR\ndef fit(x=2 * LR):\n    return LR, x\n"},
+        {
+            "lab/base.py": "LR = 1\n",
+            "lab/derived.py": "from lab.base import LR\ndef fit(x=2 * LR):\n    return LR, x\n",
+        },
         "from lab import base\nbase.LR = 2\nfrom lab import derived\nbase.LR = 3",
         "derived.fit()",
         (2, 4),
@@ -106,7 +109,10 @@ SITUATIONS = {
         "'helper' not in sys.modules",
     ),
     "a neighbor can be imported only once": Situation(
-        {"helper.py": f"{ONCE}WIDTH = 4\n"}, "def width():\n    import helper\n    return helper.WIDTH", "width()", 4
+        {"helper.py": f"{ONCE}WIDTH = 4\n"},
+        "def width():\n    import helper\n    return helper.WIDTH",
+        "width()",
+        4,
     ),
     "a changed neighbor is imported in the function": Situation(
         {"trainer.py": TRAINER},
@@ -178,10 +184,21 @@ SITUATIONS = {
         True,
     ),
     "a module has an unused lock": Situation(
-        {"trainer.py": f"import threading\nLOCK = threading.Lock()\ndef wait():\n    LOCK.acquire()\n{TRAINER}"},
+        {
+            "trainer.py": f"import threading\nLOCK = threading.Lock()\ndef wait():\n    LOCK.acquire()\n{TRAINER}"
+        },
         f"import trainer{TRIAL}",
         "trial(5)",
         5,
+    ),
+    "a module is imported only to register something": Situation(
+        {
+            "lab/registry.py": "NETS = {}\ndef register(cls):\n    NETS[cls.__name__] = cls\n    return cls\n",
+            "lab/plugin.py": f"from lab.registry import register\n@register\n{NET}",
+        },
+        "from lab import plugin, registry\ndef width():\n    return registry.NETS['Net'].width",
+        "width()",
+        4,
     ),
     "a forked pool has an initializer": Situation({}, POOL, "work('fork')", [(10, True), (20, True)]),
     "a spawned pool has an initializer": Situation(

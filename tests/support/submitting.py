@@ -9,6 +9,7 @@ from support.processes import stop_workers
 
 NEXT_PROJECT = """
 %reset -f
+__spec__ = None
 import importlib, os, sys
 from lakeshore import SyncQueue, thunk
 from lakeshore.analysis.modules import loaded_own_modules
@@ -55,12 +56,15 @@ class Submitter:
 
     def submit(self, call, name="job", flags="-q"):
         """Submit a call, and return what the cell has shown."""
-        seen = self.kernel.run(f"%%lakeshore submit {self.queue} --retries 0 {flags}\n{name} = {call}")
+        seen = self.kernel.run(
+            f"%%lakeshore submit {self.queue} --retries 0 -o {name} {flags}\n{name} = {call}"
+        )
         assert seen.status == "ok", seen.text
         return seen.text
 
     def result(self, name="job"):
-        return self.kernel.literal(f"value = %lakeshore result {name} --timeout 80", "value")
+        self.ok(f"value = %lakeshore result {name} --timeout 60")
+        return self.kernel.value("value")
 
     def call(self, call, flags="-q"):
         self.submit(call, flags=flags)

@@ -38,6 +38,7 @@ from lakeshore.functions.project.module_places import is_data
 from lakeshore.functions.project.needs import Needs
 from lakeshore.functions.project.record import CHANGES, WHOLE
 from lakeshore.functions.project.spares import SPARE_BYTES, is_secret, spares_for
+from lakeshore.functions.uses import third_party
 from lakeshore.queues.differences import EnvironmentWarning
 
 T = TypeVar("T")
@@ -160,8 +161,12 @@ class CallPickler(CopyingPickler):
         imports = {name for name in mentions.imports if f"{name.partition('.')[0]}.py" not in strings}
         imports = {name for name in imports if not _is_of_library(name)}
         named = {name for name in self.used - self.sent.keys() if _is_own(name)}
+        packages = {name.partition(".")[0] for name in third_party(self.used | mentions.imports)}
+        if registering := sources.registering_with(packages, self.sent):
+            self.needs.fields["registering"] = sorted(registering)
+            named |= registering
         imports_by_name = not IMPORTS_BY_NAME.isdisjoint(mentions.names)
-        reads_data = not READS_PACKAGE_DATA.isdisjoint(mentions.names)
+        reads_data = not READS_PACKAGE_DATA.isdisjoint([*mentions.names, *".".join(self.used).split(".")])
         possible = strings if imports_by_name or reads_data else sources.named_by(strings)
         inspects = mentions.may_unpickle or not INSPECTS_MODULES.isdisjoint(mentions.names)
         reasons = (imports, named, possible, imports_by_name, reads_data, inspects, mentions.open_modules)

@@ -70,7 +70,8 @@ def _read_state(origin: Origin) -> State:
     objects: dict[str, Any] = {}
     for place in origin.places():
         path, owner, value = place
-        if origin.is_rebound(place) or not is_same(literals.get(path, value), value):
+        was_changed = path in origin.changed_earlier or not is_same(literals.get(path, value), value)
+        if was_changed or origin.is_rebound(place):
             changed[path] = value
         elif _is_mutable(value) and survives_copying(owner, value) and id(value) not in origin.borrowed:
             (changed if origin.is_changed(place) else objects)[path] = value

@@ -109,6 +109,12 @@ class CopyingPickler(Pickler):
         if is_global and outer not in self.sent.get(obj.__module__, ()):
             self.add_globals(obj.__module__, {outer: names[outer]})
 
+    def _with_registration(self, cls: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+        make, arguments, *_ = reduced
+        if make is engine._make_skeleton_class and "." in cls.__qualname__ and "<" not in cls.__qualname__:
+            arguments[3]["__qualname__"] = cls.__qualname__  # cloudpickle drops it, but pickle needs it
+        return super()._with_registration(cls, reduced)
+
     def _next_steps(self) -> list[Step]:
         names = list(self._pending)[:_MOST_STEPS]
         return [Step(operator.ior, self._namespaces[name], self._pending.pop(name)) for name in names]

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import sys
 from collections.abc import Iterator
 from importlib.machinery import ModuleSpec, PathFinder
+from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_fixed_path, location_of, namespace_of
+from lakeshore.base.file_version import modified_at
+from lakeshore.base.text import some
 from lakeshore.functions.project import forwarding, running
 from lakeshore.functions.project.import_path import Stamp, read_file, stamp_of
 from lakeshore.functions.project.job_modules import JobModules
@@ -27,9 +32,11 @@ class _Foreign:
         self._n_modules = 0
         self._stamps: dict[str, Stamp | None] = {}
 
-    def record(self) -> None:
+    def record(self, since: float = math.inf) -> list[str]:
+        """Record the new modules, and return those whose files were edited after a time."""
+        edited: list[str] = []
         if len(sys.modules) == self._n_modules:
-            return
+            return edited
         self._n_modules = len(sys.modules)
         for name in sys.modules.copy().keys() - self._seen:
             self._seen.add(name)
@@ -39,6 +46,10 @@ class _Foreign:
                 continue
             if "-packages" not in file and not is_fixed_path(file):  # the first test saves time
                 self._stamps[file] = stamp_of(file)
+                if is_editable(name) and modified_at(Path(file), 0.0) > since:
+                    self._stamps[file] = None  # this process may have either version
+                    edited.append(name)
+        return edited
 
     def has_edits(self) -> bool:
         return any(stamp_of(file) not in (stamp, None) for file, stamp in self._stamps.items())
@@ -96,7 +107,11 @@ class ModulesOfProcess(JobModules):
                 sys.path_importer_cache.pop(entry, None)  # it stands for this job's directory
         sys.path[:] = self._workers_path
         super().close()
-        foreign.record()
+        if edited := foreign.record(self.project.get("at", math.inf)):
+            self._note(
+                f"the module {some(sorted(edited))} was edited after this job was submitted, and the job may "
+                "have used the edited file. A large or compiled package is not sent with a job"
+            )
 
     def _publish(self, name: str, module: ModuleType) -> None:
         if name in self.copies and name in sys.modules:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import abc
 import contextlib
 import functools
+import importlib
+import itertools
 import math
 import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
 from types import ModuleType
@@ -25,11 +27,12 @@ from lakeshore.functions.project.import_path import read_file, stamp_of
 from lakeshore.functions.project.kept import Imported, Kept
 from lakeshore.functions.project.locations import Locations
 from lakeshore.functions.project.partial_copies import PartialCopy
-from lakeshore.functions.project.record import COPY, WHOLE, Bundle, ModuleSource, Project
+from lakeshore.functions.project.record import COPY, WHOLE, Bundle, ModuleSource, Project, this_process
 from lakeshore.functions.project.source_loader import PinnedLoader, spec_for
 from lakeshore.shipping.moved_paths import moved
 
 _finders_lock = RLock()
+_numbers = itertools.count()
 
 
 class JobModules(abc.ABC):
@@ -55,7 +58,7 @@ class JobModules(abc.ABC):
         locations: Locations,
         note: Callable[[str], object],
     ) -> None:
-        self.token = os.urandom(8).hex()
+        self.token = f"{this_process()}/{next(_numbers)}"
         self.is_open = True
         self.project = project
         self.bundle = bundle
@@ -138,6 +141,9 @@ class JobModules(abc.ABC):
                 self.modules[name].__file__ = spec.origin
             if vars(self.modules[name]).pop(WHOLE, False) and not self._awaits_set_up(name):
                 self.modules[name].__class__ = ModuleType
+        for name in self.project.get("registering", ()):
+            with self._setting_up(name):
+                importlib.import_module(name)
         self._has_begun = True
         self._apply_changes()
         for name in list(self.spares()) if self.project.get("reads_globals") else ():
@@ -185,10 +191,15 @@ class JobModules(abc.ABC):
     def note_import(self, name: str) -> None:
         """Run the source of a copy if it sets up a library, since the job may import it for just that."""
         if name in self.copies and self._has_begun and self._awaits_set_up(name):
-            try:
+            with self._setting_up(name):
                 self._run_copy(name)
-            except Exception as error:  # noqa: BLE001 - the copy may be all that the job needs
-                self._note(f"the set-up of the module {name} failed on the worker ({type(error).__name__})")
+
+    @contextlib.contextmanager
+    def _setting_up(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - the job may not need the set-up
+            self._note(f"the set-up of the module {name} failed on the worker ({type(error).__name__})")
 
     def _awaits_set_up(self, name: str) -> bool:
         if name not in self.bundle.needed or name in partial_copies.executed:

@@ -70,6 +70,8 @@ class Origin:
         The places that have their value from the other process.
     was_changed : bool
         Whether a cell has ever found that it `has_changed`, so that a worker may have another state.
+    changed_earlier : set of str
+        The data that had changed before `renew` took it for imported.
     inputs : dict
         In a job's process, the files whose content earlier jobs may have left in the module.
     """
@@ -85,6 +87,7 @@ class Origin:
         self.outdated: dict[str, Any] = {}
         self.received: set[str] = set()
         self.was_changed = False
+        self.changed_earlier: set[str] = set()
         self.inputs: dict[str, FileUse] = {}
         self._package = names.get("__package__") or ""
         self._values: dict[str, Any] = {}
@@ -222,6 +225,8 @@ class Origin:
         """Record the module again, since ``%autoreload`` has given its functions the code of a new source."""
         new = Origin(self.owners[""])
         new.has_older_code = False  # it compiles each function by itself, which gives other bytecode
+        changed = {place.path for place in self.places() if is_data(place.value) and self.is_changed(place)}
+        new.changed_earlier = self.changed_earlier | changed
         for path, value in self._values.items():
             if path in new._values and not path.endswith("__code__") and not is_data(value):
                 new._values[path] = value  # it replaces no function, so the notebook's patches still count

@@ -46,6 +46,8 @@ class Project(TypedDict, total=False):
         The modules of which the pickle has a copy.
     bundle : Stored
         A `Bundle`.
+    registering : list of str
+        The modules to import before the call, for what they register.
     spares : Stored
         A pickle for each of the notebook's definitions that the call may look up by name.
     reads_globals : bool
@@ -73,6 +75,7 @@ class Project(TypedDict, total=False):
     at: float
     copied: list[str]
     bundle: Stored
+    registering: list[str]
     spares: Stored
     reads_globals: bool
     changes: Stored

@@ -8,21 +8,21 @@ import re
 import sys
 import weakref
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import accumulate, islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from lakeshore.analysis import modules
 from lakeshore.analysis.modules import Location, namespace_of
-from lakeshore.analysis.source_scan import strings_in
+from lakeshore.analysis.source_scan import registers, strings_in
 from lakeshore.base import caching
 from lakeshore.base.file_names import is_usable_path
 from lakeshore.functions.project import running
 from lakeshore.functions.project.forwarding import Stub
 from lakeshore.functions.project.import_path import has_entry, own_path, stamp_of
 from lakeshore.functions.project.mentions import IMPORTS_BY_NAME, READS_PACKAGE_DATA
-from lakeshore.functions.project.module_origins import current_origin
+from lakeshore.functions.project.module_origins import current_origin, recorded_origins
 from lakeshore.functions.project.record import Bundle, ModuleSource
 from lakeshore.planes.place import short_id, working_folder
 from lakeshore.shipping.hidden import HiddenFiles, is_hidden
@@ -143,6 +143,24 @@ def named_by(strings: Iterable[str]) -> set[str]:
         is_defined = re.search(rf"(?m)(^|def |class |import .*){member}\b".encode(), module.source)
         if is_defined or _locate(f"{top}.{member}"):  # unlike "model.pt"
             found.add(f"{top}.{rest}")
+    return found
+
+
+def registering_with(packages: set[str], copied: Collection[str]) -> set[str]:
+    """Return the loaded modules that register something with one of these packages, as in ``import my_envs``.
+
+    No code of the call need refer to such a module. A registry in a copied module has the entries already.
+    """
+    found = set()
+    for name, origin in dict(recorded_origins()).items():
+        if name in copied or not registers(origin.source, by_decorator=True):
+            continue
+        module = source_of(name)
+        if module is None or not module.mark or not registers(module.source, by_decorator=module.is_editable):
+            continue
+        imports = module.imports(name)
+        if imports.isdisjoint(copied) and any(each.partition(".")[0] in packages for each in imports):
+            found.add(name)
     return found
 
 

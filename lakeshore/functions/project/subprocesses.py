@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import importlib
-import multiprocessing
 import operator
 from typing import Any
 
@@ -16,7 +15,7 @@ from lakeshore.functions.project import copying, running
 from lakeshore.functions.project.in_process import ModulesOfProcess
 from lakeshore.functions.project.kept import Kept
 from lakeshore.functions.project.locations import Locations
-from lakeshore.functions.project.record import NO_BUNDLE, Project
+from lakeshore.functions.project.record import NO_BUNDLE, Project, this_process
 
 _adopted: list[ModulesOfProcess] = []
 """In a process that a job has started, the modules that it has for that job."""
@@ -34,7 +33,9 @@ def find(token: str, module: str, qualname: str, pickled: bytes | None) -> Any:
     """Return this process's version of a job's definition."""
     job = running.current()
     if job is None or job.token != token:
-        if multiprocessing.parent_process() is None and pickled is not None:  # a result for the job itself
+        if (
+            token.startswith(f"{this_process()}/") and pickled is not None
+        ):  # a thread outside the job reads it
             return pickler.loads(pickled)
         job = _adopt(token)
     is_there = module in job.modules and qualname.partition(".")[0] in vars(job.modules[module])

@@ -16,6 +16,7 @@ from lakeshore.functions.project.mentions import is_long
 from lakeshore.functions.project.module_places import ABSENT, put
 
 _MOST_PARTS: Final = 5000
+_CODE: Final = operator.attrgetter("__code__")
 
 
 class _Namespace(NamedTuple):
@@ -38,6 +39,7 @@ class Watch:
         self._namespaces: list[_Namespace] = []
         self._containers: list[Any] = []
         self._long: list[Any] = []
+        self._functions: list[FunctionType] = []
         parts = self._add_namespace(module, namespace_of(module))
         seen = set()
         for part in islice(parts, _MOST_PARTS):  # the list grows in this loop
@@ -47,6 +49,7 @@ class Watch:
         self._dicts = [each.names for each in self._namespaces]
         self._attributes = gc.get_referents(*self._dicts)
         self._items = gc.get_referents(*self._containers)
+        self._codes = list(map(_CODE, self._functions))
         self._lengths = list(map(len, self._long))
 
     def _add(self, part: Any) -> Iterable[Any]:
@@ -55,6 +58,7 @@ class Watch:
         if kind is FunctionType:
             if part.__module__ != self._name or not self._has_private:
                 return ()
+            self._functions.append(part)
             self._containers += [part, vars(part)] if part.__defaults__ else [vars(part)]
             return filter(None, (part.__defaults__, part.__kwdefaults__, part.__closure__))
         if issubclass(kind, type):
@@ -91,6 +95,8 @@ class Watch:
 
     def _has_same_items(self) -> bool:
         if self._long and list(map(len, self._long)) != self._lengths:
+            return False
+        if self._functions and not _are_same(list(map(_CODE, self._functions)), self._codes):
             return False
         return not self._containers or _are_same(gc.get_referents(*self._containers), self._items)
 
