@@ -202,7 +202,10 @@ SITUATIONS = {
     ),
     "a forked pool has an initializer": Situation({}, POOL, "work('fork')", [(10, True), (20, True)]),
     "a spawned pool has an initializer": Situation(
-        {"pools.py": POOL}, "from pools import work", "work('spawn')", [(10, True), (20, True)]
+        {"pools.py": POOL},
+        "sys.path.append(os.getcwd())\nfrom pools import work",
+        "work('spawn')",
+        [(10, True), (20, True)],
     ),
     "cloudpickle sends a copy with its state": Situation(
         {"trainer.py": TRAINER},
