@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import copy
+import copyreg
 import difflib
 import inspect
 import math
@@ -359,7 +359,11 @@ class Thunk:
 
     def _copy(self) -> Thunk:
         """Return a copy of this call that is not associated with any job yet."""
-        call = copy.copy(self)
+        call = object.__new__(type(self))  # `copy.copy` takes several times as long
+        for name in copyreg._slotnames(type(self)):  # type: ignore[attr-defined]
+            setattr(call, name, getattr(self, name))
+        if hasattr(self, "__dict__"):
+            vars(call).update(vars(self))
         call._shared = call._id = call._name = None
         call._originals = (self, *self._originals[:_MOST_ORIGINALS])
         return call
@@ -436,6 +440,7 @@ class Thunk:
         has_project = "process" not in self._cfg  # a `run` cell has its own modules and settings
         strings = sending.names_in([*self.args, *self.kwargs.values()]) if has_project else None
         known = self._shared if shared is None else self._known_in(shared, strings)
+        batch = {} if shared is None else shared
         refused: PackError | None = None
         if split is not None:
             split.label = self._label
@@ -494,7 +499,7 @@ class Thunk:
             if known is not None:
                 parts = split and {name: split.parts[name] for name in described.get("content", ())}
                 known.append((described, code, setup, parts))
-        described = self._with_uses(described, has_code=code is not None)
+        described = self._with_uses(described, batch, has_code=code is not None)
         if self.options.ranks:
             from lakeshore.functions.fixed_ranks import check_function  # few jobs have ranks
 
@@ -511,7 +516,7 @@ class Thunk:
         if has_project:
             needs = self._needs_beyond(described.get("needs"))
             call = sending.Call(self.fn, self._arguments, needs, cfg)
-            described = sending.with_project(described, call, plane, split, {} if shared is None else shared)
+            described = sending.with_project(described, call, plane, split, batch)
         placement = None if plane is None else host_of(plane).placement()
         if placement is not None:
             cfg["origin"] = {"folder": working_folder(), **cfg.get("origin", {}), **placement}
@@ -555,7 +560,9 @@ class Thunk:
         """Return the values that the function is called with, which may name files."""
         return [*self.args, *self.kwargs.values()]
 
-    def _with_uses(self, described: dict[str, Any], *, has_code: bool) -> dict[str, Any]:
+    def _with_uses(
+        self, described: dict[str, Any], batch: dict[Any, Any], *, has_code: bool
+    ) -> dict[str, Any]:
         """Replace the ``modules`` of a serialized function with the packages that the call uses."""
         modules = described.get("modules", ())
         if described["kind"] == "ref":
@@ -567,7 +574,10 @@ class Thunk:
         if not (modules or decoders):
             return described
         rest = {name: value for name, value in described.items() if name != "modules"}
-        packages = uses.packages_of(modules, decoders)
+        key = (frozenset(modules), frozenset(decoders))
+        if key not in batch:
+            batch[key] = uses.packages_of(modules, decoders)
+        packages = batch[key]
         return {**rest, "uses": packages} if packages else rest
 
     def _label(self, origin: object) -> str:

@@ -391,7 +391,8 @@ class _Run:
 
             call = run_in_rank
         with context as run, logs_as(setup) if isinstance(setup, dict) else nullcontext():
-            with self._keeping_variables(), spares, self._observed(fn, args, kwargs):
+            in_settings = _NO_CONTEXT if project is None else project.settings
+            with self._keeping_variables(), spares, in_settings, self._observed(fn, args, kwargs):
                 value = call(
                     fn,
                     args,

@@ -18,7 +18,7 @@ from lakeshore.worker.children import gpu_use
 _SMALL_SECONDS: Final = 0.005
 """A shorter job cannot have filled much memory."""
 _GROWTH_BYTES: Final = 16 * 1024 * 1024
-_TIME_SHARE: Final = 0.05
+_TIME_SHARE: Final = 0.02
 """The share of the jobs' time that collections may take even if no memory seems to be at stake."""
 
 
@@ -33,9 +33,10 @@ class Collector:
     def after_job(self, seconds: float, *, has_copies: bool) -> None:
         """Collect after a job that has taken so long. The caller must hold none of the job's objects."""
         self._job_seconds += seconds
+        is_small = seconds < _SMALL_SECONDS
         if has_copies:
-            gc.collect(1)
-        if seconds < _SMALL_SECONDS:
+            gc.collect(0 if is_small else 1)
+        if is_small:
             return
         is_affordable = self._job_seconds * _TIME_SHARE >= self._cost_seconds
         if is_affordable or self._has_grown() or (has_copies and _uses_gpu()):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import socket
+import time
 from pathlib import Path
 
 from lakeshore import settings
@@ -17,7 +19,7 @@ from lakeshore.wire.origin import Origin
 def folder_of(cfg: JobConfig) -> str | None:
     """Return the directory of a job's notebook, or None if this process cannot enter it."""
     origin = _origin_in(cfg)
-    if not origin.folder or not has_files_of(origin.machine):
+    if not origin.folder or not _is_near(origin):
         return None
     return origin.folder if os.access(origin.folder, os.X_OK) and Path(origin.folder).is_dir() else None
 
@@ -60,6 +62,18 @@ def on_other_machine() -> str:
         "the worker does not have the notebook's directory, so this job reads and writes its files in "
         f"{_here()} on {socket.gethostname()}"
     )
+
+
+def _is_near(origin: Origin) -> bool:
+    """Return whether this machine has a job's files. That takes as long to find out as a small job runs."""
+    if not origin.source:
+        return has_files_of(origin.machine)
+    return _is_near_in(origin, int(time.monotonic()))
+
+
+@functools.lru_cache(maxsize=1)
+def _is_near_in(origin: Origin, second: int) -> bool:
+    return has_files_of(origin.machine)
 
 
 def _origin_in(cfg: JobConfig) -> Origin:

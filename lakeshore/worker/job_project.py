@@ -28,7 +28,7 @@ def stored_project(envelope: Envelope) -> Project:
         case {"project": dict(project)}:
             return cast("Project", project)
         case {"pooled": {"caller": {"machine": machine, "pid": pid, "path": path}}} if pid != os.getpid():
-            return Project(machine=machine, process=str(pid), path=path)
+            return Project(machine=machine, submitter=str(pid), path=path)
     return Project()
 
 
@@ -46,7 +46,7 @@ def has_copies(envelope: Envelope) -> bool:
 
 
 class JobProject:
-    """Call `open`, load the function, call `begin`, and run the function. Call `close` in any case."""
+    """Call `open`, load the function, call `begin`, run the function within `settings`, and `close`."""
 
     def __init__(
         self, envelope: Envelope, rules: Rules, open_content: OpenContent, note: Callable[[str], object]
@@ -56,6 +56,7 @@ class JobProject:
         self._open_content = open_content
         self._note = note
         self._ending = contextlib.ExitStack()
+        self.settings = contextlib.ExitStack()
         self._finish_settings: Callable[[], object] = bool
         self.modules: JobModules | None = None
 
@@ -81,7 +82,8 @@ class JobProject:
             is_automatic=rules.is_automatic,
             is_child=rules.is_child,
         )
-        self._finish_settings = self._ending.enter_context(applied)
+        self._ending.callback(self.settings.close)
+        self._finish_settings = self.settings.enter_context(applied)
         if self.modules is not None and "changes" in project:
             self._load_changes(project)
 
@@ -90,7 +92,7 @@ class JobProject:
         fn = self._envelope.fn
         if self._rules.registry and not fn.get("bound") and from_registry(self._rules.registry, fn):
             return False
-        return "process" in project and (mount is not None or "code" not in self._envelope.cfg)
+        return "submitter" in project and (mount is not None or "code" not in self._envelope.cfg)
 
     def _open_modules(self, project: Project, mount: Mount | None, *, may_move: bool) -> None:
         from lakeshore.functions.project import loader  # many jobs have no modules

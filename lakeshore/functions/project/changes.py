@@ -6,7 +6,7 @@ import argparse
 import contextlib
 import enum
 import sys
-from collections.abc import Mapping, MutableMapping
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from types import CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
@@ -16,7 +16,7 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.source_scan import constants_in, depends_on_machine
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.functions.project.mentions import Mentions
-from lakeshore.functions.project.module_origins import Origin, is_same, origin_of
+from lakeshore.functions.project.module_origins import Origin, Place, is_same, origin_of
 from lakeshore.functions.project.module_places import (
     ABSENT,
     is_data,
@@ -26,7 +26,7 @@ from lakeshore.functions.project.module_places import (
     put,
     survives_copying,
 )
-from lakeshore.functions.project.watch import Watch
+from lakeshore.functions.project.watch import Overview, Watch
 from lakeshore.planes.place import short_id
 
 
@@ -63,12 +63,33 @@ def state_of(name: str) -> State:
     return known[1]
 
 
+def overview_of(names: Iterable[str]) -> Overview:
+    """Return what notices a change to any of these modules since their last `state_of`."""
+    return Overview([_known[origin_of(name)][0] for name in names])
+
+
+def _places_to_compare(origin: Origin) -> Iterator[Place]:
+    """Yield the places of a module, without the many that are just its untouched functions."""
+    imported = origin.imported
+    for start, owner in origin.owners.items():
+        if type(owner) is FunctionType and not vars(owner) and not owner.__kwdefaults__:
+            defaults = owner.__defaults__
+            is_imported = owner.__code__ is imported(f"{start}__code__") and defaults is imported(
+                f"{start}__defaults__"
+            )
+            if is_imported and ATOMS.issuperset(map(type, defaults or ())):
+                continue
+        for name, value in places_of(owner).items():
+            if type(value) is not FunctionType or value is not imported(start + name):
+                yield Place(start + name, owner, value)
+
+
 def _read_state(origin: Origin) -> State:
     # A script has no record of the import itself, and neither has a notebook before it loads the extension.
     literals = constants_in(origin.source)
     changed: dict[str, Any] = {}
     objects: dict[str, Any] = {}
-    for place in origin.places():
+    for place in _places_to_compare(origin):
         path, owner, value = place
         was_changed = path in origin.changed_earlier or not is_same(literals.get(path, value), value)
         if was_changed or origin.is_rebound(place):

@@ -113,6 +113,9 @@ class ModulesOfProcess(JobModules):
                 "have used the edited file. A large or compiled package is not sent with a job"
             )
 
+    def _publish_kept(self) -> None:
+        sys.modules.update(self.modules)
+
     def _publish(self, name: str, module: ModuleType) -> None:
         if name in self.copies and name in sys.modules:
             self._aside.setdefault(name, sys.modules[name])

@@ -94,10 +94,14 @@ class JobModules(abc.ABC):
         """Provide the kept modules, and empty copies. An import during the unpickling must find those."""
         with _finders_lock:  # a new list, since another thread may be going through the old one
             sys.meta_path = [self, *sys.meta_path]
-        for name, imported in self.kept.modules.items():
-            self._add(name, imported.module)
+        self.modules = {name: imported.module for name, imported in self.kept.modules.items()}
+        self._publish_kept()
         for name in self.project.get("copied", ()):
             self._new_copy(name)
+
+    def _publish_kept(self) -> None:
+        for name, module in self.modules.items():
+            self._publish(name, module)
 
     def _add(self, name: str, module: ModuleType) -> None:
         self.modules[name] = module
@@ -108,7 +112,7 @@ class JobModules(abc.ABC):
         self._unfilled.add(name)
         self._add(name, PartialCopy(name))
         if name == "__main__":  # with this spec, a spawned process does not run the submitter's script
-            self.modules[name].__spec__ = ModuleSpec(name, None)
+            vars(self.modules[name])["__spec__"] = ModuleSpec(name, None)
         elif name in self.bundle.modules:
             self._locate_copy(name, self.bundle.modules[name].file)
 
@@ -129,7 +133,7 @@ class JobModules(abc.ABC):
             self._unfilled.discard(name)
             if name == "__main__":
                 vars(module).update({key: first[key] for key in first.keys() - {COPY}})
-            elif module.__spec__ is None:
+            elif vars(module)["__spec__"] is None:
                 self._locate_copy(name, first.get("__file__") or f"{first['__path__'][0]}/__init__.py")
         return module
 
@@ -328,6 +332,8 @@ class JobModules(abc.ABC):
         """Make tracebacks and `inspect` show the source that the job runs."""
 
     def _apply_changes(self) -> None:
+        if not self.changes:
+            return
         ready = self.changes.keys() & self.kept.modules.keys() - self._changed
         for name in ready | (self.changes.keys() & self.copies - self._changed):
             self._changed.add(name)

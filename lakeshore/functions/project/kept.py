@@ -14,7 +14,7 @@ from typing import NamedTuple
 from lakeshore.analysis.source_scan import is_inert, words_in
 from lakeshore.functions.project.import_path import Stamp, stamp_of
 from lakeshore.functions.project.record import Bundle, ModuleSource
-from lakeshore.functions.project.watch import Watch
+from lakeshore.functions.project.watch import Overview, Watch
 
 
 class Imported(NamedTuple):
@@ -43,6 +43,7 @@ class Kept:
         self.spent = spent
         self.path: list[str] = []
         self._watches: dict[str, Watch] = {}
+        self._overview = Overview([])
         self._spoiled: set[str] = set()
         self._owner: Hashable = None
         self._checked: object = None
@@ -85,12 +86,15 @@ class Kept:
 
     def touched(self) -> set[str]:
         """Return the modules that differ from their last `watch`."""
+        if self._overview.is_untouched():
+            return set()
         return {name for name, watch in self._watches.items() if not watch.is_untouched()}
 
     def watch(self, *, without: Collection[str] = ()) -> None:
         """Take the present state of the modules for that of their import."""
         for name in (self.touched() | self.modules.keys() - self._watches.keys()).difference(without):
             self._watches[name] = Watch(self.modules[name].module, has_private=False)
+        self._overview = Overview(self._watches.values())
 
     def reset(self, assigned: Collection[str], *, keeps_state: bool) -> None:
         """Undo a job's assignments. Unless it `keeps_state`, drop what it has changed otherwise."""
@@ -114,6 +118,7 @@ class Kept:
                     del sys.modules[name]
                 if not is_inert(version.source):
                     self.spent.add(name)
+        self._overview = Overview(self._watches.values())
         if not self.modules:
             self.path = []
             self._imports = set()

@@ -61,11 +61,15 @@ def prepare(project: Project, site: Site, ending: contextlib.ExitStack) -> JobMo
         kind = ModulesOfThread
     job = kind(project, bundle, kept, Locations(bundle, site.mount), site.note)
     ending.callback(_end, job, site)
-    if site.files is None and site.mount is None and _is_near(project.get("machine"), project.get("process")):
+    if (
+        site.files is None
+        and site.mount is None
+        and _is_near(project.get("machine"), project.get("submitter"))
+    ):
         job.path = list(map(os.fsdecode, project.get("path", ())))
     if "spares" in project:
         job.spares = functools.cache(functools.partial(record.read, project["spares"], site.open_content))
-    owner = (project.get("process"), tuple(job.path), site.pool, site.files, site.mount)
+    owner = (project.get("submitter"), tuple(job.path), site.pool, site.files, site.mount)
     kept.check(bundle, owner, project.get("copied", ()), project.get("changed", ()))
     _drop_users_of_copies(job, site)
     return job

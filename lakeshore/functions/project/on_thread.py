@@ -13,7 +13,7 @@ import sys
 import weakref
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 from lakeshore.analysis.modules import find_source, is_own, namespace_of
 from lakeshore.analysis.source_scan import is_inert, words_in
@@ -26,7 +26,24 @@ from lakeshore.functions.project.module_origins import current_origin, origin_of
 from lakeshore.functions.project.record import ModuleSource, this_process
 from lakeshore.functions.project.source_loader import PinnedLoader
 from lakeshore.functions.project.sources import dependents
+from lakeshore.functions.project.watch import Overview
 from lakeshore.shipping.job_imports import show_source
+
+
+class _Plan(NamedTuple):
+    """Which modules a job shares. It also holds for the next job with the same `basis`, if none has changed.
+
+    `own` are the modules that the job must not share, and `shared` has the state of the other loaded ones.
+    """
+
+    basis: list[object]
+    overview: Overview
+    loaded: set[str]
+    own: set[str]
+    shared: dict[str, object]
+
+
+_last_plan: _Plan | None = None
 
 
 class ModulesOfThread(JobModules):
@@ -34,28 +51,43 @@ class ModulesOfThread(JobModules):
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self._is_submitter = self.project.get("process") == this_process()
+        self._is_submitter = self.project.get("submitter") == this_process()
         self._own: set[str] = set()  # the modules that the job must not share
-        self._shared: dict[str, object] = {}  # the others that are loaded, each with its state
+        self._plan: _Plan | None = None
         # A script may well use the globals of a package to talk to its own threads.
         self._compares_state = "surroundings" in self.project or not self._is_submitter
 
     def needs_new_process(self) -> bool:
         """Decide what to share. Return whether the job would run a top level that this process has run."""
-        modules = self.bundle.modules
-        copied = set(self.project.get("copied", ()))
-        if not modules:
+        global _last_plan
+        if not self.bundle.modules:
             return False
+        plan = _last_plan
+        if plan is None or plan.basis != self._basis() or not plan.overview.is_untouched():
+            plan = _last_plan = self._make_plan()
+        self._plan = plan
+        self._own = plan.own
+        self.kept.drop(self.kept.importing(plan.own - self.kept.modules.keys()))
+        again = (plan.own & self.bundle.needed & (plan.loaded | self.kept.spent)) - self.kept.modules.keys()
+        return not all(is_inert(self.bundle.modules[name].source) for name in again)
+
+    def _basis(self) -> list[object]:
+        """Return what a plan depends on, besides the contents of the loaded modules."""
+        fields = map(self.project.get, ("submitter", "copied", "states", "written"))
+        return [self.bundle, set(self.kept.modules), *fields, *map(sys.modules.get, self.bundle.modules)]
+
+    def _make_plan(self) -> _Plan:
+        modules = self.bundle.modules
+        basis = self._basis()
+        copied = set(self.project.get("copied", ()))
         loaded = {name for name in modules.keys() - copied if _is_loaded(name)}
         differing = {name for name in loaded if not self._can_share(name)}
         differing.update(name for name in modules.keys() - copied - loaded if not self._can_import(name))
-        self._own = dependents(differing | copied | self.kept.modules.keys(), modules) - copied
-        self._own |= self._unshared_among(modules.keys() - copied - self._own)
-        self.kept.drop(self.kept.importing(self._own - self.kept.modules.keys()))
-        if self._compares_state:
-            self._shared = {name: _state_of(name) for name in loaded - self._own}
-        again = (self._own & self.bundle.needed & (loaded | self.kept.spent)) - self.kept.modules.keys()
-        return not all(is_inert(modules[name].source) for name in again)
+        own = dependents(differing | copied | self.kept.modules.keys(), modules) - copied
+        own |= self._unshared_among(modules.keys() - copied - own)
+        states = {name: _state_of(name) for name in filter(_is_recordable, loaded)}
+        shared = {name: states[name] for name in states.keys() - own}
+        return _Plan(basis, changes.overview_of(states), loaded, own, shared)
 
     def _can_share(self, name: str) -> bool:
         """Return whether a loaded module is what the submitter had, and the call does not assign to it."""
@@ -104,9 +136,12 @@ class ModulesOfThread(JobModules):
 
     def note_disturbance(self) -> None:
         """Tell the user if a shared module has changed while the job ran."""
+        plan = self._plan
+        if plan is None or "surroundings" not in self.project or plan.overview.is_untouched():
+            return
         with self.hidden():
-            names = [name for name, state in self._shared.items() if _state_of(name) != state]
-        if names and "surroundings" in self.project:
+            names = [name for name, state in plan.shared.items() if _state_of(name) != state]
+        if names:
             self._note(
                 f"the module {some(sorted(names))} changed while this job ran, and a job on a thread shares "
                 "that module with the notebook. To separate them, start the worker with --process"

@@ -34,8 +34,8 @@ class Project(TypedDict, total=False):
 
     Attributes
     ----------
-    machine, process : str
-        Identify the submitter.
+    machine, submitter : str
+        Identify the submitting process.
     path : list of bytes
         Its import path, without the directories of installed packages.
     n_first : int
@@ -69,7 +69,7 @@ class Project(TypedDict, total=False):
     """
 
     machine: str
-    process: str
+    submitter: str
     path: list[bytes]
     n_first: int
     at: float
@@ -167,5 +167,5 @@ def bundle_of(project: Project, open_content: OpenContent) -> Bundle:
 
 
 def this_process() -> str:
-    """Return the `process` of the projects that are submitted here."""
+    """Return the `submitter` of the projects that are submitted here."""
     return f"{_TOKEN}-{os.getpid()}"

@@ -108,7 +108,7 @@ def _project_of(needs: Needs, split: Split | None, batch: dict[Any, Any]) -> Pro
     if Project not in batch:
         batch[Project] = Project(
             machine=machine_id(),
-            process=this_process(),
+            submitter=this_process(),
             path=list(map(os.fsencode, own_path())),
             n_first=len(own_path(is_first=True)),
             at=time.time(),

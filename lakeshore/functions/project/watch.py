@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 import operator
-from collections.abc import Container, Iterable
+from collections.abc import Collection, Container, Iterable
 from itertools import islice
 from types import CellType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
@@ -17,6 +17,7 @@ from lakeshore.functions.project.module_places import ABSENT, put
 
 _MOST_PARTS: Final = 5000
 _CODE: Final = operator.attrgetter("__code__")
+_DEFAULTS: Final = operator.attrgetter("__defaults__")
 
 
 class _Namespace(NamedTuple):
@@ -50,6 +51,7 @@ class Watch:
         self._attributes = gc.get_referents(*self._dicts)
         self._items = gc.get_referents(*self._containers)
         self._codes = list(map(_CODE, self._functions))
+        self._defaults = list(map(_DEFAULTS, self._functions))
         self._lengths = list(map(len, self._long))
 
     def _add(self, part: Any) -> Iterable[Any]:
@@ -59,8 +61,8 @@ class Watch:
             if part.__module__ != self._name or not self._has_private:
                 return ()
             self._functions.append(part)
-            self._containers += [part, vars(part)] if part.__defaults__ else [vars(part)]
-            return filter(None, (part.__defaults__, part.__kwdefaults__, part.__closure__))
+            inner = filter(None, (part.__kwdefaults__, vars(part)))
+            return [*(part.__defaults__ or ()), *(part.__closure__ or ()), *inner]
         if issubclass(kind, type):
             if vars(part).get("__module__") != self._name:
                 return ()
@@ -98,6 +100,8 @@ class Watch:
             return False
         if self._functions and not _are_same(list(map(_CODE, self._functions)), self._codes):
             return False
+        if self._functions and not _are_same(list(map(_DEFAULTS, self._functions)), self._defaults):
+            return False
         return not self._containers or _are_same(gc.get_referents(*self._containers), self._items)
 
     def undo(self, assigned: Container[str]) -> bool:
@@ -114,6 +118,26 @@ class Watch:
                 elif new is not old and self._counts(name, new):
                     is_restored = False
         return is_restored
+
+
+class Overview:
+    """Checks the objects and the code of many watches at once, which each job of a sweep can afford."""
+
+    def __init__(self, watches: Collection[Watch]) -> None:
+        self._holders = [each for watch in watches for each in (*watch._dicts, *watch._containers)]
+        self._objects = [each for watch in watches for each in (*watch._attributes, *watch._items)]
+        self._functions = [each for watch in watches for each in watch._functions]
+        self._codes = [each for watch in watches for each in watch._codes]
+        self._long = [each for watch in watches for each in watch._long]
+        self._lengths = [each for watch in watches for each in watch._lengths]
+
+    def is_untouched(self) -> bool:
+        """Return whether all objects are still in their places."""
+        return (
+            _are_same(gc.get_referents(*self._holders), self._objects)
+            and [function.__code__ for function in self._functions] == self._codes
+            and list(map(len, self._long)) == self._lengths
+        )
 
 
 def _are_same(first: list[Any], second: list[Any]) -> bool:
