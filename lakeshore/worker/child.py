@@ -568,7 +568,7 @@ class ChildMain:
                 if self._rules.job_folders and (folder := job_folder.folder_to_enter(job.cfg)) is not None:
                     os.chdir(folder)
                     self._last_directory = folder
-            began = time.monotonic()
+            began = time.process_time()
             outcome = self._perform(job, claimed, reports, cancel)
         finally:
             cancel.close()
@@ -593,7 +593,7 @@ class ChildMain:
             reports.end("stopped", outcome.reason, outcome.traceback, outcome.frames)
         self._state.put_back()
         if "process" not in job.cfg:  # the objects of a cell are kept for the next
-            self._collector.after_job(time.monotonic() - began, has_copies=has_copies(job))
+            self._collector.after_job(time.process_time() - began, has_copies=has_copies(job))
 
     def _perform(
         self, job: wire.Envelope, claimed: Claimed, reports: Reports, cancel: CancelScope

@@ -9,10 +9,11 @@ from __future__ import annotations
 import contextlib
 import gc
 import mmap
+import os
 import time
-from pathlib import Path
 from typing import Final
 
+from lakeshore.base import posix
 from lakeshore.worker.children import gpu_use
 
 _SMALL_SECONDS: Final = 0.005
@@ -57,8 +58,8 @@ def _uses_gpu() -> bool:
 
 
 def _resident_bytes() -> int:
-    with contextlib.suppress(OSError):  # only Linux has this file
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * mmap.PAGESIZE
+    with contextlib.suppress(OSError), posix.opened("/proc/self/statm", os.O_RDONLY) as file:  # on Linux
+        return int(os.read(file, 200).split()[1]) * mmap.PAGESIZE
     import psutil  # it takes longer to import than a small job
 
     return int(psutil.Process().memory_info().rss)

@@ -236,6 +236,8 @@ class Origin:
 
 _origins: dict[str, Origin] = {}
 _n_modules = 0
+n_statements = 0
+"""The number of calls of `record_new`. ``%autoreload`` replaces code only between two statements."""
 
 
 def _unwrapped(value: Any) -> Any:
@@ -286,7 +288,8 @@ def current_origin(name: str) -> Origin:
 
 def record_new() -> None:
     """Record the modules that were imported or reloaded since the last call."""
-    global _n_modules
+    global _n_modules, n_statements
+    n_statements += 1
     is_current = (
         namespace_of(sys.modules.get(name)).get("__spec__") is origin.spec
         for name, origin in _origins.copy().items()

@@ -10,6 +10,7 @@ import importlib.util
 import linecache
 import os
 import sys
+import time
 import weakref
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
@@ -19,7 +20,7 @@ from lakeshore.analysis.modules import find_source, is_own, namespace_of
 from lakeshore.analysis.source_scan import is_inert, words_in
 from lakeshore.base.patching import Assigned
 from lakeshore.base.text import some
-from lakeshore.functions.project import changes, forwarding, running
+from lakeshore.functions.project import changes, forwarding, module_origins, running
 from lakeshore.functions.project.import_path import read_file
 from lakeshore.functions.project.job_modules import JobModules
 from lakeshore.functions.project.module_origins import current_origin, origin_of, recorded_origins
@@ -37,10 +38,19 @@ class _Plan(NamedTuple):
     """
 
     basis: list[object]
+    moment: tuple[int, int]
     overview: Overview
     loaded: set[str]
     own: set[str]
     shared: dict[str, object]
+
+    def is_current(self) -> bool:
+        return self.moment == _moment() and self.overview.is_untouched()
+
+
+def _moment() -> tuple[int, int]:
+    """Return what changes if code may have been reloaded. Only the extension counts statements."""
+    return module_origins.n_statements, int(time.monotonic())
 
 
 _last_plan: _Plan | None = None
@@ -63,7 +73,7 @@ class ModulesOfThread(JobModules):
         if not self.bundle.modules:
             return False
         plan = _last_plan
-        if plan is None or plan.basis != self._basis() or not plan.overview.is_untouched():
+        if plan is None or plan.basis != self._basis() or not plan.is_current():
             plan = _last_plan = self._make_plan()
         self._plan = plan
         self._own = plan.own
@@ -78,7 +88,7 @@ class ModulesOfThread(JobModules):
 
     def _make_plan(self) -> _Plan:
         modules = self.bundle.modules
-        basis = self._basis()
+        basis, moment = self._basis(), _moment()
         copied = set(self.project.get("copied", ()))
         loaded = {name for name in modules.keys() - copied if _is_loaded(name)}
         differing = {name for name in loaded if not self._can_share(name)}
@@ -87,7 +97,7 @@ class ModulesOfThread(JobModules):
         own |= self._unshared_among(modules.keys() - copied - own)
         states = {name: _state_of(name) for name in filter(_is_recordable, loaded)}
         shared = {name: states[name] for name in states.keys() - own}
-        return _Plan(basis, changes.overview_of(states), loaded, own, shared)
+        return _Plan(basis, moment, changes.overview_of(states), loaded, own, shared)
 
     def _can_share(self, name: str) -> bool:
         """Return whether a loaded module is what the submitter had, and the call does not assign to it."""
@@ -137,7 +147,7 @@ class ModulesOfThread(JobModules):
     def note_disturbance(self) -> None:
         """Tell the user if a shared module has changed while the job ran."""
         plan = self._plan
-        if plan is None or "surroundings" not in self.project or plan.overview.is_untouched():
+        if plan is None or "surroundings" not in self.project or plan.is_current():
             return
         with self.hidden():
             names = [name for name, state in plan.shared.items() if _state_of(name) != state]

@@ -16,8 +16,6 @@ from lakeshore.functions.project.mentions import is_long
 from lakeshore.functions.project.module_places import ABSENT, put
 
 _MOST_PARTS: Final = 5000
-_CODE: Final = operator.attrgetter("__code__")
-_DEFAULTS: Final = operator.attrgetter("__defaults__")
 
 
 class _Namespace(NamedTuple):
@@ -50,8 +48,7 @@ class Watch:
         self._dicts = [each.names for each in self._namespaces]
         self._attributes = gc.get_referents(*self._dicts)
         self._items = gc.get_referents(*self._containers)
-        self._codes = list(map(_CODE, self._functions))
-        self._defaults = list(map(_DEFAULTS, self._functions))
+        self._codes = gc.get_referents(*self._functions)  # reading `__code__` would call the audit hooks
         self._lengths = list(map(len, self._long))
 
     def _add(self, part: Any) -> Iterable[Any]:
@@ -98,9 +95,7 @@ class Watch:
     def _has_same_items(self) -> bool:
         if self._long and list(map(len, self._long)) != self._lengths:
             return False
-        if self._functions and not _are_same(list(map(_CODE, self._functions)), self._codes):
-            return False
-        if self._functions and not _are_same(list(map(_DEFAULTS, self._functions)), self._defaults):
+        if self._functions and not _are_same(gc.get_referents(*self._functions), self._codes):
             return False
         return not self._containers or _are_same(gc.get_referents(*self._containers), self._items)
 
@@ -121,13 +116,11 @@ class Watch:
 
 
 class Overview:
-    """Checks the objects and the code of many watches at once, which each job of a sweep can afford."""
+    """Checks many watches at once, apart from their functions. Each job of a sweep can afford that."""
 
     def __init__(self, watches: Collection[Watch]) -> None:
         self._holders = [each for watch in watches for each in (*watch._dicts, *watch._containers)]
         self._objects = [each for watch in watches for each in (*watch._attributes, *watch._items)]
-        self._functions = [each for watch in watches for each in watch._functions]
-        self._codes = [each for watch in watches for each in watch._codes]
         self._long = [each for watch in watches for each in watch._long]
         self._lengths = [each for watch in watches for each in watch._lengths]
 
@@ -135,7 +128,6 @@ class Overview:
         """Return whether all objects are still in their places."""
         return (
             _are_same(gc.get_referents(*self._holders), self._objects)
-            and [function.__code__ for function in self._functions] == self._codes
             and list(map(len, self._long)) == self._lengths
         )
 
