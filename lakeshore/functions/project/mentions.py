@@ -10,11 +10,10 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import islice
-from opcode import opmap
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis import bytecode, dynamic
+from lakeshore.analysis import bytecode, dynamic, stores
 from lakeshore.analysis.imports import all_imports
 from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.primitives import ATOMS
@@ -54,15 +53,12 @@ class _OfCode(NamedTuple):
 def _of_code(code: CodeType) -> _OfCode:
     names = bytecode.identifiers(code)
     codes = bytecode.all_codes(code)
-    # Decoding the instructions is slow, so cheaper tests come first.
-    opcodes = b"".join(each.co_code[::2] for each in codes)
-    assigned = bytecode.arguments_of(codes, ("STORE_ATTR",)) if opmap["STORE_ATTR"] in opcodes else ()
     may_reach = "modules" in names or not dynamic.REACHES_GLOBALS.isdisjoint(names)
     return _OfCode(
         names=names,
         strings=frozenset(strings_among(parts_of(each.co_consts for each in codes))),
-        assigned=frozenset(assigned),
-        changes_containers=opmap["STORE_SUBSCR"] in opcodes or not _CHANGES_CONTAINERS.isdisjoint(names),
+        assigned=stores.attributes_assigned(code),
+        changes_containers=stores.assigns_items(code) or not _CHANGES_CONTAINERS.isdisjoint(names),
         reads_any_global=may_reach and (dynamic.reads_any_global(code) or dynamic.reaches_own_module(code)),
         may_unpickle=dynamic.may_unpickle(code),
     )

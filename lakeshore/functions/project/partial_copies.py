@@ -12,7 +12,7 @@ from typing import Any
 
 from cloudpickle import cloudpickle as engine
 
-from lakeshore.analysis import bytecode
+from lakeshore.analysis import stores
 from lakeshore.analysis.modules import is_standard_or_ours
 from lakeshore.analysis.parsing import compile_source
 from lakeshore.analysis.source_scan import has_set_up
@@ -67,7 +67,7 @@ for _kind in (PartialCopy, Forwarding, Stub):
 @functools.lru_cache(maxsize=1024)
 def _assigned(source: bytes) -> frozenset[str]:
     code = compile_source(source)
-    return frozenset(bytecode.arguments_of([code], ("STORE_NAME", "STORE_GLOBAL")) if code else ())
+    return frozenset() if code is None else stores.globals_at_top_level(code)
 
 
 def assigns(source: bytes, name: str) -> bool:

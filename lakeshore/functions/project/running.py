@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import opcode
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from types import FrameType, ModuleType
 from typing import Any, Final, Protocol
 
+from lakeshore.analysis import stores
 from lakeshore.functions.project.record import Bundle
-
-_IMPORT_NAME: Final = opcode.opmap["IMPORT_NAME"]
 
 
 class JobsModule(ModuleType):
@@ -72,5 +70,4 @@ def is_copy(name: object) -> bool:
 
 def is_importing(frame: FrameType) -> bool:
     """Return whether a frame is in an import, as opposed to a search through `sys.modules`."""
-    code = frame.f_code
-    return code.co_name == "_find_and_load" or code.co_code[frame.f_lasti] == _IMPORT_NAME
+    return frame.f_code.co_name == "_find_and_load" or stores.is_at_import(frame)
