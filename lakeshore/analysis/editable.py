@@ -15,6 +15,7 @@ from blake3 import blake3
 
 from lakeshore.analysis import modules
 from lakeshore.analysis.package_files import code_files_in
+from lakeshore.base.file_version import FileVersion
 
 _OUR_WIDGETS: Final = "lakeshore_widgets"
 
@@ -88,11 +89,11 @@ def _digests_in(top: str) -> Iterator[bytes]:
         for file in code_files_in(root):
             with contextlib.suppress(OSError):  # an editor has just removed it
                 status = Path(file).stat()
-                yield os.fsencode(file[len(root) :]) + _digest_of(file, status.st_mtime_ns, status.st_size)
+                yield os.fsencode(file[len(root) :]) + _digest_of(file, FileVersion.of(status))
 
 
 @functools.cache
-def _digest_of(file: str, modified_ns: int, size_bytes: int) -> bytes:
+def _digest_of(file: str, version: FileVersion) -> bytes:
     if not file.endswith(".py"):  # an extension module may be huge
-        return f"{modified_ns} {size_bytes}".encode()
+        return str(version.portable).encode()
     return blake3(Path(file).read_bytes()).digest(16)

@@ -22,6 +22,11 @@ def assigns_items(code: CodeType) -> bool:
     return bool(_codes_with(code, "STORE_SUBSCR"))
 
 
+def constants_of(code: CodeType) -> list[object]:
+    """Return the constants of code, and of the code within it."""
+    return [constant for each in all_codes(code) for constant in each.co_consts]
+
+
 def globals_at_top_level(module: CodeType) -> frozenset[str]:
     """Return the globals that the top level of a module assigns."""
     return frozenset(arguments_of([module], ("STORE_NAME", "STORE_GLOBAL")))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
 import re
 import sys
@@ -24,6 +25,7 @@ from lakeshore.cells.own_modules.copied_globals import (
     complete_copies,
     globals_of_copies,
     is_jobs_module,
+    reduce_class,
 )
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling import links
@@ -199,7 +201,7 @@ def keeping(namespace: dict[str, Any], keep: Mapping[str, Any], sink: Sink) -> I
     def store() -> None:
         now = chosen()
         changed = {
-            name: by_name(value) if is_jobs_module(value, job) else value
+            name: by_name(value, job)
             for name, value in now.items()
             if name not in before or before[name] != version_of(value)
         }
@@ -208,7 +210,9 @@ def keeping(namespace: dict[str, Any], keep: Mapping[str, Any], sink: Sink) -> I
             is_comparable = name in in_modules or name.rpartition(".")[0] in complete
             if is_comparable and in_modules.get(name) != version_of(value):
                 changed[name] = value
-        refused, parcel = _pack_up_to(changed, Table(namespace), keep.get("bytes") or math.inf)
+        table = Table(namespace)
+        table.reduce_class = functools.partial(reduce_class, job)
+        refused, parcel = _pack_up_to(changed, table, keep.get("bytes") or math.inf)
         deleted = sorted(before.keys() - now.keys())
         ending = Ending(deleted=deleted, refused=refused, descriptions=descriptions(now, changed))
         write_ending(sink, ending, parcel)

@@ -69,7 +69,10 @@ def test_the_automatic_worker_gives_it_too(tmp_path):
 
 
 def test_a_job_does_not_run_the_module_of_another_member(far, tmp_path):
-    cell = "def train():\n    import sys\n    sys.path.append('src')\n    import model\n    return model.AUTHOR, os.getpid()"
+    cell = (
+        "def train():\n    import sys\n    sys.path.append('src')\n"
+        "    import model\n    return model.AUTHOR, os.getpid()"
+    )
     with contextlib.closing(Submitter(tmp_path, "server", LAKESHORE_URL=far.url)) as other:
         far.enter({"src/model.py": "AUTHOR = 'a'"}, cell)
         other.enter({"src/model.py": "AUTHOR = 'b'"}, cell)
@@ -241,3 +244,10 @@ def build(n):
     assert nb.call("[build(1) for _ in range(5)]") == [(1, False)] * 5
     stored = b"".join(file.read_bytes() for file in (nb.root / "home").rglob("*") if file.is_file())
     assert (stored.count(b"a-sent-comment"), stored.count(b"an-unsent-key")) == (1, 0)
+
+
+def test_loaded_objects_have_the_classes_of_the_notebooks_modules(nb):
+    nb.enter({"nets.py": NET + TRAINER, "modes.py": MODES}, "import modes, nets\nfrom nets import Net")
+    cell = "from modes import Mode\nfrom nets import fit\nnet, mode = Net(), Mode.TRAIN"
+    nb.ok(f"%%lakeshore submit {nb.queue} --cell -o job\n{cell}", "%lakeshore load job")
+    assert nb.ok("type(net) is nets.Net, mode is modes.Mode.TRAIN, fit is nets.fit") == "(True, True, True)"

@@ -41,6 +41,7 @@ def test_objects_are_searched_in_one_place() -> None:
     # These choose how to serialize data, for which they must see every number and repeated reference.
     serializers = ("cells/bulks/", "functions/branches.py", "functions/separate.py")
     found = {name for name in files_with(is_search, "get_referents") if not name.startswith(serializers)}
+    found.discard("functions/project/watch.py")  # it compares the contents of known containers
     # These only take one object apart.
     assert found - {"analysis/lazy_imports.py", "analysis/referents.py"} == {"analysis/search.py"}
 
@@ -51,9 +52,11 @@ def test_the_version_of_a_file_is_defined_in_one_place() -> None:
     assert files_with(is_version, "time_ns") - of_the_store == {"base/file_version.py"}
 
 
-def test_only_shipping_finds_the_users_modules() -> None:
+def test_only_shipping_and_the_loader_of_calls_find_the_users_modules() -> None:
     found = files_with(lambda node: getattr(node, "name", None) == "find_spec", "def find_spec")
-    assert {name for name in found if not name.startswith("shipping/")} == {"base/integrations/imports.py"}
+    assert {name for name in found if not name.startswith(("shipping/", "functions/project/"))} == {
+        "base/integrations/imports.py"
+    }
 
 
 @pytest.mark.parametrize(

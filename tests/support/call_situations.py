@@ -91,13 +91,15 @@ SITUATIONS = {
     ),
     "the function imports the enum of its argument": Situation(
         {"modes.py": MODES},
-        "from modes import Mode\ndef trains(mode):\n    from modes import Mode\n    return mode == Mode.TRAIN",
+        "from modes import Mode\ndef trains(mode):\n    from modes import Mode\n"
+        "    return mode == Mode.TRAIN",
         "trains(Mode.TRAIN)",
         True,
     ),
     "a module with a set-up imports a copied one": Situation(
         {"modes.py": MODES, "loop.py": f"{ONCE}from modes import Mode\n"},
-        "import loop\nfrom modes import Mode\ndef trains(mode):\n    import loop\n    return mode is loop.Mode.TRAIN",
+        "import loop\nfrom modes import Mode\ndef trains(mode):\n    import loop\n"
+        "    return mode is loop.Mode.TRAIN",
         "trains(Mode.TRAIN)",
         True,
     ),
@@ -128,7 +130,8 @@ SITUATIONS = {
     ),
     "a module that the notebook has imported sets no seed again": Situation(
         {"seeded.py": "import random\nrandom.seed(1)\n"},
-        "import random, seeded\ndef draw():\n    random.seed(0)\n    import seeded\n    return random.randrange(1000)",
+        "import random, seeded\ndef draw():\n    random.seed(0)\n    import seeded\n"
+        "    return random.randrange(1000)",
         "draw()",
         864,
     ),
@@ -152,13 +155,15 @@ SITUATIONS = {
     ),
     "a package has data": Situation(
         {"zoo/__init__.py": "", "zoo/texts/a.txt": "data"},
-        "from importlib.resources import files\ndef read():\n    return (files('zoo') / 'texts/a.txt').read_text()",
+        "from importlib.resources import files\ndef read():\n"
+        "    return (files('zoo') / 'texts/a.txt').read_text()",
         "read()",
         "data",
     ),
     "a copied package has data": Situation(
         {
-            "zoo/__init__.py": "import pkgutil\ndef read():\n    return pkgutil.get_data(__name__, 'a.txt')\n",
+            "zoo/__init__.py": "import pkgutil\ndef read():\n"
+            "    return pkgutil.get_data(__name__, 'a.txt')\n",
             "zoo/a.txt": "data",
         },
         "from zoo import read",
@@ -173,19 +178,22 @@ SITUATIONS = {
     ),
     "the notebook's function looks in its globals": Situation(
         {},
-        "rate = 3\ndef loss_a():\n    return 2\ndef pick(a, b):\n    return globals()[f'loss_{a}']() * globals()[b]",
+        "rate = 3\ndef loss_a():\n    return 2\ndef pick(a, b):\n"
+        "    return globals()[f'loss_{a}']() * globals()[b]",
         "pick('a', 'rate')",
         6,
     ),
     "a global that was not sent is asked for": Situation(
         {"nets.py": f"{NET}class Wide(Net):\n    pass\n"},
-        "from nets import Net\ndef check():\n    import nets\n    return issubclass(getattr(nets, 'wide'.title()), Net)",
+        "from nets import Net\ndef check():\n    import nets\n"
+        "    return issubclass(getattr(nets, 'wide'.title()), Net)",
         "check()",
         True,
     ),
     "a module has an unused lock": Situation(
         {
-            "trainer.py": f"import threading\nLOCK = threading.Lock()\ndef wait():\n    LOCK.acquire()\n{TRAINER}"
+            "trainer.py": f"import threading\nLOCK = threading.Lock()\ndef wait():\n"
+            f"    LOCK.acquire()\n{TRAINER}"
         },
         f"import trainer{TRIAL}",
         "trial(5)",
@@ -193,7 +201,8 @@ SITUATIONS = {
     ),
     "a module is imported only to register something": Situation(
         {
-            "lab/registry.py": "NETS = {}\ndef register(cls):\n    NETS[cls.__name__] = cls\n    return cls\n",
+            "lab/registry.py": "NETS = {}\ndef register(cls):\n"
+            "    NETS[cls.__name__] = cls\n    return cls\n",
             "lab/plugin.py": f"from lab.registry import register\n@register\n{NET}",
         },
         "from lab import plugin, registry\ndef width():\n    return registry.NETS['Net'].width",

@@ -183,6 +183,7 @@ class Lineage:
                     changed = self._changed_generators(running)
                     self._end(running, activity, changed, has_failed=bool(has_failed))
                     self._add_to_history(running, activity, changed, has_failed=bool(has_failed))
+            module_origins.record_new()  # the user may edit a new module before the next statement
             return has_failed
 
         return recorded

@@ -5,16 +5,19 @@ Loading the copy itself would give the notebook a second module, which no import
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 from collections.abc import Mapping
-from types import ModuleType
+from types import FunctionType, ModuleType
 from typing import Any
 
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.cells import rebuild
 from lakeshore.cells.pickling.reductions import Call
+from lakeshore.functions.pickler import dumps
 from lakeshore.functions.project.module_places import is_data, is_notebooks
 from lakeshore.functions.project.running import Job
+from lakeshore.functions.results import find_class
 
 
 def globals_of_copies(job: Job | None) -> dict[str, Any]:
@@ -39,9 +42,29 @@ def is_jobs_module(value: object, job: Job | None) -> bool:
     return job is not None and namespace_of(value).get("__name__") in job.modules
 
 
-def by_name(module: ModuleType) -> Call:
-    """Return what loads as the reader's own version of a module."""
-    return Call(rebuild.module, (module.__name__,))
+def _is_jobs_definition(value: Any, job: Job | None) -> bool:
+    if job is None or not issubclass(type(value), (type, FunctionType)) or value.__module__ == "__main__":
+        return False
+    return namespace_of(job.modules.get(value.__module__)).get(value.__qualname__) is value
+
+
+def by_name(value: Any, job: Job | None) -> Any:
+    """Return what loads as the reader's own version of an imported module or function, or else the value."""
+    if is_jobs_module(value, job):
+        return Call(rebuild.module, (value.__name__,))
+    if type(value) is FunctionType and _is_jobs_definition(value, job):
+        return Call(getattr, (Call(rebuild.module, (value.__module__,)), value.__qualname__))
+    return value
+
+
+def reduce_class(job: Job | None, cls: type) -> Any:
+    """Reduce a class of a job's module so that a reader who has the module gets its own class."""
+    if not _is_jobs_definition(cls, job):
+        return None
+    pickled = b""
+    with contextlib.suppress(Exception):  # only a reader without the module needs it
+        pickled = dumps(cls)
+    return find_class, (cls.__module__, cls.__qualname__, pickled)
 
 
 def assign(values: Mapping[str, Any], namespace: dict[str, Any]) -> None:

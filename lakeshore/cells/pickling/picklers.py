@@ -327,6 +327,8 @@ class VariablePickler(Pickler):
         return rebuild.function, made, state, None, None, rebuild.set_attributes
 
     def _reduce_class(self, cls: type) -> Any:
+        if self.table.reduce_class is not None and (of_job := self.table.reduce_class(cls)):
+            return of_job
         if _is_renamed(cls):
             return rebuild.module_global, (cls.__module__, cls.__name__, type(cls).__name__)
         home = _module_that_exports(cls)

@@ -90,6 +90,8 @@ class Table:
         Returns whether the instances of a class may be `writers`.
     reduce_live : callable or None
         For a snapshot, returns the reduction of an object that only a resuming job can rebuild, or None.
+    reduce_class : callable or None
+        For a submitted cell, returns the reduction of a class in one of the job's own modules, or None.
     refine : callable or None
         For a save or a snapshot, `Structures.refine`. Sets then keep their order too.
     """
@@ -107,6 +109,7 @@ class Table:
         self.ordinary: set[type] = set()
         self.slotted: dict[type, list[str]] = {}
         self.reduce_live: Callable[[object], Any] | None = None
+        self.reduce_class: Callable[[type], Any] | None = None
         self.refine: Callable[[Any, Any, Any], Any] | None = None
         self.sliced: dict[int, Any] | None = None
         self.self_pickled: dict[int, object] | None = None

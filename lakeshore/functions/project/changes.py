@@ -7,6 +7,7 @@ import contextlib
 import enum
 import sys
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
+from importlib.machinery import SourceFileLoader
 from types import CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
@@ -15,6 +16,7 @@ from lakeshore.analysis.modules import is_users_definition
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.source_scan import constants_in, depends_on_machine
 from lakeshore.base.integrations.libraries import attributes_of
+from lakeshore.functions.project import module_origins
 from lakeshore.functions.project.mentions import Mentions
 from lakeshore.functions.project.module_origins import Origin, Place, is_same, origin_of
 from lakeshore.functions.project.module_places import (
@@ -87,6 +89,8 @@ def _places_to_compare(origin: Origin) -> Iterator[Place]:
 def _read_state(origin: Origin) -> State:
     # A script has no record of the import itself, and neither has a notebook before it loads the extension.
     literals = constants_in(origin.source)
+    if not module_origins.n_statements and type(origin.spec.loader) is SourceFileLoader:
+        _ = origin.has_older_code  # this makes the functions from before an edit count as changed
     changed: dict[str, Any] = {}
     objects: dict[str, Any] = {}
     for place in _places_to_compare(origin):

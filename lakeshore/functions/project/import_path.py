@@ -8,26 +8,18 @@ import os
 import sys
 from itertools import takewhile
 from pathlib import Path
-from typing import NamedTuple
 
 from lakeshore.analysis import modules
+from lakeshore.base.file_version import FileVersion
 
 
-class Stamp(NamedTuple):
-    """What changes with an edit of a file or a directory."""
-
-    modified_ns: int
-    changed_ns: int
-    size_bytes: int
-
-
-def stamp_of(path: str) -> Stamp | None:
-    """Return the stamp of a path, or None if it does not exist."""
+def stamp_of(path: str) -> FileVersion | None:
+    """Return the version of a file or a directory, or None if it does not exist."""
     try:
         status = os.stat(path)  # noqa: PTH116 - twice as fast
     except (OSError, ValueError):
         return None
-    return Stamp(status.st_mtime_ns, status.st_ctime_ns, status.st_size)
+    return FileVersion.of(status)
 
 
 def read_file(path: str) -> bytes | None:

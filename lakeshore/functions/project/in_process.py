@@ -14,10 +14,10 @@ from typing import Any
 
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_fixed_path, location_of, namespace_of
-from lakeshore.base.file_version import modified_at
+from lakeshore.base.file_version import FileVersion, modified_at
 from lakeshore.base.text import some
 from lakeshore.functions.project import forwarding, running
-from lakeshore.functions.project.import_path import Stamp, read_file, stamp_of
+from lakeshore.functions.project.import_path import read_file, stamp_of
 from lakeshore.functions.project.job_modules import JobModules
 from lakeshore.functions.project.kept import Imported
 from lakeshore.functions.project.source_loader import PinnedLoader
@@ -30,7 +30,7 @@ class _Foreign:
     def __init__(self) -> None:
         self._seen: set[str] = set()
         self._n_modules = 0
-        self._stamps: dict[str, Stamp | None] = {}
+        self._stamps: dict[str, FileVersion | None] = {}
 
     def record(self, since: float = math.inf) -> list[str]:
         """Record the new modules, and return those whose files were edited after a time."""

@@ -12,7 +12,8 @@ from types import ModuleType
 from typing import NamedTuple
 
 from lakeshore.analysis.source_scan import is_inert, words_in
-from lakeshore.functions.project.import_path import Stamp, stamp_of
+from lakeshore.base.file_version import FileVersion
+from lakeshore.functions.project.import_path import stamp_of
 from lakeshore.functions.project.record import Bundle, ModuleSource
 from lakeshore.functions.project.watch import Overview, Watch
 
@@ -22,7 +23,7 @@ class Imported(NamedTuple):
 
     module: ModuleType
     version: ModuleSource
-    stamp: Stamp | None
+    stamp: FileVersion | None
 
 
 class Kept:

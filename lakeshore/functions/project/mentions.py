@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import gc
 import marshal
 import re
 from collections import deque
@@ -17,6 +16,7 @@ from lakeshore.analysis import bytecode, dynamic, stores
 from lakeshore.analysis.imports import all_imports
 from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.referents import referents_of
 
 IMPORTS_BY_NAME: Final = frozenset(
     {"import_module", "__import__", "resolve_name", "instantiate", "get_class", "get_method", "run_module"}
@@ -52,11 +52,10 @@ class _OfCode(NamedTuple):
 @functools.lru_cache(maxsize=8192)
 def _of_code(code: CodeType) -> _OfCode:
     names = bytecode.identifiers(code)
-    codes = bytecode.all_codes(code)
     may_reach = "modules" in names or not dynamic.REACHES_GLOBALS.isdisjoint(names)
     return _OfCode(
         names=names,
-        strings=frozenset(strings_among(parts_of(each.co_consts for each in codes))),
+        strings=frozenset(strings_among(parts_of(stores.constants_of(code)))),
         assigned=stores.attributes_assigned(code),
         changes_containers=stores.assigns_items(code) or not _CHANGES_CONTAINERS.isdisjoint(names),
         reads_any_global=may_reach and (dynamic.reads_any_global(code) or dynamic.reaches_own_module(code)),
@@ -136,7 +135,7 @@ def parts_of(values: Iterable[object]) -> list[object]:
             continue
         seen.add(id(part))
         if not is_long(part) and len(parts) < 10 * _MOST_OBJECTS:
-            parts += gc.get_referents(part)
+            parts += referents_of(kind, part)
     return parts
 
 

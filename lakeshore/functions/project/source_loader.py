@@ -40,7 +40,8 @@ class PinnedLoader(SourceFileLoader):
         of_cache = stamp_of(importlib.util.cache_from_source(self.path))
         if of_source is None or of_cache is None:
             return False
-        return of_cache.modified_ns > max(of_source.modified_ns, of_source.changed_ns) and self.is_current()
+        edited_ns = max(of_source.portable.modified_ns, of_source.changed_ns)
+        return of_cache.portable.modified_ns > edited_ns and self.is_current()
 
     def exec_module(self, module: ModuleType) -> None:
         """Run the module. The module keeps its loader, which must not keep the job alive."""

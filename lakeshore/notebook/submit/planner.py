@@ -14,7 +14,6 @@ import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from types import CodeType, FunctionType
 from typing import Any, Literal, NamedTuple
 
@@ -23,9 +22,7 @@ from IPython.core.error import UsageError
 from lakeshore.analysis.bytecode import globals_assigned
 from lakeshore.analysis.cell_names import magic_of
 from lakeshore.analysis.dynamic import may_use_undefined_names
-from lakeshore.analysis.imports import modules_named_by
 from lakeshore.analysis.known_syntax import is_all_known
-from lakeshore.analysis.modules import find_own
 from lakeshore.analysis.name_flow import free_names, required_names
 from lakeshore.analysis.parsing import parse_cell
 from lakeshore.analysis.scopes import (
@@ -216,7 +213,6 @@ class _Planner:
             ast.Module(self.body[:-1], []),
             calls=ast.fix_missing_locations(expression),
             targets=targets,
-            hints=tuple(_import_hints(stmt for stmt in self.body if isinstance(stmt, FUNCTIONS))),
         )
         self.source.check_used([call.node for call in calls])
         return plan
@@ -374,7 +370,6 @@ class _Planner:
 
     def hints(self) -> Iterable[str]:
         last = self.body[-1]
-        yield from _import_hints(self.body)
         sweep = self.as_sweep(last)
         if sweep is not None:
             yield (
@@ -404,26 +399,6 @@ def _untimed(stmt: ast.stmt) -> list[ast.stmt]:
     magic = magic_of(stmt.value) if isinstance(stmt, ast.Expr) and isinstance(stmt.value, ast.Call) else None
     tree = parse_cell(magic.python_texts()[0]) if magic and magic.name == "time" else None
     return ast.increment_lineno(tree, stmt.lineno - 1).body if tree and tree.body else [stmt]
-
-
-def _import_hints(nodes: Iterable[ast.stmt]) -> Iterable[str]:
-    """Yield a hint for each local module that the job imports, since a worker may not have that module."""
-    seen = set()
-    statements = (inner for top in nodes for inner in ast.walk(top) if isinstance(inner, ast.stmt))
-    for node in statements:
-        for module in modules_named_by(node):
-            name = module.partition(".")[0]
-            if name in seen:
-                continue
-            seen.add(name)
-            location = find_own(name)
-            if location is None:
-                continue
-            folder = Path((location.folders or location.places)[0]).parent
-            yield (
-                f"line {node.lineno} imports {name} on the worker, which works only if the worker runs in "
-                f"{folder}. To send the module with the job, import {name} in an earlier cell instead"
-            )
 
 
 def _elements(

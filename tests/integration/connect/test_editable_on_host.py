@@ -1,7 +1,11 @@
-"""A cell on a host runs the notebook's version of an editable package."""
+"""A cell or a call on a host runs the notebook's version of the user's modules."""
 
+import contextlib
+
+from support.call_situations import SITUATIONS
 from support.editable import AUTORELOAD, Editable
 from support.lab_machine import SYSTEM_PYTHON
+from support.submitting import Submitter
 
 
 def test_a_cell_follows_an_edit(lab, home, tmp_path, tmp_path_factory):
@@ -17,3 +21,12 @@ def test_a_cell_follows_an_edit(lab, home, tmp_path, tmp_path_factory):
         assert kernel.literal(cell) == kernel.literal(cell) == (1, 5)
         editable.write("losses.py", "def loss():\n    return 22\n")
         assert kernel.literal(cell) == (22, 5)
+
+
+def test_submitted_calls_give_the_results_of_direct_calls(lab, tmp_path):
+    with contextlib.closing(Submitter(tmp_path, "host")) as nb:
+        nb.ok(f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")
+        for name, (files, cell, call, result, _) in SITUATIONS.items():
+            if "joblib" not in cell:  # the host lacks it
+                nb.enter(files, cell)
+                assert nb.call(call) == result, name
