@@ -95,6 +95,18 @@ def test_submit_runs_on_the_thread_worker_with_a_live_panel(k):
     k.ok("%lakeshore worker stop")
 
 
+def test_a_job_saves_a_whole_model_of_the_notebooks_class(k):
+    cell = """
+class Net(torch.nn.Linear):
+    pass
+def save():
+    torch.save(Net(2, 3), "best.pt")
+with (saving := SyncQueue("saving")).worker(retries=0):
+    saving.result(saving.submit(thunk(save)), timeout=120)
+"""
+    assert k.ok(cell, "type(torch.load('best.pt', weights_only=False)) is Net") == "True"
+
+
 def test_a_worker_in_a_block_runs_each_library(k):
     seen = k.run("""
 q = SyncQueue("cpu")

@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 from support.call_situations import MODES, NET, ONCE, ROUND_TRIP, SITUATIONS, TRAINER, TRIAL
-from support.editable import AUTORELOAD
+from support.editable import AUTORELOAD, write
 from support.far_plane import FarPlane
 from support.submitting import Submitter
 
@@ -251,3 +251,41 @@ def test_loaded_objects_have_the_classes_of_the_notebooks_modules(nb):
     cell = "from modes import Mode\nfrom nets import fit\nnet, mode = Net(), Mode.TRAIN"
     nb.ok(f"%%lakeshore submit {nb.queue} --cell -o job\n{cell}", "%lakeshore load job")
     assert nb.ok("type(net) is nets.Net, mode is modes.Mode.TRAIN, fit is nets.fit") == "(True, True, True)"
+
+
+def test_a_reload_reaches_the_modules_of_a_job_as_it_does_those_of_the_notebook(nb):
+    user = "from lab.reloaded import LR, version\ndef both():\n    return LR, version()\n"
+    files = {
+        "lab/reloaded.py": "LR = 1\ndef version():\n    return 1\n",
+        "lab/user.py": user,
+        "fresh.py": user,
+    }
+    nb.enter(
+        files,
+        "from lab import reloaded, user\ndef f():\n    import fresh\n    return user.both(), fresh.both()",
+    )
+    assert nb.call("f()") == ((1, 1), (1, 1))
+    nb.write({"lab/reloaded.py": "LR = 22\ndef version():\n    return 22\n"})
+    nb.ok("importlib.reload(reloaded)")
+    assert nb.call("f()") == nb.kernel.value("f()") == ((1, 1), (22, 22))
+
+
+def test_an_autoreloaded_function_keeps_the_globals_of_its_module(nb):
+    cell = "from lab import twin\nfrom lab.twin import fit\ndef trial():\n    twin.LR = 5\n    return fit()"
+    nb.enter({"lab/twin.py": TRAINER}, AUTORELOAD, cell)
+    try:
+        nb.write({"lab/twin.py": f"{TRAINER}assert LR\n"})
+        assert nb.call("trial()") == 5
+    finally:
+        nb.ok("%autoreload 0")
+
+
+def test_a_job_runs_the_edit_of_a_package_that_is_too_large_to_send(nb):
+    file = nb.editable.package.with_name("large") / "__init__.py"
+    padding = "#" * 1_100_000
+    write(file, f"def version():\n    return 1\n{padding}")
+    nb.enter({}, "import large\ndef version():\n    return large.version()")
+    assert nb.call("version()") == 1
+    write(file, f"def version():\n    return 22\n{padding}")
+    nb.ok("importlib.reload(large)")
+    assert nb.call("version()") == 22

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import io
+import operator
 import sys
 from collections.abc import Callable, Iterable
+from types import FunctionType
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from cloudpickle import cloudpickle as engine
@@ -34,6 +36,7 @@ from lakeshore.functions.project.mentions import (
     parts_of,
     strings_among,
 )
+from lakeshore.functions.project.module_origins import origin_of
 from lakeshore.functions.project.module_places import is_data
 from lakeshore.functions.project.needs import Needs
 from lakeshore.functions.project.record import CHANGES, WHOLE
@@ -115,6 +118,13 @@ class CallPickler(CopyingPickler):
         """Return what loads as `value`, and then takes the remaining steps."""
         self._held.append(value)
         return super().framed(value)
+
+    def _dynamic_function_reduce(self, func: FunctionType) -> Any:
+        # ``%autoreload`` updates the notebook's function in place. A copy would lack the module's globals.
+        successor = None if self.original(func.__module__) else changes.successor_of(func)
+        if successor is not None and successor.__code__ is func.__code__:
+            return operator.getitem, ((successor,), 0)
+        return super()._dynamic_function_reduce(func)
 
     def _state_of(self, name: str, names: dict[str, Any]) -> dict[str, Any]:
         if self.manner.has_whole_modules:
@@ -288,12 +298,17 @@ class CallPickler(CopyingPickler):
         states = {name: changes.state_of(name) for name in loaded if WHOLE not in self.sent.get(name, ())}
         held = set(map(id, self._parts))
         held.update(id(value) for state in states.values() for value in state.changed.values())
-        changed_names = {_first_name(path) for state in states.values() for path in state.changed}
+        differing = {
+            name: names
+            for name, state in states.items()
+            if (names := {*map(_first_name, state.changed), *origin_of(name).reloaded})
+        }
         found = {}
         for name, state in states.items():
             shared = {path: value for path, value in state.objects.items() if id(value) in held}
             optional = state.opaque | shared
-            if changed_names and not state.changed and changed_names & words_in(modules[name].source):
+            sources_of_values = modules[name].imports(name) & differing.keys() if differing else ()
+            if any(differing[each] & words_in(modules[name].source) for each in sources_of_values):
                 optional |= changes.constants_of(name)
             required = {
                 path: value

@@ -12,7 +12,7 @@ from types import CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
-from lakeshore.analysis.modules import is_users_definition
+from lakeshore.analysis.modules import is_own, is_users_definition
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.source_scan import constants_in, depends_on_machine
 from lakeshore.base.integrations.libraries import attributes_of
@@ -124,7 +124,10 @@ def _is_opaque(kind: type) -> bool:
 
 
 def constants_of(name: str) -> dict[str, Any]:
-    """Return the numbers and strings in a module, which its import may have derived from a changed value."""
+    """Return the numbers and strings in a module, which its import may have derived from a changed value.
+
+    The result also has the functions that the module has imported from an earlier version of another.
+    """
     origin = origin_of(name)
     literals = constants_in(origin.source)
     # A string may be a credential or a device that the worker's own environment provides.
@@ -134,7 +137,18 @@ def constants_of(name: str) -> dict[str, Any]:
         items = value if type(value) is tuple else [value]
         if value is not None and path not in literals and all(type(item) in kinds for item in items):
             constants[path] = value
+        elif type(value) is FunctionType and "." not in path:
+            successor = successor_of(value)
+            if successor is not None and successor.__code__ != value.__code__:
+                constants[path] = value
     return constants
+
+
+def successor_of(function: FunctionType) -> FunctionType | None:
+    """Return the function that a reload has put in the place of this one, if there is one."""
+    found = function.__globals__.get(function.__qualname__)
+    is_successor = type(found) is FunctionType and found is not function and "__wrapped__" not in vars(found)
+    return found if is_successor and is_own(sys.modules.get(function.__module__)) else None
 
 
 def apply(module: ModuleType, values: Mapping[str, Any], undo: contextlib.ExitStack) -> None:

@@ -314,7 +314,8 @@ class JobModules(abc.ABC):
             self._importing.remove(version)
         if name not in self.copies:
             self.kept.add(name, Imported(self.modules[name], version, stamp))
-        differing = [*self.project.get("changed", ())] if self._changed else []
+        sees_changes = self._changed or running.of_process is not self  # shared modules have them already
+        differing = [*self.project.get("changed", ())] if sees_changes else []
         differing += self.project.get("assigned", ()) if touched else ()
         if differing and not words_in(version.source).isdisjoint(differing):
             self.kept.spoil(name)

@@ -48,6 +48,7 @@ class Kept:
         self._spoiled: set[str] = set()
         self._owner: Hashable = None
         self._checked: object = None
+        self._versions: dict[str, ModuleSource] = {}  # those of all bundles so far
         self._imports: set[str] = set()
 
     def add(self, name: str, imported: Imported) -> None:
@@ -75,6 +76,12 @@ class Kept:
                 [name for name in sent if not _suits(self.modules[name], bundle.modules[name], changed)]
             )
             self.drop(self.modules.keys() & copied)
+            # On a thread, a kept module may have the objects of a shared one that has been reloaded since.
+            others = (bundle.modules.keys() & self._versions.keys()) - self.modules.keys()
+            self.drop(
+                self.importing([name for name in others if self._versions[name] != bundle.modules[name]])
+            )
+            self._versions |= bundle.modules
             self._checked = (bundle, copied, changed)
 
     def importing(self, names: Collection[str]) -> list[str]:

@@ -70,6 +70,8 @@ class Origin:
         The places that have their value from the other process.
     was_changed : bool
         Whether a cell has ever found that it `has_changed`, so that a worker may have another state.
+    reloaded : set of str
+        The globals that a reload has replaced. Other modules may still have their earlier values.
     changed_earlier : set of str
         The data that had changed before `renew` took it for imported.
     inputs : dict
@@ -87,6 +89,7 @@ class Origin:
         self.outdated: dict[str, Any] = {}
         self.received: set[str] = set()
         self.was_changed = False
+        self.reloaded: set[str] = set()
         self.changed_earlier: set[str] = set()
         self.inputs: dict[str, FileUse] = {}
         self._package = names.get("__package__") or ""
@@ -226,6 +229,7 @@ class Origin:
         new = Origin(self.owners[""])
         new.has_older_code = False  # it compiles each function by itself, which gives other bytecode
         changed = {place.path for place in self.places() if is_data(place.value) and self.is_changed(place)}
+        new.reloaded = self.reloaded
         new.changed_earlier = self.changed_earlier | changed
         for path, value in self._values.items():
             if path in new._values and not path.endswith("__code__") and not is_data(value):
@@ -268,6 +272,11 @@ def origin_of(name: str) -> Origin:
     if old is not None and old.owners[""] is module and new.code is None:  # the reload has failed
         old.spec = spec
         return old
+    if old is not None and old.owners[""] is module:
+        names = {path for path in old.paths() if "." not in path}
+        new.reloaded = old.reloaded | {
+            each for each in names if not is_same(old.imported(each), new.imported(each))
+        }
     _origins[name] = new
     return new
 

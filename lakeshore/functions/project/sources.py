@@ -93,6 +93,8 @@ def source_of(name: str) -> ModuleSource | None:
     location = _locate(name)
     if location is None or not (location.file or ".py").endswith(".py"):
         return None
+    if location.file is None and len(set(location.folders)) > 1:  # only an ordinary import finds all parts
+        return None
     file = (location.file or f"{location.folders[0]}/__init__.py").replace(os.sep, "/")
     module = sys.modules.get(name)
     if module is not None and modules.is_own(module) and not running.is_copy(name):
@@ -190,11 +192,15 @@ class _Search:
         if wanted.imports_by_name or self._mentions(IMPORTS_BY_NAME, needed):
             strings = {text for module in self._modules.values() for text in strings_in(module.source)}
             self._add([*named_by(strings), *modules.loaded_own_modules()])
-            files = [name for name in self._package_files() if name.endswith(".py")]
+            files = [name for name in self._package_files(only_with_code=False) if name.endswith(".py")]
             self._add(name.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for name in files)
         data = {}
         if wanted.reads_data or self._mentions(READS_PACKAGE_DATA, needed):
-            data = {name: file for name, file in self._package_files().items() if not name.endswith(".py")}
+            data = {
+                name: file
+                for name, file in self._package_files(only_with_code=True).items()
+                if not name.endswith(".py")
+            }
         spare = {name: module.file for name, module in self._modules.items() if name not in needed}
         for name in spare.keys() - _public(spare):
             del self._modules[name]
@@ -225,11 +231,14 @@ class _Search:
             self.paths.add(module.file)
         return module.imports(name)
 
-    def _package_files(self) -> dict[str, str]:
+    def _package_files(self, *, only_with_code: bool) -> dict[str, str]:
         """Return the files in the packages, by their paths below an import root."""
         found = {}
+        parents = {name.partition(".")[0] for name in self._modules if "." in name}
         for name, module in self._modules.items():
-            if "." not in name and module.is_package:
+            # Any directory passes for a namespace package, also one with the user's data.
+            has_code = not only_with_code or name in parents or os.access(module.file, os.F_OK)
+            if "." not in name and module.is_package and has_code:
                 top = Path(module.file).parent
                 for file in islice(self._files_in(top), _MOST_FILES):
                     found[f"{name}/{file.relative_to(top).as_posix()}"] = str(file)

@@ -22,18 +22,9 @@ def own(nb: Notebook, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterat
     sys.modules.pop("beside", None)
 
 
-def test_importing_a_local_module_in_a_job_gets_a_hint(nb: Notebook, own: Path) -> None:
+def test_importing_a_local_module_in_a_job_needs_no_hint(nb: Notebook, own: Path) -> None:
     said = nb.run("%%lakeshore submit gpu --text\nimport beside\nx = beside.old(3) + 0").out
-    assert "line 2 imports beside" in said and str(own) in said
-    said = nb.run(
-        "%%lakeshore submit gpu --text\ndef f():\n    import beside\n    return beside.old(3)\nf()"
-    ).out
-    assert "line 3 imports beside" in said
-    assert (
-        "imports" not in nb.run("%%lakeshore submit gpu --text\nimport json\nx = json.dumps(1) + str()").out
-    )
-    nb("import beside")
-    said = nb.run("%%lakeshore submit gpu --text\nx = beside.old(3) + 0").out
+    (own / "beside.py").unlink()
     assert "imports" not in said
     assert nb.result(nb.names["_lakeshore"]) == 4
 
