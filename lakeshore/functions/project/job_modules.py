@@ -11,7 +11,7 @@ import math
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.machinery import BuiltinImporter, ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -112,7 +112,7 @@ class JobModules(abc.ABC):
         self._unfilled.add(name)
         self._add(name, PartialCopy(name))
         if name == "__main__":  # with this spec, a spawned process does not run the submitter's script
-            vars(self.modules[name])["__spec__"] = ModuleSpec(name, None)
+            vars(self.modules[name])["__spec__"] = ModuleSpec(name, BuiltinImporter())
         elif name in self.bundle.modules:
             self._locate_copy(name, self.bundle.modules[name].file)
 

@@ -20,7 +20,7 @@ from lakeshore.functions.project.needs import Needs
 from lakeshore.functions.project.record import Project, Stored, this_process
 from lakeshore.functions.source import inner_function
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.place import machine_id, short_id
+from lakeshore.planes.place import machine_id
 from lakeshore.wire.content import Label, Part, Split, name_of
 from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.large import Source
@@ -95,9 +95,6 @@ def with_project(
     project = Project()
     if call.needs is not None and call.needs.has_path:
         project = _project_of(call.needs, split, batch)
-        if "fingerprint" in call.cfg and "bundle" in project:  # after an edit, the same call is no duplicate
-            versions = call.needs.bundle.content_name, repr(project.get("states"))
-            call.cfg["fingerprint"] = short_id(call.cfg["fingerprint"], *versions)
     if found is not None:
         project["surroundings"] = found
     fn = {name: value for name, value in described.items() if name != "needs"}
