@@ -20,6 +20,7 @@ from lakeshore.analysis.modules import is_fixed_path, is_installed_package, is_s
 from lakeshore.analysis.source_scan import words_in
 from lakeshore.base import call_hooks
 from lakeshore.base.file_version import modified_at
+from lakeshore.base.integrations.imports import ImportHook
 from lakeshore.base.locks import RLock
 from lakeshore.functions import pickler
 from lakeshore.functions.project import changes, partial_copies, running
@@ -93,7 +94,8 @@ class JobModules(abc.ABC):
     def open(self) -> None:
         """Provide the kept modules, and empty copies. An import during the unpickling must find those."""
         with _finders_lock:  # a new list, since another thread may be going through the old one
-            sys.meta_path = [self, *sys.meta_path]
+            hooks = [each for each in sys.meta_path if type(each) is ImportHook]  # it asks the others
+            sys.meta_path = [*hooks, self, *(each for each in sys.meta_path if each not in hooks)]
         self.modules = {name: imported.module for name, imported in self.kept.modules.items()}
         self._publish_kept()
         for name in self.project.get("copied", ()):
