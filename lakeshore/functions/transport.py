@@ -130,7 +130,8 @@ def describe(
     if known is not None and known.is_call == (strings is not None):
         return known.described
     source, qualname, place = source_text(body), qualname_of(fn), where(body)
-    has_project = strings is not None and bool(args or kwargs or not is_self_contained(body))
+    is_complete = not args and not kwargs and is_self_contained(body) and capture.travels(body)
+    has_project = strings is not None and not is_complete
     call = _Call(body, args, kwargs, label_of(fn), capture_limit, split)
     pickler, blob, buffers, is_full = call.pickled_with_project(strings) if has_project else call.pickled()
     size = len(blob) + sum(view.nbytes for view in buffers)
@@ -456,7 +457,8 @@ def _load(
                 if isinstance(block, list) and list(map(type, block)) == [str, int, str]
             ]
         )
-        is_reusable = is_small and is_self_contained(loaded)
+        # A function in a module must keep sharing that module's globals.
+        is_reusable = is_small and is_self_contained(loaded) and "__spec__" not in loaded.__globals__
         _last = _Loaded(key if is_small else (), _copy(loaded) if is_reusable else None)
     return loaded  # type: ignore[no-any-return]
 

@@ -23,6 +23,7 @@ from lakeshore.errors import (
     Detached,
     InvocationCancelled,
     InvocationFailed,
+    LakeshoreError,
     UnknownInvocation,
     WaitTimeout,
 )
@@ -43,6 +44,7 @@ from lakeshore.wire.envelope import stored_envelope
 if TYPE_CHECKING:
     from lakeshore.operations.why import Suggestion, Why
 
+_MANY_JOBS = 25
 LOOK_SECONDS = 0.2
 """Maximum seconds that a wait blocks at a time, and therefore the maximum latency of Ctrl-C."""
 
@@ -230,6 +232,8 @@ def outcomes_of(
     watch = Watch(plane, why)
     outcomes: list[Any] = []
     for id in ids:
+        if len(outcomes) % _MANY_JOBS == 0 and len(outcomes) + _MANY_JOBS <= len(ids):
+            _wait_briefly(plane, ids[len(outcomes) + _MANY_JOBS - 1], deadline)
         try:
             remaining = deadline - time.monotonic()
             packed = wait_for(
@@ -247,6 +251,12 @@ def outcomes_of(
         except WaitTimeout:
             raise _timeout_error(plane, ids, timeout) from None
     return outcomes
+
+
+def _wait_briefly(plane: Plane, id: str, deadline: float) -> None:
+    """Wait for a later job of a sweep first. Waking this process for each small job would slow the worker."""
+    with contextlib.suppress(LakeshoreError):  # the job's own turn reports that
+        plane.result(id, timeout=max(0.0, min(LOOK_SECONDS, deadline - time.monotonic())))
 
 
 def _print_stall(id: str, reason: str) -> None:

@@ -21,7 +21,7 @@ def folder_of(cfg: JobConfig) -> str | None:
     origin = _origin_in(cfg)
     if not origin.folder or not _is_near(origin):
         return None
-    return origin.folder if os.access(origin.folder, os.X_OK) and Path(origin.folder).is_dir() else None
+    return origin.folder if os.access(origin.folder, os.X_OK) and os.path.isdir(origin.folder) else None  # noqa: PTH112 - faster
 
 
 def folder_to_enter(cfg: JobConfig) -> str | None:
@@ -31,9 +31,11 @@ def folder_to_enter(cfg: JobConfig) -> str | None:
     has only other notebooks, the job would read and overwrite their files, so it gets a directory of its own.
     """
     folder = folder_of(cfg)
-    origin = _origin_in(cfg)
-    if folder is not None or not (origin.notebook and origin.folder and has_files_of(origin.machine)):
+    if folder is not None:
         return folder
+    origin = _origin_in(cfg)
+    if not (origin.notebook and origin.folder and has_files_of(origin.machine)):
+        return None
     if Path(origin.notebook).exists() or not any(Path().glob("*.ipynb")):
         return None
     substitute = settings.read().home / "displaced" / short_id(origin.folder)
@@ -46,8 +48,10 @@ def why_elsewhere(job: Envelope) -> str | None:
     # A whole notebook runs beside its own file, and has its own note.
     if "origin" not in job.cfg or str(job.fn.get("where")).endswith(".ipynb"):
         return None
+    if folder_of(job.cfg) is not None:
+        return None
     origin = Origin.of(job)
-    if not (origin.folder and origin.machine) or folder_of(job.cfg) is not None:
+    if not (origin.folder and origin.machine):
         return None
     if has_files_of(origin.machine):
         problem = "cannot be entered" if os.path.lexists(origin.folder) else "no longer exists"

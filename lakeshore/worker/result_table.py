@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.analysis.primitives import PLAIN_TYPES
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.worker.display import DISPLAY_LIMIT, bounded
@@ -22,7 +23,7 @@ def show(
 
     Only the jobs of ``%%lakeshore submit`` do so. They have a panel, and their origin records variables.
     """
-    if "origin" not in job.cfg:
+    if "origin" not in job.cfg or type(value) in PLAIN_TYPES:
         return
     with suppress(Exception):  # formatting runs the user's code, and the result matters more
         if (

@@ -11,7 +11,7 @@ from support.far_plane import FarPlane
 from support.submitting import Submitter
 
 IS_LONG = bool(os.environ.get("LONG_TESTS"))
-WORKERS = ["thread", "detached", *(["process", "automatic"] if IS_LONG else [])]
+WORKERS = ["thread", "detached", *(["process"] if IS_LONG else [])]
 
 
 @pytest.fixture(scope="module", params=WORKERS)
@@ -123,6 +123,13 @@ def test_queued_jobs_have_the_state_of_their_submission(nb):
     assert [nb.result(f"job{lr}") for lr in (1, 2, 3)] == [1, 2, 3]
 
 
+def test_a_pickle_that_only_names_an_editable_function_has_its_project(nb):
+    nb.enter({"lab/named.py": TRAINER}, "from lab import named")
+    for lr in (2, 3):
+        call = "q.result(q.submit(thunk(named.fit).with_options(transport='pickle')))"
+        assert nb.kernel.literal(f"named.LR = {lr}", call) == lr
+
+
 def test_a_jobs_changes_to_an_editable_package_do_not_reach_the_next(nb):
     source = f"{TRAINER}SEEN = []\ndef see():\n    SEEN.append(1)\n    return len(SEEN)\n"
     nb.enter(
@@ -171,8 +178,6 @@ def test_a_traceback_shows_the_submitted_source(nb):
     ],
 )
 def test_every_way_to_submit_has_the_same_modules(nb, way):
-    if nb.worker == "automatic":
-        pytest.skip("an automatic worker runs only cells")
     cell = f"""
 import joblib, lakeshore.joblib, trainer
 from lab import ways

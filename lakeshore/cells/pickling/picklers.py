@@ -12,8 +12,10 @@ import contextlib
 import copyreg
 import functools
 import gc
+import io
 import math
 import operator
+import pickle
 import sys
 import threading
 import weakref
@@ -727,8 +729,27 @@ def digest_of(value: object, namespace: dict[str, Any], limit: float = math.inf)
     return _digest_with(Table(namespace), value, limit)
 
 
+def _is_flat(value: Any) -> bool:
+    """Return whether a value is a number, a short text, or a digest with a few names."""
+    kind = type(value)
+    if kind is list and len(value) == 2 and type(value[0]) is bytes and type(value[1]) is list:
+        digest, names = value
+        return len(names) < LEAST_ITEMS and all(
+            type(each) in (str, bytes) and _is_flat(each) for each in (digest, *names)
+        )
+    if kind is str or kind is bytes:
+        return len(value) < LONG_TEXT
+    return value is None or kind is bool or kind is int or kind is float
+
+
 def call_digest(part: object, namespace: dict[str, Any]) -> bytes | None:
     """Return `digest_of` a part of a call. Such digests are stored, so they keep their earlier form."""
+    if _is_flat(part):  # a probe writes the same bytes, but creating one for each job of a sweep is slow
+        file = io.BytesIO()
+        plain = pickle.Pickler(file, 5)
+        plain.fast = True
+        plain.dump(part)
+        return blake3(file.getvalue()).digest()[:16]
     table = Table(namespace)
     table.has_module_places = False
     reader = Probe(table, arrays.Anchors(), math.inf)
