@@ -432,7 +432,7 @@ class Thunk:
         CaptureError, TransportError
             If the function cannot be serialized.
         """
-        # These load cloudpickle, which `@udf` does not need.
+        # This loads cloudpickle, which `@udf` does not need.
         from lakeshore.functions.project import sending
 
         fn, limit, cfg = self.fn, self.options.capture_limit, self.options.cfg()
@@ -440,6 +440,8 @@ class Thunk:
         has_project = "process" not in self._cfg  # a `run` cell has its own modules and settings
         strings = sending.names_in([*self.args, *self.kwargs.values()]) if has_project else None
         known = self._shared if shared is None else self._known_in(shared, strings)
+        if strings and shared is None:  # the other calls may name other modules
+            known = None
         batch = {} if shared is None else shared
         refused: PackError | None = None
         if split is not None:
