@@ -113,6 +113,14 @@ class Kept:
         if touched:
             self.watch()
 
+    def hand_over(self) -> None:
+        """Leave the modules to Python's exit, which completes the files that their globals have open."""
+        for name, imported in self.modules.items():
+            sys.modules.setdefault(name, imported.module)
+        self.modules = {}
+        self._watches = {}
+        self._overview = Overview([])
+
     def drop(self, names: Collection[str]) -> None:
         """Drop some modules, with all that may refer to them."""
         if not names:

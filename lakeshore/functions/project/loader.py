@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import functools
 import os
@@ -98,3 +99,9 @@ def _end(job: JobModules, site: Site) -> None:
     keeps_state = is_pooled or "surroundings" not in job.project
     job.kept.reset(() if is_pooled else job.project.get("assigned", ()), keeps_state=keeps_state)
     _idle.append(job.kept)
+
+
+@atexit.register
+def _hand_over() -> None:
+    for kept in _idle:
+        kept.hand_over()
