@@ -203,10 +203,10 @@ class CallPickler(CopyingPickler):
         """Add what code such as ``globals()[name]`` may look up. Of the notebook, that is only named data."""
         for name in sorted(self._mentions.open_modules):
             names = self.original(name) or {}
+            wanted = {key for key, value in names.copy().items() if not is_secret(str(key), value)}
             if name == "__main__":
-                self._add_fitting(name, self._unsent(name, self.needs.strings), CHANGE_BYTES)
+                self._add_fitting(name, self._unsent(name, wanted & self.needs.strings), CHANGE_BYTES)
             else:
-                wanted = [key for key, value in names.items() if not is_secret(key, value)]
                 self._add_fitting(name, self._unsent(name, wanted))
 
     def _add_imported_globals(self) -> None:
