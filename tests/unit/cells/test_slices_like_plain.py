@@ -20,6 +20,8 @@ GROUP = {
     "code": {"own_modules": []},
     "outdated": [],
     "rebuilt": [],
+    "unkept": [],
+    "lost": [],
 }
 pytestmark = pytest.mark.slow
 
