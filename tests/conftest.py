@@ -23,7 +23,7 @@ import hypothesis
 import pytest
 import suites
 from released.test_pickled_names import LOOKED_UP, PICKLED, pairs
-from support import outcomes
+from support import long_form, outcomes
 
 _HOME = Path(tempfile.mkdtemp(prefix="lakeshore-tests-"))
 _FOLDERS = {
@@ -80,7 +80,7 @@ if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) == signal.SIG_I
 # Property tests draw the same examples in every run, and new ones in the long form. They have no speed limit.
 hypothesis.settings.register_profile(
     "lakeshore",
-    derandomize=not os.environ.get("LONG_TESTS"),
+    derandomize=not long_form.LONG,
     database=None,
     deadline=None,
     print_blob=True,
@@ -179,15 +179,17 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects tests by their markers
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Order the tests, mark the quick ones, and skip the browser tests where there is no browser."""
+    """Order the tests, mark the quick ones, and skip the long ones and those that lack a browser."""
     items[:] = [item for item in items if _is_in_suite(_path(item), config)]
+    if not long_form.LONG:
+        long_form.skip_long_tests(items, config.args)
     if listing := config.getoption("only"):
         listed = set(listing.read_text("utf-8").splitlines())
         items[:] = [item for item in items if item.nodeid in listed or _path(item) in listed]
     items.sort(key=_place)
     for item in filter(_is_quick, items):
         item.add_marker(pytest.mark.quick)
-    if os.environ.get("LONG_TESTS"):  # long forms end by themselves, after up to an hour
+    if long_form.LONG:  # long forms end by themselves, after up to an hour
         for item in items:
             item.add_marker(pytest.mark.timeout(3600))
     if chromium() is not None:

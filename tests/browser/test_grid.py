@@ -72,6 +72,7 @@ def test_a_sweep_shows_its_live_table_is_extended_and_gives_its_best_model(proje
     assert front.execute("print(optimizer.param_groups[0]['params'][0] is model.weight)").strip() == "True"
 
 
+@pytest.mark.long
 def test_the_button_beside_a_row_loads_that_job_also_after_sorting(project: Project) -> None:
     front = project.front
     project.open(

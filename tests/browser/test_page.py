@@ -125,6 +125,7 @@ def test_buttons_and_the_search_work_by_keyboard(plane: Dispatch, page: Any) -> 
         assert page.locator("#find").input_value() == "the/key"
 
 
+@pytest.mark.long
 def test_jobs_are_tagged_and_found_by_keyboard(plane: Dispatch, page: Any) -> None:
     queue = SyncQueue("gpu", dispatch=plane)
     first, second = (queue.submit(thunk(pow, 2, exp=n)) for n in (3, 4))
@@ -165,6 +166,7 @@ def test_a_table_shows_the_newest_value_of_each_job(plane: Dispatch, page: Any) 
         assert page.faults == []
 
 
+@pytest.mark.long
 def test_only_the_end_of_a_flood_is_rendered(plane: Dispatch, page: Any) -> None:
     count = 20_000 if os.environ.get("LONG_TESTS") else 5000
     page.add_init_script(
@@ -219,6 +221,7 @@ def test_queues_and_schedules_are_changed_by_their_buttons(plane: Dispatch, page
         ]
 
 
+@pytest.mark.long
 def test_the_log_of_a_job_that_resumes_is_drawn_again(plane: Dispatch, page: Any) -> None:
     plane.submit("gpu", b"e", id="job")
     plane.claim("gpu", "w", lease=600)

@@ -51,6 +51,7 @@ if os.environ.get("LONG_TESTS"):
     LAYOUTS += [("light", 400), ("dark", 1400)]
 
 
+@pytest.mark.variants("light-1400")
 @pytest.mark.parametrize(("scheme", "width"), LAYOUTS)
 def test_axe_finds_nothing(browser: Any, served: tuple[str, str, list[str]], scheme: Any, width: int) -> None:
     url, token, ids = served
@@ -92,6 +93,7 @@ def test_axe_finds_nothing(browser: Any, served: tuple[str, str, list[str]], sch
     assert not any(found.values()), found
 
 
+@pytest.mark.long
 def test_tab_reaches_everything_and_is_seen(browser: Any, served: tuple[str, str, list[str]]) -> None:
     url, token, ids = served
     context = browser.new_context(viewport={"width": 1000, "height": 800})

@@ -97,6 +97,7 @@ def watch_the_rest(tab, folder):
 WAYS = ["close", "quit", *(["reload", "second-tab", "kill"] if LONG else [])]
 
 
+@pytest.mark.variants("close")
 @pytest.mark.parametrize("way", WAYS)
 def test_a_page_that_returns_during_the_run(jupyter, uninterrupted, way):
     path = jupyter.write(way, *CELLS)
@@ -113,6 +114,7 @@ def test_a_page_that_returns_during_the_run(jupyter, uninterrupted, way):
     expect(tab.cell("epoch").locator(".jp-OutputArea-output")).to_have_text(["3"])
 
 
+@pytest.mark.long
 def test_a_page_that_returns_after_the_run_does_not_start_the_kernel(jupyter, uninterrupted):
     path = jupyter.write("after", *CELLS)
     run_all_and_save(jupyter, path).page.close()
@@ -138,6 +140,7 @@ def test_a_page_that_returns_after_the_run_does_not_start_the_kernel(jupyter, un
     assert len(jupyter.processes()) == 1  # the relay
 
 
+@pytest.mark.long
 def test_a_page_that_returns_over_ssh(browser, uninterrupted, lab_machine, tmp_path, home, monkeypatch):  # noqa: F811
     monkeypatch.setenv("LAKESHORE_SSH", lab_machine.ssh)
     monkeypatch.setenv("JUPYTER_DATA_DIR", str(tmp_path / "jupyter"))
@@ -164,6 +167,7 @@ def answer(tab, prompt, text):
     field.press("Enter")
 
 
+@pytest.mark.long
 def test_unsaved_cells_and_their_prompts_return_on_request(jupyter):
     path = jupyter.write("unsaved", "print('accuracy 0.51')")
     tab = jupyter.open(path)
@@ -210,6 +214,7 @@ def test_unsaved_cells_and_their_prompts_return_on_request(jupyter):
     assert not any(b"One? a" in each.read_bytes() for each in jupyter.home.glob("*/kernels/*/journal"))
 
 
+@pytest.mark.long
 def test_unsaved_code_is_only_offered(jupyter):
     saved = [
         "key = 'YOUR KEY'; print('set')",
@@ -295,6 +300,7 @@ def test_what_another_program_has_written_stays(jupyter):
     expect(tab.output(2)).to_have_text("edited")
 
 
+@pytest.mark.long
 def test_a_file_without_ids_and_a_connection_that_breaks(jupyter):
     counting = (
         f"{IMPORTS}n = 0\nwhile not os.path.exists('go'):\n"
@@ -322,7 +328,7 @@ def test_a_file_without_ids_and_a_connection_that_breaks(jupyter):
     assert printed.text.split() == [str(n + 1) for n in range(int(last.data["text/plain"]))]
 
 
-@pytest.mark.skipif(not LONG, reason="it sends 68 MB to two pages; set LONG_TESTS=1")
+@pytest.mark.long
 def test_saved_output_stays_if_the_kernel_has_dropped_it(jupyter):
     path = jupyter.write(
         "large",
@@ -341,6 +347,7 @@ def test_saved_output_stays_if_the_kernel_has_dropped_it(jupyter):
     expect(tab.reload().output(0)).to_contain_text(re.compile(pattern, re.DOTALL))
 
 
+@pytest.mark.long
 def test_a_jupyterlab_without_the_private_method_keeps_its_cells_and_gets_a_summary(jupyter):
     path = jupyter.write("lacking", "1 / 0")
     jupyter.open(path).run(0)

@@ -74,6 +74,7 @@ def answer(output: Any, text: str) -> str:
     return str(question)
 
 
+@pytest.mark.variants("lab")
 @pytest.mark.parametrize("app", ["lab", "notebook"])
 def test_a_reopened_page_shows_the_job_while_it_runs_and_after_its_end(
     project: Project, tmp_path, app
@@ -116,6 +117,7 @@ def test_a_reopened_page_shows_the_job_while_it_runs_and_after_its_end(
     assert "epoch 8: loss" in str(lab.save()["cells"][2]["outputs"])
 
 
+@pytest.mark.long
 def test_a_seen_end_is_not_offered_and_a_frozen_line_says_so(project: Project, tmp_path) -> None:
     lab = project.front
     lab.page.on("dialog", lambda dialog: dialog.accept())
@@ -146,6 +148,7 @@ def test_a_seen_end_is_not_offered_and_a_frozen_line_says_so(project: Project, t
     assert re.search(r"updated \d{4}-", output.inner_text()) and "widget" not in output.inner_text()
 
 
+@pytest.mark.long
 def test_one_answer_or_one_click_replaces_the_previous_job(project: Project, tmp_path) -> None:
     lab = project.front
     cell = "%%lakeshore run gpu{}\nprint('rate', {})\nwait_for('go')"

@@ -165,6 +165,7 @@ def test_a_training_survives_its_kernel_and_runs_once(project: Project) -> None:
     assert 'alt="loss by epoch' in "".join(saved[1]["data"]["text/html"])
 
 
+@pytest.mark.long
 def test_an_interrupt_detaches_and_the_button_cancels(project: Project) -> None:
     lab = project.front
     project.open("%%lakeshore run gpu\nprint('begun')\npause()")
@@ -184,6 +185,7 @@ def test_an_interrupt_detaches_and_the_button_cancels(project: Project) -> None:
     assert project.states() == ["cancelled"]
 
 
+@pytest.mark.long
 def test_the_buttons_of_a_detached_cell_and_of_its_panel_load_its_snapshot(project: Project) -> None:
     lab = project.front
     cell = "%%lakeshore run gpu\nlosses = []\nfor n in range(3):\n    losses.append(n)\npause()"
@@ -204,6 +206,7 @@ def test_the_buttons_of_a_detached_cell_and_of_its_panel_load_its_snapshot(proje
     project.go()
 
 
+@pytest.mark.long
 def test_the_panel_of_a_cell_loads_its_variables_also_in_a_later_kernel(project: Project) -> None:
     lab = project.front
     project.open(WORKER, "%%lakeshore submit gpu -n cell\nx = 41\npause()\nx += 1")
@@ -234,6 +237,7 @@ def test_the_panel_of_a_cell_loads_its_variables_also_in_a_later_kernel(project:
     assert lab.execute("print(x)") == "42\n"
 
 
+@pytest.mark.long
 def test_a_cancelled_and_a_failed_cell_offer_their_variables(project: Project) -> None:
     lab = project.front
     project.open(WORKER, "%%lakeshore submit gpu --cell\nx = 1\npause()\nx = 2")

@@ -103,6 +103,7 @@ def test_a_click_on_a_heading_sorts_and_the_saved_table_has_that_order(front: Fr
     ended(output, "8 of 8 finished")
 
 
+@pytest.mark.long
 def test_a_metric_can_be_chosen_and_hover_gives_its_values(front: Front) -> None:
     front.execute(SWEEP)
     output = front.cell("ids = sweep([0.1, 0.25])")
@@ -114,6 +115,7 @@ def test_a_metric_can_be_chosen_and_hover_gives_its_values(front: Front) -> None
     wait_until(lambda: last.hover() or front.page.evaluate(HOVERED, "lr=0.25, depth=4: 0.2"))
 
 
+@pytest.mark.long
 def test_the_keyboard_alone_is_enough(front: Front) -> None:
     front.execute(SWEEP)
     output = front.cell("ids = sweep([n / 100 for n in range(1, 16)])")
@@ -131,6 +133,7 @@ def test_the_keyboard_alone_is_enough(front: Front) -> None:
     wait_until(lambda: column(output, "depth") == ["4"] * 10)
 
 
+@pytest.mark.variants("lab-400")
 @pytest.mark.parametrize("width", [400, 1400])
 def test_nothing_is_wrong_for_readers_of_any_kind(front: Front, width: int) -> None:
     front.page.set_viewport_size({"width": width, "height": 900})

@@ -80,6 +80,7 @@ def nb(tmp_path_factory):
         yield submitter
 
 
+@pytest.mark.variants(first=2)
 @pytest.mark.parametrize("seed", range(N_CASES))
 def test_a_thread_and_a_process_agree_with_a_direct_call(nb, seed):
     project = Project(seed)

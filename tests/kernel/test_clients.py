@@ -1,5 +1,7 @@
 """The clients of a kernel whose process has died."""
 
+import pytest
+
 CLIENTS = """
 import getpass, httpx, os, sqlite3
 def client_with(key):
@@ -30,6 +32,7 @@ def test_clients_are_created_again_or_named(notebook, home, monkeypatch):
     assert b"abc123abc123" not in stored
 
 
+@pytest.mark.long
 def test_a_resumed_cell_does_not_double_rows(notebook):
     nb = notebook()
     nb.ok("%env LAKESHORE_SNAPSHOT_EVERY=0")

@@ -84,6 +84,7 @@ def test_keys_come_back_from_their_files_or_are_named(notebook, folder, home, se
     assert [(key, path) for key in KEYS for path in files if key.encode() in path.read_bytes()] == []
 
 
+@pytest.mark.long
 def test_what_an_import_sets_is_no_credential(notebook):
     pytest.importorskip("polars")
     nb = notebook()

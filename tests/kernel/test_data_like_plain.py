@@ -139,6 +139,7 @@ class Session:
                 assert file in str(notes), f"{word} of {file} is doubled without a note"
 
 
+@pytest.mark.variants(first=1)
 @mainly_on(14)  # the other test of this file also runs with old table libraries, which this one does not use
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_is_lost_or_silently_doubled(notebook, folder, home, seed):
@@ -155,6 +156,7 @@ def test_nothing_is_lost_or_silently_doubled(notebook, folder, home, seed):
     session.check()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_an_undo_does_not_detach_a_table_from_the_view_of_an_unsaved_owner(notebook):
     nb = notebook()

@@ -133,6 +133,7 @@ def test_duckdb_keeps_its_data_and_its_set_up(notebook):
     assert nb.ok(tables) == "([[(1,)], [(2,)]], (5, 1))"
 
 
+@pytest.mark.long
 def test_the_copy_of_a_large_database_gives_way_and_leaves_nothing_behind(tmp_path, monkeypatch):
     db = pytest.importorskip("duckdb").connect()
     db.execute("create table t as select range::text from range(3e6::int)")
@@ -152,6 +153,7 @@ def test_the_copy_of_a_large_database_gives_way_and_leaves_nothing_behind(tmp_pa
     assert copy.sql("from t").shape == (3_000_000, 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("every", ["0", "1h"])
 def test_a_resumed_cell_inserts_each_row_once(notebook, every):
     pytest.importorskip("duckdb")
@@ -180,6 +182,7 @@ def test_a_resumed_cell_inserts_each_row_once(notebook, every):
     assert every != "0" or nb.ok("db.execute('select * from t').fetchall()") == rows
 
 
+@pytest.mark.long
 def test_a_lost_variable_is_named_with_the_statement_that_made_it(notebook, folder):
     nb = notebook()
     nb.ok(

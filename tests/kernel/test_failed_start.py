@@ -86,6 +86,7 @@ def test_a_failed_start_shows_its_output_and_keeps_the_variables(notebook, like_
         assert "had been stopped" in seen.text, fault
 
 
+@pytest.mark.long
 def test_a_crash_during_a_load_shows_its_output(notebook, like_a_user, folder):
     like_a_user()
     nb = notebook()
@@ -100,6 +101,7 @@ def test_a_crash_during_a_load_shows_its_output(notebook, like_a_user, folder):
     assert nb.ok("%lakeshore kernel restore", "model.size") == "7"
 
 
+@pytest.mark.long
 def test_a_failed_start_on_a_host_shows_its_output(far_notebook, lab):
     startup = f".ipython/{STARTUP}"
     lab.run(f"mkdir -p $(dirname {startup}); echo \"import os; print('no licence'); os._exit(1)\" >{startup}")

@@ -4,6 +4,7 @@ import contextlib
 import os
 import signal
 
+import pytest
 from support.cells import GATE
 from support.lab_machine import SYSTEM_PYTHON
 from support.waiting import wait_until
@@ -89,6 +90,7 @@ def test_an_edit_does_not_replace_what_a_cell_is_writing(far_notebook, folder, f
     assert nb.ok("open('reopened').read()") == "'edited'"
 
 
+@pytest.mark.long
 def test_c_code_finds_files_at_computed_paths(far_notebook, folder, far_folder):
     names = ["join/a.a", "str/a.b", "fspath/a.c", "child/a.d", "list/a", "glob/a", "walk/b/a"]
     write(folder.parent, dict.fromkeys([*names, "list/video"], "pixels"))
@@ -118,6 +120,7 @@ def test_c_code_finds_files_at_computed_paths(far_notebook, folder, far_folder):
     assert not (far_folder / "../list/video").exists()
 
 
+@pytest.mark.long
 def test_run_all_needs_the_laptop_only_for_a_file_that_no_cell_names(far_notebook, folder, far_folder):
     write(folder, {"../data/train.csv": LARGE, "../helpers.py": "N = 2", "late.bin": LARGE})
     nb = far_notebook()
@@ -150,6 +153,7 @@ def test_run_all_needs_the_laptop_only_for_a_file_that_no_cell_names(far_noteboo
     assert "has no file at typo" in nb.run("%lakeshore kernel fetch typo").text
 
 
+@pytest.mark.long
 def test_an_editable_package_follows_its_edits(far_notebook, folder, monkeypatch):
     site = folder.parent / "site-packages"
     metadata = {
@@ -167,6 +171,7 @@ def test_an_editable_package_follows_its_edits(far_notebook, folder, monkeypatch
     assert nb.ok("f()") == "22"
 
 
+@pytest.mark.long
 def test_a_cell_waits_out_an_outage(far_notebook, folder, far_folder, lab):
     write(folder, {"late.bin": LARGE})
     nb = far_notebook()
@@ -183,6 +188,7 @@ def test_a_cell_waits_out_an_outage(far_notebook, folder, far_folder, lab):
     assert nb.wait(second).value == "'new'"
 
 
+@pytest.mark.long
 def test_a_program_gets_its_files_from_the_users_directory(far_notebook, folder, lab):
     lab.run("mkdir -p own/corpus && echo far >own/corpus/a.txt && echo far >own/both.txt")
     write(folder, {"both.txt": "near"})

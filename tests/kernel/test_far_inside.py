@@ -20,6 +20,7 @@ def test_a_notebook_that_connects_to_the_kernels_own_host_runs_unchanged(far_not
     assert "terminal" in nb.run("%lakeshore disconnect --stop").text
 
 
+@pytest.mark.long
 def test_pip_changes_only_the_environment_of_its_kernel(far_notebook):
     nb = far_notebook()
     nb.ok(
@@ -41,6 +42,7 @@ def test_pip_changes_only_the_environment_of_its_kernel(far_notebook):
     assert "No module named 'second'" in other.run("%%lakeshore run gpu\nimport second").text
 
 
+@pytest.mark.long
 def test_kernels_spread_over_the_gpus_outlive_the_agent_and_leave_nothing(far_notebook, lab):
     def kernel_workers():
         return [each for each in lab.agent.glob("logs/worker-*") if first_id in each.read_text()]
@@ -75,6 +77,7 @@ def test_kernels_spread_over_the_gpus_outlive_the_agent_and_leave_nothing(far_no
     assert first_id not in names and second.record.id in names
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kernel", ["lakeshore", "lakeshore-gpubox"])
 def test_jobs_still_go_to_the_host_after_a_recovery(far_notebook, kernel):
     nb = far_notebook(kernel=kernel)
@@ -87,6 +90,7 @@ def test_jobs_still_go_to_the_host_after_a_recovery(far_notebook, kernel):
     assert nb.ok("%lakeshore auto off", "q.plane.host") == "'gpubox'"
 
 
+@pytest.mark.long
 def test_a_recovered_cell_attaches_to_its_job_although_that_writes_files(far_notebook, far_folder):
     nb = far_notebook()
     nb.ok("%load_ext lakeshore")

@@ -29,6 +29,7 @@ def test_run_all_continues_while_the_host_is_unreachable(far_notebook, far_folde
     assert [nb.wait(cell).stdout for cell in cells] == ["", "evaluated\n", "saved\n"]
 
 
+@pytest.mark.long
 def test_an_unreachable_host_fails_the_cell_and_runs_nothing(far_notebook, folder, lab, capsys):
     with lab.offline():
         nb = far_notebook()
@@ -44,6 +45,7 @@ def test_an_unreachable_host_fails_the_cell_and_runs_nothing(far_notebook, folde
     assert nb.ok("'model' in dir()") == "False"
 
 
+@pytest.mark.long
 def test_ssh_asks_for_its_password_in_the_cell(far_notebook, lab):
     lab.add_host("guarded", hostname="gpubox", password="second factor")
     Spec("lakeshore-guarded", "guarded", python=SYSTEM_PYTHON).install()
@@ -53,6 +55,7 @@ def test_ssh_asks_for_its_password_in_the_cell(far_notebook, lab):
     assert nb.wait(cell).value == "42"
 
 
+@pytest.mark.long
 def test_an_idle_kernel_frees_its_gpu_unless_it_would_lose_variables(far_notebook, lab):
     options = ["--name", "brief", "--idle", "2s", "--python", SYSTEM_PYTHON]
     assert app.run(["kernel", "add", "gpubox", *options]) == 0

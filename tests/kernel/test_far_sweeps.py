@@ -24,6 +24,7 @@ def expected(folder, tmp_path_factory):
         return run_all(start(), folder, TRAINING, [3, 2])
 
 
+@pytest.mark.long
 def test_a_sweep_from_an_ordinary_kernel(far_notebook, folder, expected):
     nb = far_notebook(kernel="python3")
     nb.ok("%load_ext lakeshore", f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")
@@ -33,6 +34,7 @@ def test_a_sweep_from_an_ordinary_kernel(far_notebook, folder, expected):
     check_jobs(nb, folder, ids, expected)
 
 
+@pytest.mark.long
 def test_jobs_start_without_what_the_repeated_statements_left(far_notebook, folder):
     nb = far_notebook(kernel="python3")
     nb.ok("%load_ext lakeshore", f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")
@@ -45,6 +47,7 @@ def test_the_results_of_all_jobs_come_back(far_notebook, folder):
     check_collected(nb, folder, "gpu")
 
 
+@pytest.mark.long
 def test_a_sweep_from_a_kernel_that_has_recovered_on_the_host(far_notebook, far_folder, expected):
     nb = far_notebook()
     nb.ok("%load_ext lakeshore", *typed(TRAINING[:-1], 2))

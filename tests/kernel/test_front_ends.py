@@ -40,6 +40,7 @@ def test_run_all_continues_while_the_laptop_sleeps(notebook, folder):
     assert [nb.wait(cell).stdout for cell in cells] == ["", "evaluated\n", "saved\n"]
 
 
+@pytest.mark.long
 def test_a_notebook_reopened_on_another_network_finds_its_live_objects_and_its_prompt(
     notebook, tmp_path, monkeypatch
 ):
@@ -122,6 +123,7 @@ def test_restart_gives_an_empty_kernel_and_restore_undoes_it(notebook, folder):
     assert not (folder / "done").exists()
 
 
+@pytest.mark.long
 def test_an_open_notebook_is_renamed_and_moved(notebook, folder):
     nb = notebook("Untitled.ipynb")
     nb.ok("model = 1")
@@ -143,6 +145,7 @@ def test_an_open_notebook_is_renamed_and_moved(notebook, folder):
     assert "last-output.ipynb" in cli("kernel", "export", nb.path.rename(folder / "last.ipynb"))
 
 
+@pytest.mark.long
 def test_a_renamed_notebook_is_not_sent_to_its_host(far_notebook, folder):
     nb = far_notebook("Untitled.ipynb")
     nb.ok("model = 1")
@@ -182,6 +185,7 @@ def test_listing_stopping_and_removing(notebook, folder, home):
     assert list((home / "kernels").iterdir()) == []
 
 
+@pytest.mark.long
 def test_cancelling_the_job_ends_its_cells(notebook, folder):
     nb = notebook()
     nb.ok("model = 1")

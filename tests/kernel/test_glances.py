@@ -21,6 +21,7 @@ def test_a_tiny_cell_does_not_copy_an_unrelated_table(notebook):
     assert peak - before < 100e6
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("kernel", "start"), [("lakeshore", "pass"), ("python3", "%load_ext lakeshore")])
 def test_a_library_is_imported_with_the_threshold_of_the_user_s_collector(notebook, folder, kernel, start):
     (folder / "cupy.py").write_text("import gc\nseen = gc.get_threshold()[0]")

@@ -78,6 +78,7 @@ def test_it_stays_for_programs_and_scratch_files_until_they_are_gone(brief, fold
     assert "train.sh" not in seen.text
 
 
+@pytest.mark.long
 def test_it_stays_for_what_does_not_load_and_the_check_destroys_nothing(brief, folder):
     process = brief.process()
     brief.ok(UNLOADABLE, "del server")
@@ -88,6 +89,7 @@ def test_it_stays_for_what_does_not_load_and_the_check_destroys_nothing(brief, f
     assert brief.process() == process
 
 
+@pytest.mark.long
 def test_without_its_notebook_it_stays_for_a_failed_save_and_for_a_prompt(brief, notebook):
     process = brief.process()
     cell = brief.send("input()")
@@ -105,6 +107,7 @@ def test_without_its_notebook_it_stays_for_a_failed_save_and_for_a_prompt(brief,
     assert notebook(kernel="lakeshore-brief").process() == process
 
 
+@pytest.mark.long
 def test_ordinary_state_is_no_loss_but_a_temporary_table_is(brief, folder):
     pytest.importorskip("duckdb")
     pytest.importorskip("networkx")
@@ -130,12 +133,14 @@ def test_ordinary_state_is_no_loss_but_a_temporary_table_is(brief, folder):
     assert brief.survey().missing == {}
 
 
+@pytest.mark.long
 def test_it_does_not_stay_for_what_a_crash_has_already_taken(brief, home):
     brief.kill()
     wait_until(lambda: not list(home.glob("kernels/*/address")), SECONDS)
     assert "server" in brief.run("pass").text
 
 
+@pytest.mark.long
 def test_the_check_ends_before_the_memory_does(tmp_path_factory, monkeypatch):
     folder = tmp_path_factory.mktemp("t")
     monkeypatch.setattr(trial, "_SPARE_BYTES", 1 << 60)

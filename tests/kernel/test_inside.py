@@ -28,6 +28,7 @@ def test_jobs_work_as_in_a_plain_kernel(notebook):
     use_lakeshore(notebook())
 
 
+@pytest.mark.long
 def test_a_long_cell_gets_one_line_with_its_curves(notebook, folder, monkeypatch):
     monkeypatch.setenv("LAKESHORE_SNAPSHOT_EVERY", "1s")
     monkeypatch.setenv("TZ", "JST-9")
@@ -61,6 +62,7 @@ def test_a_long_cell_gets_one_line_with_its_curves(notebook, folder, monkeypatch
     assert "failed" in displays(nb.wait(cell))[-1]["text/plain"]
 
 
+@pytest.mark.long
 def test_the_line_stays_out_of_captures_prompts_jobs_and_programs(notebook):
     program = notebook(None)
     unnamed = program.send(SLEEP)
@@ -76,6 +78,7 @@ def test_the_line_stays_out_of_captures_prompts_jobs_and_programs(notebook):
     assert lines and all("job" in line for line in lines if line.startswith("lakeshore:"))
 
 
+@pytest.mark.long
 def test_the_records_of_ended_kernels_do_not_pile_up(notebook, home):
     first = notebook()
     worker = first.process().parent().parent()

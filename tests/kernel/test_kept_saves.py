@@ -41,6 +41,7 @@ def install(tmp_path, monkeypatch):
     return install
 
 
+@pytest.mark.long
 def test_everything_is_back_after_an_upgrade_and_a_downgrade(notebook, install):
     install("1.8", OLD)
     nb = notebook()

@@ -84,6 +84,7 @@ def test_threads_and_tasks_go_on_between_cells(nb):
     assert nb.ok("go.set()\nawait task\nlen(items)") == "10"
 
 
+@pytest.mark.long
 def test_cells_end_although_no_socket_can_be_opened(notebook):
     nb = notebook()
     nb.ok("import resource, socket\nlimits = resource.getrlimit(resource.RLIMIT_NOFILE)\nprint(limits)")
@@ -168,6 +169,7 @@ def test_the_messaging_protocol(notebook, monkeypatch):
     assert passing_conformance_tests("lakeshore") >= plain
 
 
+@pytest.mark.long
 def test_the_debugger_of_jupyterlab_stops_in_a_loop(notebook):
     nb = notebook()
     numbers = itertools.count(1)

@@ -5,6 +5,7 @@ from support.projects import project
 from support.sweeping import TRAINING, check_jobs, run_all, start_sweep, typed, write_inputs
 
 
+@pytest.mark.variants("recovered")
 @pytest.mark.parametrize("killed_after", [(), (1, 3)], ids=["running", "recovered"])
 def test_each_job_has_its_own_values_and_files(notebook, folder, tmp_path_factory, killed_after):
     write_inputs(folder)

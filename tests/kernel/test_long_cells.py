@@ -52,6 +52,7 @@ def nb(notebook, monkeypatch):
     return opened
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "items", ["[ask(n) for n in range(5)]", "list(ThreadPoolExecutor(1).map(ask, range(5)))"]
 )
@@ -87,6 +88,7 @@ def test_a_function_resumes_with_its_files_beside_an_unsaved_variable(nb, folder
     assert (folder / "log").read_text().split() == list("012301")
 
 
+@pytest.mark.long
 def test_a_cell_that_cannot_resume_fails_and_leaves_its_variables(nb):
     nb.ok("class Unloadable:\n    def __reduce__(self): return int, ('x',)\nbroken = Unloadable()")
     seen = nb.run("for n in range(4):\n    str(broken)\n    if n == 2: crash_once('loop')")
@@ -95,6 +97,7 @@ def test_a_cell_that_cannot_resume_fails_and_leaves_its_variables(nb):
     assert nb.ok("n") == "2"
 
 
+@pytest.mark.long
 def test_cells_behave_as_in_a_plain_kernel(nb, notebook, folder):
     def outcome(kernel, code):
         seen = kernel.run(code, stop_on_error=False)
@@ -150,6 +153,7 @@ def test_a_stopping_worker_gets_a_snapshot(notebook, folder, monkeypatch):
     assert nb.wait(cell).status == "ok"
 
 
+@pytest.mark.long
 @needs("torch")
 def test_tensors_return_to_their_device(nb, home):
     nb.ok(
@@ -167,6 +171,7 @@ def test_tensors_return_to_their_device(nb, home):
     assert latest(next(home.rglob("*.save")).parent).missing == {}
 
 
+@pytest.mark.long
 @needs("torch")
 def test_the_last_good_save_survives_a_device_side_assert(nb):
     nb.ok(
@@ -182,6 +187,7 @@ def test_the_last_good_save_survives_a_device_side_assert(nb):
     assert nb.ok("model(torch.tensor([2]).to('gpu')).sum().item(), 'later' in dir()") == "(4.0, False)"
 
 
+@pytest.mark.long
 @needs("transformers")
 def test_a_trainer_continues_exactly(nb, home):
     nb.ok(f"exec({TRAINER!r})", "trainer.train()")

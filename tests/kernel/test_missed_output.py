@@ -39,6 +39,7 @@ def test_the_next_cell_names_what_a_page_has_missed(notebook, folder):
     assert "failed with MemoryError: too large" in nb.wait(cell).text
 
 
+@pytest.mark.long
 def test_an_earlier_run_with_the_same_count_does_not_pass_for_the_missed_one(notebook, home):
     nb = notebook()
     cell = nbformat.v4.new_code_cell("accuracy = 0.97", execution_count=1)
@@ -74,6 +75,7 @@ def test_stored_and_live_output_meet_without_a_gap_and_include_the_errors_of_the
     assert (stored + seen.stdout).split() == [str(n + 1) for n in range(int(seen.value))]
 
 
+@pytest.mark.long
 def test_kernel_add_without_a_host_serves_a_jupyter_in_another_environment(notebook, tmp_path):
     def cli(*arguments):
         command = [sys.executable, "-m", "lakeshore.cli", "kernel", *arguments]

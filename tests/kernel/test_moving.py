@@ -54,6 +54,7 @@ def test_variables_go_to_a_host_across_an_outage_and_only_the_change_returns(
     assert laptop.ok("%lakeshore kernel restore", "'trained' in dir()") == "False"
 
 
+@pytest.mark.long
 def test_what_a_move_would_lose_is_named_first(notebook, folder):
     Spec("lakeshore-large", saves=str(folder.with_name("scratch"))).install()
     small = notebook()
@@ -73,6 +74,7 @@ def test_what_a_move_would_lose_is_named_first(notebook, folder):
     assert "newer" not in notebook(kernel="lakeshore-large").run("x").text
 
 
+@pytest.mark.long
 def test_a_repeated_transfer_keeps_the_kernels_own_variables(notebook):
     Spec("lakeshore-large").install()
     small = notebook()

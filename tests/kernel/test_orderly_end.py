@@ -29,6 +29,7 @@ slow = Slow()
 """
 
 
+@pytest.mark.variants("restart")
 @pytest.mark.parametrize("how", ["restart", "restart in a cell", "restart in a save", "shutdown", "stop"])
 def test_open_files_are_completed(notebook, folder, how):
     h5py = pytest.importorskip("h5py")
@@ -63,6 +64,7 @@ def test_open_files_are_completed(notebook, folder, how):
         assert nb.ok("os.path.exists(scratch.name), os.path.exists(named.name)") == "(True, True)"
 
 
+@pytest.mark.long
 def test_nohup_outlives_a_restart_and_a_handler_that_hangs_does_not(notebook, folder):
     nb = notebook()
     nb.ok("import os\nos.system('nohup sleep 120 >/dev/null 2>&1 & echo $! >pid')")

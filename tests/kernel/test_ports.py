@@ -65,6 +65,7 @@ def addresses(nb, port):
     return [each.laddr.ip for each in sockets if each.status == "LISTEN" and each.laddr.port == port]
 
 
+@pytest.mark.long
 def test_a_port_outlasts_the_link_the_relay_and_the_allocation(lab, on_node, far_folder):
     nb = on_node()
     nb.ok(SERVER)

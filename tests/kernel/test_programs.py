@@ -44,6 +44,7 @@ def write_report(folder, program):
     return f"{sys.executable} {PROGRAMS[program]}"
 
 
+@pytest.mark.long
 def test_a_tool_that_sends_the_first_request_shares_the_durable_kernel(notebook, folder, home):
     cell = nbformat.v4.new_code_cell("never_run = True")
     nbformat.write(nbformat.v4.new_notebook(cells=[cell]), folder / "train.ipynb")
@@ -63,6 +64,7 @@ def test_a_tool_that_sends_the_first_request_shares_the_durable_kernel(notebook,
     assert nb.ok(restore_command(nb.run("pass").text), "rows, model") == "([1, 2, 3], 6)"
 
 
+@pytest.mark.variants("nbclient")
 @pytest.mark.parametrize("program", PROGRAMS if LONG else ["nbclient", "nbconvert.exporters"])
 def test_a_program_starts_empty_and_leaves_nothing(notebook, folder, home, program):
     command = write_report(folder, program)
@@ -79,7 +81,7 @@ def test_a_program_starts_empty_and_leaves_nothing(notebook, folder, home, progr
         assert set((home / "kernels").iterdir()) == before.keys()
 
 
-@pytest.mark.skipif(not LONG, reason="it starts eight kernels; set LONG_TESTS=1")
+@pytest.mark.long
 @pytest.mark.parametrize("kernel", ["lakeshore", "python3"])
 def test_a_program_that_a_cell_or_a_job_starts_keeps_no_kernel(notebook, folder, kernel):
     in_child = (

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import os
 import queue
 import subprocess
 import sys
@@ -52,6 +51,7 @@ def wait_for_text(notebook, text):
         assert time.monotonic() < deadline, content
 
 
+@pytest.mark.variants("lakeshore")
 @pytest.mark.parametrize("kernel", ["python3", "lakeshore"])
 def test_waiting_jobs_fall_silent_and_still_show_a_change(notebook, home, kernel):
     nb = notebook(kernel=kernel)
@@ -74,6 +74,7 @@ def test_waiting_jobs_fall_silent_and_still_show_a_change(notebook, home, kernel
     wait_for_text(nb, "cancelled")
 
 
+@pytest.mark.long
 def test_a_running_job_is_activity_until_its_worker_dies(notebook, folder):
     nb = notebook(kernel="python3")
     command = [sys.executable, "-m", "lakeshore.daemon", "--queue", "gpu"]
@@ -91,6 +92,7 @@ def test_a_running_job_is_activity_until_its_worker_dies(notebook, folder):
     wait_for_silence(nb)
 
 
+@pytest.mark.long
 def test_a_forgotten_prompt_falls_silent(notebook, folder):
     nb = notebook()
     nb.send(f"{GATE}\ninput()")
@@ -99,7 +101,7 @@ def test_a_forgotten_prompt_falls_silent(notebook, folder):
     wait_for_silence(nb)
 
 
-@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="a cell reports an outage only after a minute")
+@pytest.mark.long
 def test_the_displays_of_an_unreachable_control_plane_fall_silent(notebook, tmp_path, monkeypatch):
     with contextlib.closing(FarPlane(tmp_path / "far")) as far:
         monkeypatch.setenv("LAKESHORE_URL", far.direct_url)
@@ -125,6 +127,7 @@ def test_only_durations_may_differ_in_a_quiet_display(monkeypatch):
     assert not display.has_begun("job 2 is due in 9.5 s.", is_active=True)
 
 
+@pytest.mark.long
 def test_the_relay_stops_repeating_that_a_cell_waits(tmp_path, monkeypatch):
     async def count_messages():
         front = FrontEnd(Path(write_connection_file(str(tmp_path / "kernel.json"), key=b"key")[0]))

@@ -36,6 +36,7 @@ def test_variables_survive_the_process(notebook):
     assert "SIGKILL" in seen.text
 
 
+@pytest.mark.long
 def test_earlier_directories_survive_the_process(notebook, folder):
     (folder / "a/b").mkdir(parents=True)
     nb = notebook()
@@ -45,6 +46,7 @@ def test_earlier_directories_survive_the_process(notebook, folder):
     assert nb.ok("%popd", "Path.cwd().name") == "'project'"
 
 
+@pytest.mark.long
 @pytest.mark.skipif(ipykernel.version_info < (7,), reason="subshells need ipykernel 7")
 def test_what_a_widget_changes_in_a_subshell_is_saved(notebook):
     nb = notebook()
@@ -86,6 +88,7 @@ def test_a_long_cell_resumes_and_the_queued_cell_follows(notebook, monkeypatch):
     assert nb.ok("len(by), len(set(by)), unused") == "(6, 2, 'kept')"
 
 
+@pytest.mark.long
 def test_an_interrupt_during_a_recovery_keeps_the_variables(notebook, folder, monkeypatch):
     monkeypatch.setenv("LAKESHORE_SNAPSHOT_EVERY", "0")
     nb = notebook()
@@ -100,6 +103,7 @@ def test_an_interrupt_during_a_recovery_keeps_the_variables(notebook, folder, mo
     assert nb.ok("model") == "1"
 
 
+@pytest.mark.long
 def test_unsaved_cells_are_listed_once_and_do_not_run_again(notebook, folder):
     nb = notebook()
     nb.ok("kept = 1")
@@ -131,6 +135,7 @@ def test_queued_cells_survive_a_reboot(notebook, folder):
     assert notebook().ok("done") == "[1]"
 
 
+@pytest.mark.long
 def test_exit_gives_an_empty_kernel(notebook):
     nb = notebook()
     process = nb.process()

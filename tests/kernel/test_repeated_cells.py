@@ -57,6 +57,7 @@ os.remove('old.txt')
     assert "a database" in killed(nb, "sqlite3.connect(':memory:').commit()").text
 
 
+@pytest.mark.long
 def test_a_harmless_cell_starts_again_if_its_inputs_are_back(nb):
     define = "client = sqlite3.Connection(':memory:')\ndef ask(): return client.total_changes"
     nb.ok(define)
@@ -73,6 +74,7 @@ def test_a_harmless_cell_starts_again_if_its_inputs_are_back(nb):
     assert "twice" not in seen.text
 
 
+@pytest.mark.long
 def test_a_resumed_cell_names_what_it_repeats_and_sets_aside_what_it_undoes(nb, home):
     nb.ok("%env LAKESHORE_SNAPSHOT_EVERY=0")
     seen = nb.run(
@@ -85,6 +87,7 @@ def test_a_resumed_cell_names_what_it_repeats_and_sets_aside_what_it_undoes(nb, 
     assert nb.ok(f"sqlite3.connect('{copy}').execute('select n from t').fetchall()") == "[(0,), (1,)]"
 
 
+@pytest.mark.long
 def test_a_resumed_cell_names_a_file_that_it_has_written_again_under_another_name(nb):
     nb.ok("%env LAKESHORE_SNAPSHOT_EVERY=0")
     pid = nb.process().pid
@@ -96,6 +99,7 @@ def test_a_resumed_cell_names_a_file_that_it_has_written_again_under_another_nam
     assert nb.ok("os.environ['LAKESHORE_SNAPSHOT_EVERY']") == "'0'"
 
 
+@pytest.mark.long
 def test_a_profiler_counts_all_calls(nb):
     nb.ok(
         "import cProfile, pstats\ndef step():\n    for n in range(2): abs(n)",

@@ -35,6 +35,7 @@ def test_the_ranks_of_a_crashed_cell_end_before_it_resumes(notebook, programs, m
     assert programs.running("saved") == ["saved"]  # the resumed cell does not start it again
 
 
+@pytest.mark.long
 def test_a_kernel_on_macos_ends_with_its_keeper(notebook, tmp_path, monkeypatch):
     for name, value in simulated_macos.variables(tmp_path).items():
         monkeypatch.setenv(name, value)

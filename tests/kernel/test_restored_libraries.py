@@ -28,6 +28,7 @@ def test_a_function_outlasts_its_widget(notebook):
     assert nb.ok("interact(f, x=3).widget.result") == "6"
 
 
+@pytest.mark.long
 def test_sympy_keeps_its_names_and_its_printing(notebook):
     pytest.importorskip("sympy")
     nb = notebook()
@@ -40,6 +41,7 @@ def test_sympy_keeps_its_names_and_its_printing(notebook):
     assert not named_in(seen)
 
 
+@pytest.mark.long
 def test_a_graph_is_named_if_backward_could_still_use_it(notebook):
     pytest.importorskip("torch")
     nb = notebook()
@@ -52,6 +54,7 @@ def test_a_graph_is_named_if_backward_could_still_use_it(notebook):
     assert nb.survey().missing == {}
 
 
+@pytest.mark.long
 def test_the_cause_of_an_error_has_none_of_our_frames(notebook):
     seen = notebook().run(
         "import subprocess\ntry: subprocess.run(['./absent'])\nexcept OSError as e: raise ValueError from e"

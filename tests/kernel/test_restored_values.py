@@ -111,6 +111,7 @@ def test_objects_of_libraries_stay_connected(notebook):
     assert nb.ok("int(bar.ax.get_ylim()[1]), pl.select(scaled).item()") == "(9, 10)"
 
 
+@pytest.mark.long
 def test_saving_harms_nothing_and_names_what_differs(notebook):
     nb = notebook()
     nb.ok(FRAGILE)

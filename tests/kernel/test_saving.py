@@ -132,6 +132,7 @@ def test_losses_are_named_and_secrets_stay_off_the_disk(notebook, home):
     assert b"abc123abc123" not in stored
 
 
+@pytest.mark.long
 def test_a_save_gives_way_keeps_nothing_alive_and_notices_threads(notebook, folder, home):
     nb = notebook()
     nb.ok(

@@ -2,7 +2,6 @@
 
 import ast
 import contextlib
-import os
 
 import pytest
 from support.kernel import SECONDS
@@ -37,6 +36,7 @@ if len(open(sys.argv[1]).readlines()) < int(sys.argv[2]):
 """
 
 
+@pytest.mark.variants(first=1)
 @pytest.mark.parametrize(
     "cell",
     [
@@ -60,6 +60,7 @@ def test_the_cells_before_a_long_script_are_saved_and_a_crash_does_not_repeat_it
     assert (folder / "started").read_text() == "x\n"
 
 
+@pytest.mark.long
 def test_os_system_behaves_as_usual(notebook):
     nb = notebook()
     nb.ok("import os\nfrom os import system\nos.putenv('CODE', '3')")
@@ -126,6 +127,7 @@ def allocation_of(file, attempt):
     return wait_until(lambda: file.exists() and file.read_text().split()[attempt - 1 :], SECONDS)[0]
 
 
+@pytest.mark.long
 @needs_slurm
 @pytest.mark.timeout(900)
 def test_only_the_stopped_script_runs_again(lab, on_cluster, folder, far_folder):
@@ -150,7 +152,7 @@ def test_only_the_stopped_script_runs_again(lab, on_cluster, folder, far_folder)
 
 
 @needs_slurm
-@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="takes four minutes: LONG_TESTS=1")
+@pytest.mark.long
 @pytest.mark.timeout(900)
 def test_a_script_crosses_time_limits_and_a_node_failure(lab, on_cluster, folder, far_folder):
     (folder / "train.py").write_text(TRAIN)

@@ -35,6 +35,7 @@ def answer_one_prompt(notebooks):
     assert nb.answer("second factor")["password"]
 
 
+@pytest.mark.long
 @pytest.mark.timeout(900)
 def test_notebooks_ask_once_when_they_start_together_and_after_an_outage(
     far_notebook, far_folder, lab, capsys
@@ -63,6 +64,7 @@ def test_notebooks_ask_once_when_they_start_together_and_after_an_outage(
     assert n_logins(lab, "shared") == 2
 
 
+@pytest.mark.variants("True")
 @pytest.mark.parametrize("forwards", [True, False])
 def test_scripts_beyond_the_limit_keep_their_streams_and_their_status(lab, forwards):
     with Host(Spec("lakeshore-gpubox", "gpubox", python=SYSTEM_PYTHON)) as site:
@@ -106,6 +108,7 @@ def next_state(nb):
             return message["content"]["execution_state"]
 
 
+@pytest.mark.long
 def test_a_reopened_kernel_that_is_training_counts_as_busy(notebook, folder):
     first = notebook()
     first.send(GATE)

@@ -95,6 +95,7 @@ def test_output_errors_and_sources(notebook, folder, tmp_path):
     assert (done.code, done.rest[0]) == (STILL_RUNNING, "run")
 
 
+@pytest.mark.long
 def test_a_closed_notebook_keeps_its_kernel_and_its_missed_output(notebook, folder):
     nb = notebook()
     nb.ok("x = [1]")
@@ -122,6 +123,7 @@ def test_a_closed_notebook_keeps_its_kernel_and_its_missed_output(notebook, fold
     assert len(all_records()) == 1
 
 
+@pytest.mark.long
 def test_a_stopped_kernel_is_restored_and_a_run_can_be_undone(notebook, home):
     nb = notebook()
     assert value_of(nb.path, "x = [1]; x") == "[1]"  # the notebook itself has run nothing
@@ -141,6 +143,7 @@ def test_a_stopped_kernel_is_restored_and_a_run_can_be_undone(notebook, home):
     assert list((home / "kernels").iterdir()) == []
 
 
+@pytest.mark.long
 def test_the_rest_of_a_run_is_not_lost(notebook, folder):
     nb = notebook()
     nb.ok("x = 1")
@@ -163,6 +166,7 @@ def test_the_rest_of_a_run_is_not_lost(notebook, folder):
     assert "ZeroDivisionError" in rest.stderr
 
 
+@pytest.mark.long
 def test_errors_abort_only_the_cells_of_their_own_sender(notebook, folder):
     nb = notebook()
     nb.ok("ran = []")
@@ -203,6 +207,7 @@ def test_run_all_outlives_its_command_and_a_death_repeats_nothing(notebook, fold
     assert (folder / "log").read_text() == "next."
 
 
+@pytest.mark.variants("command0")
 @pytest.mark.parametrize("command", [["run", "-c", "1"], ["interrupt"]])
 def test_a_notebook_that_is_missing_or_has_no_kernel_gets_one_sentence(command, folder, home, capsys):
     path = folder / "train.ipynb"
@@ -215,6 +220,7 @@ def test_a_notebook_that_is_missing_or_has_no_kernel_gets_one_sentence(command, 
     assert list(home.iterdir()) == []
 
 
+@pytest.mark.long
 def test_a_notebook_gets_the_kernel_that_opening_it_would(folder):
     path = folder / "train.ipynb"
     cell = nbformat.v4.new_code_cell("x = 1")
@@ -257,6 +263,7 @@ def test_a_script_is_decoded(encoding, tmp_path):
     assert sources.code_in(str(tmp_path / "script.py")) == code
 
 
+@pytest.mark.long
 def test_run_all_continues_on_a_host_while_the_link_is_down(far_notebook, far_folder, folder, lab):
     nb = far_notebook()
     nb.ok("import socket")
@@ -275,6 +282,7 @@ def test_run_all_continues_on_a_host_while_the_link_is_down(far_notebook, far_fo
     assert far_notebook().ok("socket.gethostname()") == "'gpubox'"
 
 
+@pytest.mark.long
 def test_a_script_may_exit_and_gets_no_panels_of_other_cells(notebook, folder):
     nb = notebook()
     nb.ok("x = 1\n%load_ext lakeshore\n%lakeshore worker start q")

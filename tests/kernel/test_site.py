@@ -28,7 +28,6 @@ from lakeshore.kernel.options import KernelFolder
 from lakeshore.shipping.removed import bytes_in
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
-IS_LONG = os.environ.get("LONG_TESTS") == "1"
 TOKEN = "hf_OnlyLettersInThisOneToken"
 
 
@@ -61,6 +60,7 @@ def install_module(prefix):
     return f"export PATH={prefix}/bin:$PATH LD_LIBRARY_PATH={prefix}"
 
 
+@pytest.mark.long
 def test_a_rented_host_with_a_module_from_its_first_cell_until_it_vanishes(
     lab_machine, notebook, folder, monkeypatch, capsys
 ):
@@ -131,7 +131,7 @@ def test_only_named_variables_and_included_files_follow(lab, notebook, folder, f
     assert files_with(TOKEN, lab.home, folder.parent, os.environ["LAKESHORE_HOME"]) == []
 
 
-@pytest.mark.skipif(not IS_LONG, reason="a second installation needs LONG_TESTS=1")
+@pytest.mark.long
 def test_a_second_machine_with_the_same_home_gets_its_own_agent(lab, far_notebook):
     first = far_notebook()
     first.ok("import socket")
@@ -142,6 +142,7 @@ def test_a_second_machine_with_the_same_home_gets_its_own_agent(lab, far_noteboo
     assert app.run(["disconnect", "twin", "--stop"]) == 0
 
 
+@pytest.mark.long
 def test_a_kernel_on_the_login_node_gets_the_variables_of_todays_jupyter(notebook, monkeypatch, request):
     request.addfinalizer(lambda: app.run(["disconnect", "localhost", "--stop"]))
     monkeypatch.setenv("DATASET", "march")
@@ -159,6 +160,7 @@ def test_a_kernel_on_the_login_node_gets_the_variables_of_todays_jupyter(noteboo
     assert nb.run("!echo $DATASET").stdout.split() == ["may"]
 
 
+@pytest.mark.long
 def test_a_kernel_runs_with_another_version_of_python_and_refuses_the_variables_of_this_one(
     notebook, request
 ):
@@ -174,6 +176,7 @@ def test_a_kernel_runs_with_another_version_of_python_and_refuses_the_variables_
     assert nb.ok("answer()") == "42"
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not (shutil.which("sshfs") and Path("/dev/fuse").exists()), reason="no sshfs")
 def test_the_local_kernel_runs_with_a_home_that_two_machines_share(lab, folder, monkeypatch, request):
     mount = folder.with_name("network")
@@ -200,6 +203,7 @@ def test_the_local_kernel_runs_with_a_home_that_two_machines_share(lab, folder, 
         assert nb.ok("x, socket.gethostname()") == "(42, 'second')"
 
 
+@pytest.mark.long
 def test_saves_move_to_scratch_and_a_purge_is_reported(notebook, folder, home, monkeypatch):
     scratch = folder.with_name("my scratch")
     monkeypatch.setenv("SCRATCH", str(scratch))
@@ -222,6 +226,7 @@ def test_saves_move_to_scratch_and_a_purge_is_reported(notebook, folder, home, m
     assert list(scratch.iterdir()) == []
 
 
+@pytest.mark.long
 def test_saves_that_are_out_of_reach_stop_the_start_and_expired_ones_are_deleted(tmp_path):
     kernel = KernelFolder(tmp_path / "kernels" / "a")
     kernel.create()
@@ -243,6 +248,7 @@ def test_saves_that_are_out_of_reach_stop_the_start_and_expired_ones_are_deleted
     assert list(scratch.iterdir()) == []
 
 
+@pytest.mark.long
 def test_setup_selects_the_python_and_stops_where_it_needs_an_allocation(tmp_path):
     def python_after(setup, **options):
         return adding.resolved(Spec("site", "localhost", setup=setup, **options)).python

@@ -54,6 +54,7 @@ def until(condition):
     return wait_until(lambda: condition() or time.sleep(0.2), SECONDS)
 
 
+@pytest.mark.long
 def test_run_all_waits_for_the_allocation_which_ends_when_the_kernel_is_idle(lab, on_cluster):
     lab.admin("scontrol update PartitionName=gpu State=DOWN")
     nb = on_cluster("--gres=gpu:2", idle=3)
@@ -75,6 +76,7 @@ def test_run_all_waits_for_the_allocation_which_ends_when_the_kernel_is_idle(lab
     assert nb.ok(f"first, {ALLOCATION} > first") == f"({allocation}, True)"
 
 
+@pytest.mark.long
 def test_a_reopened_page_sees_why_its_cells_wait_and_can_interrupt_them(lab, on_cluster):
     lab.admin("scontrol update PartitionName=gpu State=DOWN")
     nb = on_cluster("--gres=gpu:1")
@@ -92,6 +94,7 @@ def test_a_reopened_page_sees_why_its_cells_wait_and_can_interrupt_them(lab, on_
     assert nb.ok("'trained' in dir()") == "False"
 
 
+@pytest.mark.long
 def test_files_on_the_node_keep_the_allocation_and_tab_requests_none(lab, on_cluster):
     nb = on_cluster("--gres=gpu:1", idle=2)
     data = nb.ok("import tempfile\ndata = tempfile.mkdtemp()\nopen(f'{data}/a.txt', 'w').close()\ndata")[1:-1]
@@ -122,6 +125,7 @@ def test_a_kernel_keeps_its_allocation_and_only_admits_the_token(lab, on_cluster
     assert other.wait(waiting).value == "2"
 
 
+@pytest.mark.long
 def test_cells_run_through_files_if_a_firewall_hides_the_compute_nodes(lab, on_cluster):
     nb = on_cluster("--gres=gpu:1")
     nb.ok("x = 1")
@@ -138,6 +142,7 @@ def test_cells_run_through_files_if_a_firewall_hides_the_compute_nodes(lab, on_c
         lab.admin(f"ip rule del dport {port} prohibit")
 
 
+@pytest.mark.long
 def test_jobs_run_in_the_kernels_allocation_if_they_get_no_other(lab, on_cluster):
     nb = on_cluster("--gres=gpu:1", idle=600)
     own = nb.ok(ALLOCATION)
@@ -152,6 +157,7 @@ def test_jobs_run_in_the_kernels_allocation_if_they_get_no_other(lab, on_cluster
     assert nb.ok("int(where)") != own
 
 
+@pytest.mark.long
 def test_scancel_saves_a_cell_and_repeats_a_script_that_it_has_killed(
     lab, on_cluster, far_folder, monkeypatch
 ):
@@ -203,6 +209,7 @@ TO_DEVICE = "optimizer = torch.optim.SGD(model.to('gpu').parameters(), 0.001, mo
 RESULTS = "model.weight.cpu().tolist(), optimizer.state[model.bias]['momentum_buffer'].item(), torch.rand(1)"
 
 
+@pytest.mark.long
 @pytest.mark.skipif(find_spec("torch") is None, reason="PyTorch is not installed")
 def test_a_training_leaves_the_laptop_crosses_a_time_limit_on_a_device_and_returns(
     readable_packages, lab, on_cluster, notebook, monkeypatch

@@ -11,6 +11,7 @@ from lakeshore.worker import record
 pytestmark = pytest.mark.usefixtures("notebook")  # its teardown ends the workers
 
 
+@pytest.mark.long
 def test_the_kernel_of_a_program_starts_before_its_first_cell(folder, home):
     with Kernel(folder, home, spec="lakeshore") as kernel:
         wait_until(lambda: any(each.job is not None for each in all_records()))

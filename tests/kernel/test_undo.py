@@ -91,6 +91,7 @@ def test_losses_and_failures_are_named_before_anything_changes(nb, folder):
     assert nb.ok(UNDO, "config.RATE, type(model) is Model, a") == "(1, True, 1)"
 
 
+@pytest.mark.long
 def test_only_a_reloaded_module_keeps_its_globals(nb, folder):
     (folder / "config.py").write_text("OPTIONS = {'rate': 1}")
     (folder / "tools.py").write_text("SIZE = 1")
@@ -101,6 +102,7 @@ def test_only_a_reloaded_module_keeps_its_globals(nb, folder):
     assert nb.ok("OPTIONS is config.OPTIONS, OPTIONS['rate'], tools.SIZE") == "(True, 1, 22)"
 
 
+@pytest.mark.long
 def test_a_moment_that_was_not_saved_is_not_replaced_by_another(notebook):
     nb = notebook()
     nb.ok("import time\nclass Slow:\n    def __reduce__(self): return time.sleep(600)\nx = 1")
@@ -123,6 +125,7 @@ def test_the_history_stays_within_its_budget(nb):
     assert "'plenty' is not a size" in nb.run("pass").text
 
 
+@pytest.mark.long
 def test_unsaved_state_outside_the_variables_is_named(nb):
     pytest.importorskip("duckdb")
     nb.ok("n = 1", "import duckdb\nduckdb.sql('create table trips as from range(5)');", UNDO, "import duckdb")
@@ -134,6 +137,7 @@ def test_unsaved_state_outside_the_variables_is_named(nb):
     assert "Restored: the database of `duckdb.sql`." in nb.run(f"{UNDO} --force").text
 
 
+@pytest.mark.long
 def test_a_training_step_on_a_device_is_undone(nb):
     pytest.importorskip("torch")
     step = "optimizer.zero_grad()\nmodel(torch.rand(3, device='gpu')).sum().backward()\noptimizer.step()"
@@ -150,6 +154,7 @@ def test_a_training_step_on_a_device_is_undone(nb):
     assert peek(nb, state) == expected
 
 
+@pytest.mark.long
 def test_an_autograd_graph_matters_to_an_undo_only_once_it_is_used(nb):
     pytest.importorskip("torch")
     forward = "y = model(torch.ones(3))"
@@ -238,6 +243,7 @@ def test_an_undo_is_refused_only_if_it_would_detach_a_variable_from_an_unsaved_o
     assert "Lost: the link between x and owner" in nb.run(f"{UNDO} --force").text
 
 
+@pytest.mark.long
 def test_an_undo_does_not_detach_a_tensor_or_a_global_of_a_module(nb, folder):
     pytest.importorskip("torch")
     (folder / "tools.py").write_text("owner = None")
@@ -250,6 +256,7 @@ def test_an_undo_does_not_detach_a_tensor_or_a_global_of_a_module(nb, folder):
     assert "between x and tools.owner" in refusal(nb, UNDO)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("start", ["asyncio.create_task(fetch());", "poll()"])
 def test_what_a_task_or_a_timer_has_done_is_undone_and_saved(notebook, folder, start):
     nb = notebook()
@@ -280,6 +287,7 @@ def test_what_a_task_or_a_timer_has_done_is_undone_and_saved(notebook, folder, s
     assert "an asyncio t" in nb.run("rows").text
 
 
+@pytest.mark.long
 def test_an_undo_keeps_what_a_task_has_done_before_the_cell(notebook, folder):
     nb = notebook()
     nb.ok(
@@ -305,6 +313,7 @@ class Gated:
 gated, x = Gated(), 1"""
 
 
+@pytest.mark.long
 def test_requests_wait_for_a_save_until_an_interrupt(notebook, folder):
     nb = notebook()
     nb.ok(GATED)
@@ -331,6 +340,7 @@ def test_requests_wait_for_a_save_until_an_interrupt(notebook, folder):
     assert nb.ok("x") == "5"
 
 
+@pytest.mark.long
 @pytest.mark.skipif(ipykernel.version_info < (7,), reason="subshells need ipykernel 7")
 def test_a_save_starts_again_if_a_subshell_runs_code(notebook, folder):
     nb = notebook()
@@ -345,6 +355,7 @@ def test_a_save_starts_again_if_a_subshell_runs_code(notebook, folder):
     (folder / "open").touch()
 
 
+@pytest.mark.long
 def test_a_recovery_does_not_advise_repeating_an_undo(nb):
     process = nb.process()
     nb.ok("get_ipython().kernel._saver._plan = lambda: None", "x = 3", f"# oops\n{UNDO}")
@@ -357,6 +368,7 @@ def test_a_recovery_does_not_advise_repeating_an_undo(nb):
     assert "[4]" not in text
 
 
+@pytest.mark.long
 def test_older_saves_give_way_to_the_users_files_and_a_failed_write_names_the_rest(folder, monkeypatch):
     with mounted(folder, 150), notebooks(folder, folder / "home") as open_notebook:
         monkeypatch.setenv("LAKESHORE_HOME", str(folder / "home"))
@@ -381,6 +393,7 @@ def test_older_saves_give_way_to_the_users_files_and_a_failed_write_names_the_re
         assert nb.ok("len(x) >> 17") == "50"
 
 
+@pytest.mark.long
 def test_a_full_quota_deletes_the_older_saves_and_another_full_disk_does_not(nb):
     nb.ok("import errno, os", *["x = os.urandom(2 << 20)"] * 3)
     assert "saves" not in refusal(nb, "raise OSError(errno.ENOSPC, 'No space left on device', '/dev/full')")
@@ -421,6 +434,7 @@ CELLS = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(2 if os.environ.get("LONG_TESTS") else 1))
 def test_cells_undos_and_kills_give_the_results_of_a_plain_kernel_without_the_undone_cells(
     nb, notebook, seed

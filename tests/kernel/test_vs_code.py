@@ -101,6 +101,7 @@ def test_a_busy_kernel_is_reopened_at_once_and_interrupted(editor):
     assert second.ok("__vsc_ipynb_file__") == repr(str(second.path))
 
 
+@pytest.mark.long
 def test_a_slow_restart_ends_the_cell_of_a_notebook_that_was_never_saved(editor):
     first = editor(name="Untitled-1.ipynb").set_up()
     process = first.process()
@@ -142,6 +143,7 @@ def test_restarts_on_a_host_need_no_other_job(editor, far_notebook):
     assert [each.job for each in all_records()] == [job]
 
 
+@pytest.mark.long
 def test_other_code_without_history_gets_real_answers(editor):
     client = editor()
     client.ask("sys.executable = 'changed'")
@@ -155,6 +157,7 @@ def test_a_session_on_a_local_jupyter_server_belongs_to_the_file(editor, folder,
     assert [record.notebook for record in all_records()] == [str(folder / "train.ipynb")]
 
 
+@pytest.mark.long
 def test_the_file_stays_known_while_the_sessions_first_kernel_ends(editor, folder, monkeypatch):
     monkeypatch.setenv("JPY_SESSION_NAME", str(folder / f"train-{uuid.uuid4()}.ipynb"))
     client = editor()
@@ -168,6 +171,7 @@ def test_the_file_stays_known_while_the_sessions_first_kernel_ends(editor, folde
     assert [record.notebook for record in all_records()] == [str(folder / "train.ipynb")]
 
 
+@pytest.mark.long
 def test_the_file_stays_known_while_another_window_has_its_kernel(editor, folder, monkeypatch):
     editor("first").set_up().ok("lr = 0.1")
     monkeypatch.setenv("JPY_SESSION_NAME", str(folder / f"train-{uuid.uuid4()}.ipynb"))

@@ -20,7 +20,6 @@ from lakeshore.planes.ssh.host import Host
 from lakeshore.planes.ssh.setup import Setup
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
-long = pytest.mark.skipif(os.environ.get("LONG_TESTS") != "1", reason="set LONG_TESTS=1")
 WHERE = "(__import__('os').environ.get('INSIDE'), __import__('of_site').NAME)"
 INSIDE = "('yes', 'site')"
 
@@ -70,11 +69,12 @@ def check_kernel(folder, home, *options):
         nb.ok("%lakeshore kernel stop")
 
 
+@pytest.mark.long
 def test_a_kernel_and_its_jobs_stay_in_a_container(lab, folder, home):
     check_kernel(folder, home, "gpubox", "--python", container(lab, "boxed").name)
 
 
-@long
+@pytest.mark.long
 def test_a_kernel_on_this_machine_stays_in_a_module(folder, home, tmp_path, request):
     request.addfinalizer(lambda: app.run(["disconnect", "localhost", "--stop"]))
     (tmp_path / "of_site.py").write_text("NAME = 'site'")
@@ -82,14 +82,14 @@ def test_a_kernel_on_this_machine_stays_in_a_module(folder, home, tmp_path, requ
     check_kernel(folder, home, "localhost", "--python", write(tmp_path / "my python", text))
 
 
-@long
+@pytest.mark.long
 @needs_slurm
 def test_a_compute_node_starts_the_kernel_in_a_container(cluster, folder, home, monkeypatch):
     monkeypatch.setenv("LAKESHORE_SSH", cluster.ssh)
     check_kernel(folder, home, "cluster", "--slurm=--gres=gpu:1", "--python", container(cluster, "on-node"))
 
 
-@long
+@pytest.mark.long
 def test_only_the_jobs_of_the_wrapper_run_inside_it(lab):
     def inside(python, **options):
         with contextlib.closing(lakeshore.connect("gpubox", python=str(python), **options)) as plane:

@@ -2,7 +2,6 @@
 
 import dbm.dumb
 import json
-import os
 import tarfile
 import zipfile
 
@@ -61,6 +60,7 @@ def test_a_recovery_names_the_writers_of_changed_files_and_continues_the_streams
     assert all(after[name].count(b"line") == 2 for name in streams)
 
 
+@pytest.mark.long
 def test_writers_outlast_the_exits_that_complete_their_files_but_not_an_edit(notebook, folder):
     nb = notebook()
     nb.ok(IMPORTS, cell("start"), cell("add", "a"))
@@ -85,6 +85,7 @@ def test_writers_outlast_the_exits_that_complete_their_files_but_not_an_edit(not
     assert words_in(folder)[0] == ["a", "b", "c", "d"]
 
 
+@pytest.mark.long
 def test_an_undo_keeps_the_writers_of_changed_files(notebook, folder, monkeypatch):
     monkeypatch.setenv("LAKESHORE_SNAPSHOT_EVERY", "0")
     nb = notebook()
@@ -105,6 +106,7 @@ def test_an_undo_keeps_the_writers_of_changed_files(notebook, folder, monkeypatc
     assert words_in(folder) == [["a", "b", "c"], ["a", "b", "c"], ["a", "c"]]
 
 
+@pytest.mark.long
 def test_the_copies_of_a_failed_undo_write_nothing(notebook, folder, monkeypatch):
     monkeypatch.setenv("LAKESHORE_SNAPSHOT_EVERY", "0")
     nb = notebook()
@@ -120,7 +122,7 @@ def test_the_copies_of_a_failed_undo_write_nothing(notebook, folder, monkeypatch
     assert contents(folder) == {"cache.json": b'{"a": 1}', "mixed.json": b'{"a": 1}'}
 
 
-@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="a long form; set LONG_TESTS=1")
+@pytest.mark.long
 def test_an_idle_kernel_stops_and_goes_on_with_its_writers(notebook, folder):
     Spec("lakeshore-brief", idle=2).install()
     nb = notebook(kernel="lakeshore-brief")
@@ -132,6 +134,7 @@ def test_an_idle_kernel_stops_and_goes_on_with_its_writers(notebook, folder):
     assert words_in(folder) == [["a", "b"]] * 3
 
 
+@pytest.mark.long
 def test_a_resumed_cell_goes_on_with_its_writers(notebook, folder, monkeypatch):
     monkeypatch.setenv("LAKESHORE_SNAPSHOT_EVERY", "0")
     nb = notebook()
@@ -146,6 +149,7 @@ def test_a_resumed_cell_goes_on_with_its_writers(notebook, folder, monkeypatch):
     assert words_in(folder) == [["a", "b", "c"]] * 3
 
 
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_a_transfer_takes_only_the_writers_that_fit_their_files(far_notebook, folder):
     laptop = far_notebook(kernel="lakeshore")
@@ -182,6 +186,7 @@ class Log:
 """
 
 
+@pytest.mark.long
 def test_an_ending_that_appends_runs_only_once(notebook, folder):
     nb = notebook()
     nb.ok("import gc, tempfile", BUFFER, "log = Log()\nscratch = tempfile.TemporaryDirectory()")

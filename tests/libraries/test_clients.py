@@ -77,6 +77,7 @@ def files_with(kernel, text):
     return [path.name for path in files if text.encode() in path.read_bytes()]
 
 
+@pytest.mark.variants("OpenAI", "sqlite3")
 @pytest.mark.parametrize("client", CLIENTS)
 def test_a_cell_resumes_with_the_client_of_an_earlier_cell(long, client):
     make, use = CLIENTS[client]
@@ -84,6 +85,7 @@ def test_a_cell_resumes_with_the_client_of_an_earlier_cell(long, client):
     assert not files_with(long.kernel, KEY)
 
 
+@pytest.mark.long
 def test_a_cell_resumes_within_the_blocks_of_its_own_clients(long):
     cell = f"""{TABLE}
 import duckdb, httpx, openai, requests
@@ -117,6 +119,7 @@ def test_rows_that_were_not_committed_are_inserted_once(light):
     light(TABLE, LOOP + "db.execute('insert into t values (?)', [n])\ndb.commit()", check=ROWS, resumes=False)
 
 
+@pytest.mark.variants("wal")
 @pytest.mark.parametrize("mode", ["delete", "wal"])
 def test_commits_after_the_snapshot_are_undone(light, mode):
     start = f"{TABLE}\ndb.execute('pragma journal_mode = {mode}').fetchall()"
@@ -124,10 +127,12 @@ def test_commits_after_the_snapshot_are_undone(light, mode):
     assert "restored" not in outcome.text
 
 
+@pytest.mark.long
 def test_a_cell_that_connects_resumes_without_doubling_rows(light):
     light(f"{TABLE}\n{INSERTING}", check=ROWS)
 
 
+@pytest.mark.long
 def test_the_commits_of_short_connections_are_undone(light):
     add = (
         "def add(n):\n    with sqlite3.connect('rows.db') as own:\n"
@@ -136,6 +141,7 @@ def test_the_commits_of_short_connections_are_undone(light):
     light(TABLE, add, "for n in range(8):\n    add(n), work(n)", check=ROWS)
 
 
+@pytest.mark.long
 def test_commits_before_the_first_snapshot_are_undone(light):
     light.kernel.ok("%env LAKESHORE_SNAPSHOT_EVERY=10m")
     try:
@@ -153,6 +159,7 @@ def test_the_commits_of_others_are_never_undone(light):
     assert "started again" in light(f"{anew}\n{cell}", check=ROWS, resumes=False).text
 
 
+@pytest.mark.long
 def test_a_transaction_that_a_job_leaves_open_is_named_and_can_be_committed(light):
     light.prepare(TABLE, "cursor = db.cursor()")
     seen = light.kernel.run(FRESH + "db.execute('insert into t values (9)');")
@@ -161,6 +168,7 @@ def test_a_transaction_that_a_job_leaves_open_is_named_and_can_be_committed(ligh
     assert light.kernel.ok("cursor.connection is db") == "True"
 
 
+@pytest.mark.variants("delete")
 @pytest.mark.parametrize("mode", ["delete", "wal"])
 def test_a_job_is_reused_until_its_database_changes(light, mode):
     light.prepare(TABLE, f"db.execute('pragma journal_mode = {mode}').fetchall(); db.close()")
@@ -200,6 +208,7 @@ def test_credentials_reach_the_job_but_not_the_store(long):
     assert [files_with(long.kernel, key) for key in (literal, in_file, KEY)] == [[], [], []]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mode", ["delete", "wal"])
 def test_each_job_of_a_sweep_has_its_own_database(light, mode):
     light.prepare(TABLE, f"db.execute('pragma journal_mode = {mode}').fetchall()", "added = 0")
@@ -212,6 +221,7 @@ def test_each_job_of_a_sweep_has_its_own_database(light, mode):
         assert light.kernel.ok("rows") == light.kernel.ok(ROWS) == f"[(7,), (8,), ({added},)]"
 
 
+@pytest.mark.long
 def test_a_writer_continues_in_its_default_directory(long):
     """This is the last test with a crash, so that the others need not import PyTorch."""
     long(
@@ -224,6 +234,7 @@ def test_a_writer_continues_in_its_default_directory(long):
     )
 
 
+@pytest.mark.long
 def test_an_own_module_keeps_its_clients(long):
     source = "import openai, sqlite3\nclient = openai.OpenAI()\ndb = sqlite3.connect('own.db')"
     long.prepare(

@@ -25,6 +25,7 @@ atexit.register(lambda: print('x' * 200_000) or pathlib.Path('exit').write_text(
 THREAD = "import threading, time\nthreading.Thread(target=time.sleep, args=[600]).start()"
 
 
+@pytest.mark.variants("released")
 @pytest.mark.parametrize(
     "case", ["released", "worker stops", "kernel ends beside a thread", "module of a function"]
 )

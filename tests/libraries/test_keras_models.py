@@ -68,6 +68,7 @@ def k(tmp_path_factory):
         yield start(KERAS_BACKEND=os.environ.get("KERAS_BACKEND", "jax"), JAX_DISABLE_MOST_OPTIMIZATIONS="1")
 
 
+@pytest.mark.variants("standard")
 @pytest.mark.parametrize("case", CASES)
 def test_training_gives_the_plain_weights(k, case):
     cells = [*CASES[case], FIT, FIT]
@@ -85,6 +86,7 @@ def test_training_gives_the_plain_weights(k, case):
             )
 
 
+@pytest.mark.long
 def test_a_model_survives_a_job_that_reads_it_while_the_clock_ticks(k):
     """Its file has the time of saving. Here, the first reading differs from all later ones."""
     trip = f"""

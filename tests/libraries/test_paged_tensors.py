@@ -51,6 +51,7 @@ def test_a_paged_tensor_is_allocated_again_and_its_changes_return(library):
     assert names["held_"].is_paged and library.is_managed(names["held_"])
 
 
+@pytest.mark.long
 def test_a_machine_without_a_gpu_keeps_the_values_for_the_next_one(library):
     switch = "__import__('sys').modules['bitsandbytes.functional'].has_gpu"
     cell = f"assert not state['m'].is_paged; state['m'].add_(1); {switch} = True"

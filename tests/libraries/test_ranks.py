@@ -2,7 +2,6 @@
 
 import contextlib
 import importlib.util
-import os
 
 import psutil
 import pytest
@@ -16,7 +15,6 @@ from lakeshore import Dispatch, InvocationFailed, SyncQueue
 from lakeshore.worker import record
 
 SECONDS = 240  # less than the limit of a test, so that a timeout shows the state of its job
-long_form = pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="another variant: LONG_TESTS=1")
 START_WORKER = "%lakeshore worker start gpu --detach"
 
 
@@ -122,6 +120,7 @@ def tune(batch_size):
 """
 
 
+@pytest.mark.long
 def test_trainer_gives_the_loss_of_one_process_after_its_worker_was_killed(notebook):
     notebook.kernel.ok(TRAINER)
     id = notebook.submit("tune(8)", "")
@@ -158,6 +157,7 @@ def use_them():
 """
 
 
+@pytest.mark.long
 def test_the_objects_of_an_earlier_cell_train_together_or_are_refused(notebook):
     """Nothing tells the libraries to use the CPU here."""
     expected = notebook.kernel.literal(EARLIER_OBJECTS, "expected")
@@ -225,7 +225,8 @@ def accelerated(batch_size, is_killed=False):
 """
 
 
-@pytest.mark.parametrize("is_killed", [False, pytest.param(True, marks=long_form)])
+@pytest.mark.long
+@pytest.mark.parametrize("is_killed", [False, pytest.param(True, marks=pytest.mark.long)])
 @pytest.mark.parametrize(
     ("cell", "call", "plain"),
     [
@@ -305,12 +306,13 @@ def end(how):
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("how", "kind", "shown"),
     [
         ("error", "ValueError", 'raise ValueError("a bad batch")'),
         ("kill", "ProcessDied", "SIGKILL"),
-        pytest.param("early", "RuntimeError", "backward()", marks=long_form),
+        pytest.param("early", "RuntimeError", "backward()", marks=pytest.mark.long),
     ],
 )
 def test_the_job_shows_why_rank_1_has_ended(notebook, how, kind, shown):
@@ -372,6 +374,7 @@ def test_ranks_listen_only_on_loopback(probed):
     assert probed["sockets"] == [(2, ["127.0.0.1"])] * 5
 
 
+@pytest.mark.long
 def test_each_rank_loads_a_checkpoint_onto_its_own_gpu(probed):
     found = probed["devices"]
     assert found.pop("one visible") == [["cuda:0"], ["cuda:0"]]

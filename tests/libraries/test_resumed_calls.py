@@ -88,6 +88,7 @@ def test_pandas(long):
     )
 
 
+@pytest.mark.long
 def test_pandas_still_recognizes_what_it_is_given(long):
     cell = (
         "result = (df.apply(np.sum), df.apply('max'), df.a.apply(np.sqrt), df.a.apply([abs, work]), "
@@ -108,6 +109,7 @@ def test_datasets(long):
     )
 
 
+@pytest.mark.long
 def test_datasets_in_processes(long):
     long(ROWS, "result = rows.filter(lambda row: work(row['a']) % 2, num_proc=2)[:], work(0)", crash=[-1])
 
@@ -127,17 +129,20 @@ def test_a_seeded_study_has_the_same_trials(studies):
     studies(STUDY + "study = create()", OPTIMIZE, check=TRIALS)
 
 
+@pytest.mark.long
 def test_a_database_gets_no_extra_trials(studies):
     cell = IN_DATABASE + "study.enqueue_trial({'x': 1})\n" + OPTIMIZE
     studies(STUDY, cell, check=TRIALS, crash=[1, 16])
 
 
+@pytest.mark.long
 def test_a_storage_that_cannot_delete_runs_its_interrupted_trial_again(studies):
     start = STUDY + "from optuna.storages.journal import *"
     cell = "study = create(storage=JournalStorage(JournalFileBackend('trials.log')))\n" + OPTIMIZE
     studies(start, cell, check="[trial.state.is_finished() for trial in study.trials]")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("create", ["study = create()\n", IN_DATABASE], ids=["memory", "database"])
 def test_trials_in_threads(studies, create):
     cell = create + "study.optimize(objective, 20, n_jobs=2, catch=ValueError)"

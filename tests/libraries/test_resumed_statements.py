@@ -43,6 +43,7 @@ def long(tmp_path_factory):
         yield compare
 
 
+@pytest.mark.variants(first=1)
 @pytest.mark.parametrize(
     "cell",
     [
@@ -55,6 +56,7 @@ def test_the_answers_of_a_client_are_kept(long, cell):
     assert "environment variable" not in long(ASK, cell).text
 
 
+@pytest.mark.long
 def test_an_apply_resumes_with_all_effects_of_its_calls(long):
     cell = "df['b'] = df.a.progress_apply(count)\nresult = df.apply(extend, axis=1)"
     outcome = long(COUNT, cell, check="result.to_dict(), seen, open('seen.txt').read()", crash=[6, 15])

@@ -17,7 +17,6 @@ RETRIED = RUN.replace("\n", " --retries 5 --fresh\n")
 # Each new process takes many seconds to import the libraries, so most attempts end with an error instead.
 RAISE = CRASH.replace("os.kill(os.getpid(), signal.SIGKILL)", "raise ConnectionError")
 FAIL = CRASH if os.environ.get("LONG_TESTS") else RAISE
-long = pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="set LONG_TESTS=1")
 
 COMMON = """
 import glob, random, shutil, torch, numpy as np
@@ -109,6 +108,7 @@ def summary(trainer):
 """
 
 
+@pytest.mark.long
 def test_a_trainer_continues_after_its_process_is_killed(kernel):
     cell = (
         "args = TrainingArguments('out', num_train_epochs=10, save_strategy='epoch', report_to=[])\n"
@@ -137,6 +137,7 @@ trainer = Trainer(model, args, train_dataset=Noisy(), eval_dataset=rows, callbac
     assert (times_run(kernel, 0), times_run(kernel, 5), n_crashes(kernel)) == (1, 1, 3)
 
 
+@pytest.mark.long
 def test_each_fold_continues_its_own_call_also_in_a_subclass(kernel):
     start = (
         TRANSFORMERS
@@ -161,6 +162,7 @@ for fold in "abc":
     assert (times_run(kernel, "a7"), times_run(kernel, "b3")) == (1, 1)
 
 
+@pytest.mark.long
 def test_a_trainer_starts_at_the_checkpoint_that_the_user_passes(kernel):
     start = (
         TRANSFORMERS
@@ -174,6 +176,7 @@ trainer.train(resume_from_checkpoint=True)
     assert (times_run(kernel, 2), times_run(kernel, 3)) == (0, 1)
 
 
+@pytest.mark.long
 def test_a_trainer_continues_from_a_checkpoint_if_the_variables_cannot_be_saved(kernel):
     cell = """
 import socket
@@ -187,6 +190,7 @@ unpicklable = unpicklable.close()
     assert (times_run(kernel, 3), times_run(kernel, 14)) == (1, 1)
 
 
+@pytest.mark.long
 def test_a_checkpoint_is_not_used_for_other_data_and_a_restart_deletes_none(kernel):
     cell = """
 class Look(TrainerCallback):
@@ -214,14 +218,14 @@ OLDER = {
 }
 
 
-@pytest.fixture(scope="module", params=["installed", *OLDER])
+@pytest.fixture(
+    scope="module", params=["installed", *(pytest.param(each, marks=pytest.mark.long) for each in OLDER)]
+)
 def any_version(request, tmp_path_factory):
     """A kernel with a version of Transformers. The older ones count their steps in other ways."""
     if request.param == "installed":
         yield request.getfixturevalue("kernel")
         return
-    if not os.environ.get("LONG_TESTS"):
-        pytest.skip("installs another version of Transformers; set LONG_TESTS=1")
     packages = tmp_path_factory.mktemp("older") / "site-packages"
     pins = [f"transformers=={request.param}", *OLDER[request.param], "huggingface_hub==0.34.4"]
     pins += ["datasets==3.2.0", "kernels==0.9.0"]  # Trainer imports these, which must match the hub
@@ -248,10 +252,16 @@ EVERY_STEP = "from lakeshore.cells.resume import pace\npace._INNER_SECONDS = 600
     [
         pytest.param("trainer = trainer_for(5, 1, 2, 2, 7)", "trainer.train()", id="incomplete-step"),
         pytest.param(
-            "trainer = trainer_for(10, 2, 3, 3)", "trainer.train()", id="leftover-gradients", marks=long
+            "trainer = trainer_for(10, 2, 3, 3)",
+            "trainer.train()",
+            id="leftover-gradients",
+            marks=pytest.mark.long,
         ),
         pytest.param(
-            "trainer = trainer_for(5, 1, 2, 7)", "hidden(lambda: trainer.train())", id="indirect", marks=long
+            "trainer = trainer_for(5, 1, 2, 7)",
+            "hidden(lambda: trainer.train())",
+            id="indirect",
+            marks=pytest.mark.long,
         ),
         pytest.param(
             "trainer_for(7, 1, 2, max_steps=1, save_strategy='epoch').train()\n"
@@ -259,7 +269,7 @@ EVERY_STEP = "from lakeshore.cells.resume import pace\npace._INNER_SECONDS = 600
             "trainer = trainer_for(7, 1, 2, 2, num_train_epochs=2)",
             "trainer.train(resume_from_checkpoint=True)",
             id="own-checkpoint",
-            marks=long,
+            marks=pytest.mark.long,
         ),
     ],
 )
@@ -317,6 +327,7 @@ def logged(trainer):
 """
 
 
+@pytest.mark.variants(first=1)
 @pytest.mark.parametrize(
     ("package", "bar", "logger"),
     [
@@ -343,6 +354,7 @@ trainer.fit(Lit(1, 10), loader(Noisy()), loader(rows))
     assert (times_run(kernel, 0), times_run(kernel, 9)) == (1, 1)
 
 
+@pytest.mark.long
 def test_lightning_in_several_processes_or_without_a_private_name_is_an_obstacle(kernel):
     obstacle = kernel.ok(
         "import lightning\nfrom lakeshore.cells.resume.frameworks import training",
@@ -359,6 +371,7 @@ def test_lightning_in_several_processes_or_without_a_private_name_is_an_obstacle
     assert "_loaded_checkpoint" in obstacle
 
 
+@pytest.mark.long
 def test_lightning_loads_a_checkpoint_if_other_code_calls_it(kernel):
     cell = """
 trainer = L.Trainer(max_steps=18, default_root_dir="out")
@@ -408,6 +421,7 @@ def test_keras_is_exact_and_its_history_is_complete(kernel):
     assert times_run(kernel, 1) == 1
 
 
+@pytest.mark.long
 def test_keras_loads_a_checkpoint_if_other_code_calls_it(kernel):
     cell = f"model = build()[0]\nhistory = hidden(lambda: {FIT})"
     text = resumed(kernel, KERAS, cell, "values(model), history.history, history.epoch")
@@ -415,6 +429,7 @@ def test_keras_loads_a_checkpoint_if_other_code_calls_it(kernel):
     assert times_run(kernel, 1) == 1
 
 
+@pytest.mark.long
 def test_the_parts_of_a_keras_model_stay_shared_in_a_loop(kernel):
     cell = """
 model, shared, optimizer = build()

@@ -48,6 +48,7 @@ for seed in (0, 0, 1):
 """
 
 
+@pytest.mark.long
 def test_a_model_of_keras_counts_by_its_weights():
     if not all(map(importlib.util.find_spec, ("keras", "jax"))):
         pytest.skip("needs Keras and JAX")
@@ -66,6 +67,7 @@ for pipe.call_count, step in enumerate((0, 0, 1)):
 """
 
 
+@pytest.mark.long
 def test_a_pipeline_counts_by_its_model_and_not_by_its_calls():
     if importlib.util.find_spec("transformers") is None:
         pytest.skip("needs Transformers")

@@ -49,6 +49,7 @@ def sweep(kernel, folder, before, cell):
     kernel.ok("%lakeshore wait _lakeshore", f"%lakeshore load {ids[1]}")
 
 
+@pytest.mark.variants("file:./mlruns")
 @pytest.mark.parametrize("uri", ["sqlite:///mlflow.db", "file:./mlruns"])
 def test_mlflow_has_all_runs_with_their_artifacts(kernel, tmp_path, uri):
     sweep(kernel, tmp_path, f"import mlflow\nfrom pathlib import Path\nuri = {uri!r}", MLFLOW)
@@ -62,6 +63,7 @@ def test_mlflow_has_all_runs_with_their_artifacts(kernel, tmp_path, uri):
     assert (tmp_path / "best.pt").read_text() == "2"
 
 
+@pytest.mark.long
 def test_lightning_gives_each_job_a_version(kernel, tmp_path):
     sweep(kernel, tmp_path, "pass", LIGHTNING)
     for logs in ("lightning_logs", "csv/lightning_logs"):

@@ -89,6 +89,7 @@ def folder(kernel, tmp_path):
     return tmp_path
 
 
+@pytest.mark.long
 def test_a_job_does_not_continue_from_the_checkpoint_of_another(kernel, plain, folder):
     cell = MODEL + "if os.path.exists('best.pt'):\n    " + RELOAD + LOOP + SAVE + RELOAD
     check = "result, torch.load('best.pt')"
@@ -104,6 +105,7 @@ def test_load_brings_the_file_of_the_best_job(kernel, plain, folder):
     assert kernel.ok("%lakeshore load", check) == expected.value
 
 
+@pytest.mark.variants("optimizer", "seed")
 @pytest.mark.parametrize("case", BUILT)
 def test_the_value_reaches_what_an_earlier_cell_built_from_it(kernel, plain, folder, case):
     name, values, cells = BUILT[case]

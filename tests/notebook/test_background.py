@@ -142,6 +142,7 @@ def test_the_results_of_another_cell_are_not_lost_silently(k):
     assert k.ok("scores, _lakeshore_replaced") == "({'b': 2}, {'scores': {'a': 1}})"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_panel", [True, False])
 def test_a_killed_worker_is_replaced(start, k, has_panel):
     first = k if has_panel else start()
@@ -167,6 +168,7 @@ def test_a_failed_job_gives_its_variables_and_says_that_it_failed(k):
     assert k.ok("same") == "[1]"
 
 
+@pytest.mark.long
 def test_a_new_kernel_reuses_and_loads_the_job(start, k):
     setup = MODEL + "model.w += np.random.rand(3)\nbefore = model.w.copy()"
     cell = BACKGROUND + HOLD + TRAIN + "\nassert before.any()"
@@ -217,6 +219,7 @@ def test_a_cell_runs_after_another_job_with_the_variables_of_now(k):
     assert "--background" in k.run("%%lakeshore run --detach\nx = 1").text
 
 
+@pytest.mark.long
 def test_auto_and_notifications(start, k):
     notified = start(LAKESHORE_NOTIFY=f"touch {k.folder / 'told'}")
     notified.ok(
@@ -229,6 +232,7 @@ def test_auto_and_notifications(start, k):
     notified.close()
 
 
+@pytest.mark.long
 def test_large_variables_stay_with_a_distant_worker(start, tmp_path):
     far = FarPlane(tmp_path)
     background = FAR.replace("\n", " --background\n")

@@ -61,6 +61,7 @@ def test_a_cancelled_cell_ends_its_programs_and_keeps_its_process(kernel, progra
     assert programs.running("kept") == ["kept-nohup", "kept-session"]
 
 
+@pytest.mark.long
 def test_the_ranks_of_a_killed_worker_do_not_run_beside_the_next_attempt(kernel, programs):
     kernel.send(
         RUN + "subprocess.run([sys.executable, 'launch.py', f'rank-{os.getpid()}'])", allow_stdin=True
@@ -91,6 +92,7 @@ def test_a_job_in_a_thread_ends_its_programs_and_not_those_of_the_kernel(kernel,
     assert len(programs.running("own")) == N_SERVERS + 2
 
 
+@pytest.mark.long
 def test_the_pool_of_joblib_survives_the_cell_that_has_started_it(kernel, programs):
     pytest.importorskip("joblib")
     call = "joblib.Parallel(2)(joblib.delayed(os.getpid)() for _ in range(2))"

@@ -28,6 +28,7 @@ def k(far, tmp_path_factory):
         yield kernel
 
 
+@pytest.mark.variants("held")
 @pytest.mark.parametrize("rows", [5000, 15_000], ids=["returned", "held"])
 def test_changed_rows_cross_the_link_alone(rows, k, far):
     k.ok(f"W = rng.random(({rows}, 100))\nexpected = W.copy()", FAR + "float(W[0, 0])")
@@ -39,6 +40,7 @@ def test_changed_rows_cross_the_link_alone(rows, k, far):
     assert far.n_bytes < MB
 
 
+@pytest.mark.long
 def test_a_changed_column_crosses_the_link_alone(k, far):
     k.ok(TABLES, FAR + "len(df), len(frame)")
     far.n_bytes = 0

@@ -63,6 +63,7 @@ def test_the_runs_of_an_edited_cell(start):
     assert "fast, unstable" in k.run("%lakeshore ls").text
 
 
+@pytest.mark.long
 def test_a_run_that_continues_another_one_says_so(start):
     pytest.importorskip("torch")
     k = start()
@@ -117,6 +118,7 @@ def test_changes_outside_the_cell_are_shown(start):
         assert f"Did you mean {name}?" in k.run(f"%lakeshore load {typo}").text
 
 
+@pytest.mark.long
 def test_a_generated_name_stays_in_its_notebook(start, tmp_path):
     cats, dogs = (start(JPY_SESSION_NAME=str(tmp_path / f"{name}.ipynb")) for name in ("cats", "dogs"))
     cats.ok("%%lakeshore run\nmodel = 'cats'")

@@ -136,6 +136,7 @@ for name in ("model.pt", f"model-{lr}.pt"):
 """
 
 
+@pytest.mark.long
 def test_a_loaded_job_of_a_sweep_brings_its_files(notebook, tmp_path):
     (tmp_path / "steps.py").write_text("def size(lr):\n    return lr\n")
     (tmp_path / "target.txt").write_text("2")
@@ -165,12 +166,14 @@ def test_a_loaded_job_of_a_sweep_brings_its_files(notebook, tmp_path):
     assert (tmp_path / "model.pt").read_text() == "mine"
 
 
+@pytest.mark.long
 def test_the_examples_of_the_guide_run(notebook):
     kernel = notebook()
     for cell in blocks(ROOT / "docs" / "lab-machine.md", "python", "ipython"):
         ok(kernel, checked(cell))
 
 
+@pytest.mark.long
 def test_a_prompt_appears_in_the_notebook_and_a_panel_says_that_it_is_offline(lab, notebook):
     lab.add_host("guarded", hostname="gpubox", password="open sesame")
     kernel, asked, outputs = notebook(), [], []
@@ -194,6 +197,7 @@ def test_a_prompt_appears_in_the_notebook_and_a_panel_says_that_it_is_offline(la
     assert len(asked) == 2 and "sesame" not in str(outputs)
 
 
+@pytest.mark.long
 def test_the_host_follows_installs_and_edits_and_keeps_environments_apart(lab, notebook, laptop, tmp_path):
     kernel = notebook()
     ok(kernel, "%lakeshore connect gpubox")
@@ -239,6 +243,7 @@ found = metadata.version("tomli-w"), getoutput("edited"), (resources.files("edit
     assert kernel.value("found[0]") == "1.0.0"
 
 
+@pytest.mark.long
 @slurm_cluster.needs_slurm
 def test_a_cluster_runs_its_guide_and_a_cell_with_files_and_shows_what_it_waits_for(lab, notebook, tmp_path):
     kernel = notebook()
@@ -259,6 +264,7 @@ def test_a_cluster_runs_its_guide_and_a_cell_with_files_and_shows_what_it_waits_
         ok(kernel, checked(cell))
 
 
+@pytest.mark.long
 @slurm_cluster.needs_slurm
 def test_a_script_that_slurm_ends_is_not_a_success(lab, notebook, tmp_path):
     (tmp_path / "train.py").write_text(
@@ -290,6 +296,7 @@ for epoch in range(10_000):
 """
 
 
+@pytest.mark.long
 @slurm_cluster.needs_slurm
 def test_a_loop_outlasts_the_time_limit_and_one_long_call_ends_at_it(lab, notebook):
     kernel = notebook()

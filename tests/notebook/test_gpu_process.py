@@ -70,16 +70,19 @@ def check_deletion(k, way, folder):
     assert k.ok(FAR + "next(live), other.weight.device.type") == "(1, 'gpu')"
 
 
+@pytest.mark.variants("held")
 @pytest.mark.parametrize("way", WAYS)
 def test_a_plain_cell_frees_the_workers_model_and_nothing_else(k, way, tmp_path):
     check_deletion(k, way, tmp_path)
 
 
+@pytest.mark.variants("fetched")
 @pytest.mark.parametrize("way", WAYS)
 def test_a_job_frees_the_model_that_it_replaces(k, way):
     assert k.ok(*WAYS[way], FAR + f"{ON_GPU}\nnets.count()") == "1"
 
 
+@pytest.mark.variants("mirrored")
 @pytest.mark.parametrize("way", WAYS)
 def test_a_model_survives_a_job_that_fails_to_replace_it(k, way):
     total = FAR + "model.weight.sum().item(), model.weight.device.type"
@@ -88,6 +91,7 @@ def test_a_model_survives_a_job_that_fails_to_replace_it(k, way):
     assert k.ok(total) == before
 
 
+@pytest.mark.variants("raised")
 @pytest.mark.parametrize(
     ("ending", "error"),
     [
@@ -105,6 +109,7 @@ def test_the_job_after_a_device_side_assert_gets_the_last_good_variables(k, endi
     assert k.ok(FAR + "model.weight.mean().item(), small.item(), step") == "(2.0, 1.0, 1)"
 
 
+@pytest.mark.long
 def test_the_last_good_snapshot_survives_a_device_side_assert(k):
     cell = """
 for step in range(4):
@@ -119,6 +124,7 @@ for step in range(4):
     assert k.ok("model.weight.mean().item(), step <= 2") == "(2.0, True)"
 
 
+@pytest.mark.long
 def test_a_deletion_reaches_the_worker_of_a_control_plane(start, tmp_path):
     far = FarPlane(tmp_path)
     try:

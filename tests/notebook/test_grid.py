@@ -153,6 +153,7 @@ def test_a_value_that_cannot_affect_the_cell_is_an_error_and_nothing_is_stored(s
     assert "`optimizer` got" in text
 
 
+@pytest.mark.long
 def test_jobs_start_alike_from_a_held_model_and_resume_with_their_value(start):
     kernel = start(LAKESHORE_LARGE_VARIABLE="1M", LAKESHORE_SNAPSHOT_EVERY="0")
     kernel.ok("import os, random, numpy as np\nlr = 9", "%%lakeshore run\nweights = np.zeros(500_000)")
@@ -173,6 +174,7 @@ for epoch in range(4):
     assert kernel.ok("float(weights[0])") == "0.0"
 
 
+@pytest.mark.long
 def test_after_a_restart_new_combinations_start_from_the_model_of_the_earlier_ones(start):
     setup = "import random\nlr, model = 9.0, {'w': random.random()}"
     first = start()

@@ -155,18 +155,21 @@ def test_the_rows_of_all_jobs_are_merged_even_if_one_fails(kernel, here):
     assert found == {"header": "n123", "mode": "n123", "shell": "n123", "whole": "n123", "own": "n2"}
 
 
+@pytest.mark.long
 def test_jobs_start_without_what_the_repeated_statements_left(tmp_path):
     with project(tmp_path) as start:
         kernel = start()
         check_leftovers(kernel, kernel.folder, "q")
 
 
+@pytest.mark.long
 def test_the_jobs_collect_their_results_and_number_their_runs(tmp_path):
     with project(tmp_path) as start:
         kernel = start()
         check_collected(kernel, kernel.folder, "q")
 
 
+@pytest.mark.long
 def test_an_extended_sweep_adds_only_its_new_results(kernel, here):
     kernel.ok("import json")
     cell = "rows = json.load(open('r.json')) if os.path.exists('r.json') else []\n"
@@ -185,6 +188,7 @@ result = state
 """
 
 
+@pytest.mark.long
 def test_a_file_from_which_the_cell_continues_is_only_shared_on_request(kernel, here):
     kernel.ok("import json")
     sweep(kernel, PROGRESS)
@@ -195,6 +199,7 @@ def test_a_file_from_which_the_cell_continues_is_only_shared_on_request(kernel, 
     assert results(kernel) == [[1, 1], [1, 1]]
 
 
+@pytest.mark.long
 def test_a_table_that_the_cell_appends_to_and_then_reads_is_named(kernel, here):
     (here / "r.csv").write_text("9\n")
     cell = "with open('r.csv', 'a') as file: print(n, file=file)\n"
@@ -202,6 +207,7 @@ def test_a_table_that_the_cell_appends_to_and_then_reads_is_named(kernel, here):
     assert "--share-files" in kernel.run("%lakeshore load {ids[1]}").text
 
 
+@pytest.mark.long
 def test_load_brings_a_huge_file_that_a_program_has_overwritten(kernel, here):
     (here / "model").write_bytes(LARGE * 6)
     sweep(kernel, "Path('draft').write_text(str(n))\n!cp draft model")
@@ -221,6 +227,7 @@ def test_jobs_read_credentials_of_which_the_store_gets_no_copy(kernel, here):
     assert [path for path in files if b"sk-private" in path.read_bytes()] == []
 
 
+@pytest.mark.long
 def test_a_statement_keeps_all_its_files_if_the_user_has_edited_one(tmp_path):
     with project(tmp_path) as start:
         kernel = start()
@@ -240,6 +247,7 @@ result = open('small').read(3), open('large').read(3), len(os.listdir())
 """
 
 
+@pytest.mark.long
 def test_logs_can_be_watched_and_inputs_can_be_edited_during_a_sweep(kernel, here):
     (here / "small").write_text("old")
     (here / "large").write_bytes(LARGE)
@@ -278,6 +286,7 @@ def test_a_killed_job_does_not_add_its_rows_twice(kernel, here):
     assert (here / "rows").read_text() == "1 a\n1 b\n2 a\n2 b\n"
 
 
+@pytest.mark.long
 def test_the_processes_of_a_pool_use_the_files_of_their_job(kernel):
     pytest.importorskip("joblib")
     kernel.ok("from joblib import Parallel, delayed")
@@ -285,6 +294,7 @@ def test_the_processes_of_a_pool_use_the_files_of_their_job(kernel):
     assert results(kernel) == [["1"], ["2"]]
 
 
+@pytest.mark.long
 def test_an_extended_sweep_starts_alike_and_pruning_frees_the_space(kernel, here):
     cell = "result = os.path.exists('out/best'), open('x').read()\n"
     cell += "os.mkdir('out')\nopen('out/best', 'w').write(str(n))"

@@ -96,6 +96,16 @@ EQUAL = {
 }  # fmt: skip
 
 
+@pytest.mark.variants(
+    "the cell has run before",
+    "after load",
+    "a typo",
+    "a default of a dataclass",
+    "a library changes one item",
+    "a view of a large array",
+    "a directory that is emptied",
+    "a result that only the worker has",
+)
 @pytest.mark.parametrize("case", EQUAL)
 def test_the_job_equals_run_all(shared, run, case):
     cells, expected = EQUAL[case]
@@ -115,6 +125,7 @@ def test_a_guessed_order_of_the_cells_is_named(shared, run):
     assert result_of(shared, seen) == 30
 
 
+@pytest.mark.long
 def test_a_file_that_earlier_cells_start_and_continue_has_the_rows_of_one_job(shared, run):
     first = "b:with open('rows.txt', 'w') as f: print('n', file=f)"
     run(f"a:n = 2|{first}|c:with open('rows.txt', 'a') as f: print(n, file=f)|{first}")
@@ -123,6 +134,7 @@ def test_a_file_that_earlier_cells_start_and_continue_has_the_rows_of_one_job(sh
     assert (shared.folder / "rows.txt").read_text() == "n\n3\n"
 
 
+@pytest.mark.long
 def test_independent_values_are_not_built_again_and_load_brings_the_dependent_ones(shared, run):
     run("cfg = argparse.Namespace(n=2, size=1_000_000)|os.makedirs(f'runs/{cfg.n}', exist_ok=True)")
     run("def read(): return np.zeros(cfg.size)|data = read()|batches = np.array_split(data, cfg.n)")
@@ -133,6 +145,7 @@ def test_independent_values_are_not_built_again_and_load_brings_the_dependent_on
     assert result_of(shared, seen, "result, name, x, cfg.n") == (3, "run-3", "later", 3)
 
 
+@pytest.mark.long
 def test_repeated_statements_print_nothing_and_fail_at_their_own_line(shared, run):
     run("n = 2|m = []\nfor step in range(3):\n    m.append(1 / n)\n    print(f'step {step} warmup={step}')")
     run(f"{SWEEP} n=[1,0]\nprint(f'loss={{m[0]}}')|good, bad = _lakeshore|%lakeshore wait _lakeshore")
@@ -140,6 +153,7 @@ def test_repeated_statements_print_nothing_and_fail_at_their_own_line(shared, ru
     assert re.search(r"line 3.*\n.*m.append\(1 / n\)", run("%lakeshore wait bad").text)
 
 
+@pytest.mark.long
 def test_an_extended_sweep_reuses_its_jobs_after_a_restart_unless_a_statement_has_changed(start):
     for values, factor, note in (("[1]", 1, "repeats"), ("[1,2]", 1, "1 of 2"), ("[1]", 2, "changed")):
         kernel = start()
@@ -168,6 +182,7 @@ def server():
         server.shutdown()
 
 
+@pytest.mark.variants(first=1)
 @pytest.mark.parametrize(
     ("get", "post"),
     [
@@ -212,6 +227,7 @@ SUPERSEDED = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("case", SUPERSEDED)
 def test_notes_omit_the_work_that_the_cell_replaces(start, case):
     k = start()  # once another test has set a seed, jobs repeat these loops for their possible draws
@@ -225,6 +241,7 @@ def test_notes_omit_the_work_that_the_cell_replaces(start, case):
     assert k.run("m").value == "[3, 0]"
 
 
+@pytest.mark.long
 def test_only_the_cell_writes_to_a_log_outside_the_directory(shared, run, tmp_path):
     file = tmp_path / "log"
     run(f"import logging|log = logging.getLogger('far')|log.addHandler(logging.FileHandler({str(file)!r}))")

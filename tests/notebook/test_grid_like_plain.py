@@ -31,6 +31,7 @@ def start(tmp_path):
         yield start
 
 
+@pytest.mark.variants(first=1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_generated_notebook(start, plain, seed):
     name, cells, history = generate(seed)
@@ -43,6 +44,7 @@ def test_a_generated_notebook(start, plain, seed):
     check_jobs(kernel, kernel.folder, ids, expected)
 
 
+@pytest.mark.long
 def test_cells_that_have_run_twice_count_once(start, plain):
     cells = [
         "import random\nrandom.seed(0)",
@@ -60,6 +62,7 @@ def test_cells_that_have_run_twice_count_once(start, plain):
     check_jobs(kernel, started.folder, ids, expected)
 
 
+@pytest.mark.long
 def test_an_import_draws_from_the_swept_seed_in_each_job(start):
     kernel = start()
     (kernel.folder / "drawing.py").write_text("import numpy\nnumpy.random.normal(size=3)")
@@ -106,6 +109,7 @@ def test_jobs_that_run_together_read_their_own_files(start, plain, tmp_path):
         check_jobs(kernel, kernel.folder, ids, expected)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("env", "n_starts"), [(ALWAYS, 1), ({}, 2)], ids=["resumed", "restarted"])
 def test_a_job_outlives_its_worker(start, plain, tmp_path, env, n_starts):
     kernel = start(**env)

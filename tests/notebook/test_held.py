@@ -76,6 +76,7 @@ def test_a_large_variable_crosses_the_link_only_when_a_plain_cell_uses_it(k, far
     assert LARGE < far.n_bytes < 1.5 * LARGE
 
 
+@pytest.mark.long
 def test_each_job_of_a_sweep_starts_from_the_variable_that_stayed_with_the_worker(k, far):
     k.ok("lr = 9.0", FAR + f"big = {BIG}\nbig[0] = 0")
     cell = "big += lr\nprint(f'loss={abs(2 - big[0])}')\nnp.save('first.npy', big[0])"
@@ -130,6 +131,7 @@ def test_every_way_to_a_large_variable_sees_its_new_value(k, far):
     assert k.ok("big[0] = 70", FAR + "int(held['w'][0])") == "70"
 
 
+@pytest.mark.variants("module")
 @pytest.mark.parametrize(
     ("setup", "read"),
     [
@@ -165,6 +167,7 @@ def test_small_objects_that_a_held_variable_has_are_the_notebooks_own(k, far):
     )
 
 
+@pytest.mark.long
 def test_assigning_or_deleting_a_name_needs_no_download_and_frees_the_worker(k, far):
     k.ok(
         "import weakref, json",
@@ -175,6 +178,7 @@ def test_assigning_or_deleting_a_name_needs_no_download_and_frees_the_worker(k, 
     assert far.n_bytes < LARGE / 4
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("in_thread", [False, True])
 def test_the_help_and_the_variable_view_of_vs_code_fetch_nothing(k, far, in_thread):
     """See `sendPythonInspectRequest` and vscodeGetVariableInfo.py in vscode-jupyter."""
@@ -243,6 +247,7 @@ def test_a_live_object_sees_what_a_plain_cell_changes_in_its_parts(k):
     assert k.ok("big[0] = 5", FAR + "next(steps)") == "(2, 5)"
 
 
+@pytest.mark.long
 def test_a_change_that_cannot_be_pickled_lasts_as_long_as_the_process(k, far):
     k.ok("state = {}", FAR + "state['steps'] = (n for n in range(9))")
     assert k.ok(FAR + "next(state['steps']), next(state['steps'])") == "(0, 1)"
@@ -262,6 +267,7 @@ def test_what_a_cell_writes_to_an_open_file_is_there_afterwards(k):
     )
 
 
+@pytest.mark.long
 def test_a_cancelled_cell_keeps_the_live_objects(k):
     k.ok(FAR + DATABASE)
     seen = k.run(
@@ -272,6 +278,7 @@ def test_a_cancelled_cell_keeps_the_live_objects(k):
     assert k.ok(FAR + "db.execute('select count(*) from t').fetchone()") == "(1,)"
 
 
+@pytest.mark.long
 def test_attaching_again_keeps_the_live_objects(k):
     k.ok("rows = [1]", FAR + f"steps = iter(len(r) for r in [rows] * 9)\nbig = {BIG}")
     cell = FAR + "big += next(steps)\n" + HOLD
@@ -316,6 +323,7 @@ def test_the_variables_of_a_job_can_be_loaded_later(k):
     assert k.ok("float(round(made.mean())), score") == "(4.0, 1)"
 
 
+@pytest.mark.long
 def test_an_edited_module_is_imported_again_and_other_live_objects_remain(k):
     module = k.folder / "held_tools.py"
     module.write_text("class Scale:\n    def factor(self): return 2\n")
@@ -329,6 +337,7 @@ def test_an_edited_module_is_imported_again_and_other_live_objects_remain(k):
     assert k.ok(FAR + "db.commit(), held_tools.Scale().factor(), scale.factor()") == "(None, 30, 30)"
 
 
+@pytest.mark.long
 def test_a_graph_lasts_from_one_cell_to_the_next(k):
     pytest.importorskip("torch")
     k.ok(
@@ -342,6 +351,7 @@ def test_a_graph_lasts_from_one_cell_to_the_next(k):
 PEEKS = [(True, False), (False, True), *([(False, False)] if os.environ.get("LONG_TESTS") else [])]
 
 
+@pytest.mark.variants("True-False")
 @pytest.mark.parametrize(("peeks_before", "peeks_after"), PEEKS)
 def test_a_new_kernel_reuses_jobs_whether_or_not_it_has_fetched_their_inputs(
     k, start, far, peeks_before, peeks_after
@@ -363,11 +373,13 @@ def test_a_new_kernel_reuses_jobs_whether_or_not_it_has_fetched_their_inputs(
     second.close()
 
 
+@pytest.mark.long
 def test_an_array_that_is_held_for_lack_of_room_keeps_its_views_and_aliases(k):
     k.ok(FAR + "medium = np.zeros(80_000)\nview = medium[:3]\nconfig = {'data': medium}")
     assert k.ok("config['data'] is medium, np.shares_memory(view, medium)") == "(True, True)"
 
 
+@pytest.mark.long
 def test_a_short_job_whose_objects_are_gone_runs_again_in_a_new_kernel(k, start):
     k.ok(FAR + COUNT + DATABASE)
     second = start()
@@ -378,6 +390,7 @@ def test_a_short_job_whose_objects_are_gone_runs_again_in_a_new_kernel(k, start)
     wait_until(lambda: not psutil.pid_exists(pid))
 
 
+@pytest.mark.long
 def test_on_a_local_file_no_plain_cell_meets_a_placeholder(start):
     local = start(LAKESHORE_URL="")
     local.ok(f"given = {BIG}", RUN + "given += 1\nmade = given * 2", RUN + "made += 1")
@@ -388,6 +401,7 @@ def test_on_a_local_file_no_plain_cell_meets_a_placeholder(start):
     assert local.ok(RUN + "made += 1", "float(round(made.mean()))") == "5.0"
 
 
+@pytest.mark.long
 def test_a_job_that_used_a_vanished_object_can_be_attached_to(k, start):
     first = FAR + "steps = (n for n in range(9))"
     second = FAR + COUNT + "score = next(steps)"
@@ -401,6 +415,7 @@ def test_a_job_that_used_a_vanished_object_can_be_attached_to(k, start):
     again.close()
 
 
+@pytest.mark.long
 def test_a_lost_change_stops_only_the_jobs_that_need_it(k):
     k.ok("rows = []", FAR.replace("\n", " --keep none\n") + "rows.append(1)", "%lakeshore release")
     assert k.ok(FAR + "'done' in dir()") == "False"
@@ -412,6 +427,7 @@ def test_a_misspelled_name_after_keep_is_rejected(k):
     assert not (k.folder / "runs").exists()
 
 
+@pytest.mark.long
 def test_a_job_says_that_it_lacks_the_changes_of_an_interrupted_one(k):
     k.ok("losses = []")
     assert k.run(FAR + "losses.append(1)\n" + HOLD, then=k.interrupt).error == "Detached"
@@ -420,6 +436,7 @@ def test_a_job_says_that_it_lacks_the_changes_of_an_interrupted_one(k):
     assert (seen.value, "gets `losses` from before a job" in seen.text) == ("0", True)
 
 
+@pytest.mark.long
 def test_under_auto_a_new_kernel_sets_up_libraries_again_and_reuses_the_rest(k, start):
     cells = [
         "%lakeshore auto q --allow-pickled",
@@ -439,6 +456,7 @@ ROW = "class Row:\n    def __init__(self, n): self.n, self.tags = n, [n]"
 ROWS = "rows = [Row(n) for n in range(30_000)]"
 
 
+@pytest.mark.long
 def test_many_small_objects_keep_their_aliases_when_the_worker_dies(k, far):
     k.ok(ROW, "mine = [7]")
     assert "with the worker" in k.run(FAR + ROWS).text
@@ -450,11 +468,13 @@ def test_many_small_objects_keep_their_aliases_when_the_worker_dies(k, far):
     assert k.ok(FAR + look) == k.ok(look) == "([[5, 0], [6, 1], [7, 2], [8, 3]], True, True)"
 
 
+@pytest.mark.long
 def test_many_small_objects_of_an_earlier_job_are_of_the_notebooks_class(k):
     k.ok(ROW, FAR + ROWS, "job = _lakeshore", "del rows", "%lakeshore load {job} rows")
     assert k.ok("{type(row) for row in rows} == {Row}") == "True"
 
 
+@pytest.mark.long
 def test_tools_look_at_a_placeholder_without_fetching_it(k, far):
     """This test is the last, since completion fills the memory that the shared kernel has to search."""
     k.ok(FAR + f"big = {BIG}")

@@ -170,6 +170,7 @@ def test_arrays_and_containers(kernels, far):
         _compare(kernels, far, seed, TOOLS, 40)
 
 
+@pytest.mark.long
 def test_tensors_on_a_device(kernels, far):
     pytest.importorskip("torch")
     for seed in _seeds(1):

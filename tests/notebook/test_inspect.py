@@ -95,6 +95,7 @@ def test_the_model_can_be_loaded_while_it_trains(k, other):
     assert other.ok("%lakeshore load training --now", "len(model)") == "9"
 
 
+@pytest.mark.long
 def test_a_cell_attaches_to_its_interrupted_job_whose_result_was_loaded(k):
     cell = RUN + TRAINING + "\nloaded = True"
     interrupted(k, cell)
@@ -105,6 +106,7 @@ def test_a_cell_attaches_to_its_interrupted_job_whose_result_was_loaded(k):
     assert k.ok("len(model)") == "9"
 
 
+@pytest.mark.long
 def test_a_cell_warns_of_a_second_job_if_a_loaded_variable_was_changed(k):
     interrupted(k, RUN + TRAINING + "\ndone = True")
     k.ok("first = _lakeshore", "%lakeshore load first --now", "model.clear(); model.append(-1)")
@@ -118,6 +120,7 @@ def test_a_job_without_snapshots_says_why(k):
     assert "--no-resume" in k.run("%lakeshore load _lakeshore --now").text.partition("has no snapshot")[2]
 
 
+@pytest.mark.long
 def test_the_status_line_names_an_obstacle_once(k):
     seen = interrupted(k, f"{RUN}import sqlite3\ndb = sqlite3.connect(':memory:')\n{TRAINING}", once="`db`")
     assert seen.text.rpartition("detached, running")[2].count("`db`") == 1
@@ -131,6 +134,7 @@ def test_a_bad_interval_is_rejected_before_a_job_is_stored(k):
     assert "LAKESHORE_SNAPSHOT_EVERY='often'" in seen.text
 
 
+@pytest.mark.long
 def test_the_note_of_a_resumed_cell_appears_under_auto_and_in_a_later_kernel(k, other):
     loop = "for step in range(3):\n    reached(step, 1)"
     k.ok(CRASH, RETRIED.replace("%%lakeshore run", "%lakeshore auto"))
@@ -142,6 +146,7 @@ def test_the_note_of_a_resumed_cell_appears_under_auto_and_in_a_later_kernel(k, 
     assert "resumed at line" in seen.text
 
 
+@pytest.mark.long
 def test_a_cell_attaches_to_its_killed_job_once_that_is_requeued(k):
     cell = RUN + TRAINING.replace("pause()", "os.path.exists('go') or kill()") + "\nrequeued = True"
     k.ok("import os")
@@ -163,6 +168,7 @@ def test_a_job_that_is_killed_for_good_leaves_the_variables_of_its_snapshot(k, o
     assert other.ok(f"%lakeshore load {k.ok('_lakeshore')}", "model") == "[0, 1, 2, 3]"
 
 
+@pytest.mark.long
 def test_a_job_that_waits_to_resume_says_so_and_has_variables_if_it_is_cancelled(k, other):
     def cancel_between_attempts():
         other.ok("%lakeshore pause q")
@@ -176,6 +182,7 @@ def test_a_job_that_waits_to_resume_says_so_and_has_variables_if_it_is_cancelled
     assert k.ok("alias") == "[0, 1, 2, 3]"
 
 
+@pytest.mark.long
 def test_a_snapshot_replaces_the_held_groups_that_it_has_dissolved(k):
     k.ok("%env LAKESHORE_LARGE_VARIABLE=100K")
     k.ok(RUN + "big = [bytearray(200_000)]; part = big[0]; spare = [part]")
@@ -186,6 +193,7 @@ def test_a_snapshot_replaces_the_held_groups_that_it_has_dissolved(k):
     assert k.ok("part[0], part is big[0], 'spare' in dir()") == "(2, True, False)"
 
 
+@pytest.mark.long
 def test_a_large_snapshot_crosses_the_link_only_on_request(laptop, far):
     laptop.ok(KILL, FAR + "big = bytearray(3_000_000)")
     far.n_bytes = 0
@@ -196,6 +204,7 @@ def test_a_large_snapshot_crosses_the_link_only_on_request(laptop, far):
     assert laptop.ok("%lakeshore load killed", "big[0], n") == "(2, 3)"
 
 
+@pytest.mark.long
 def test_snapshots_that_are_replaced_while_they_are_read_stay_whole(laptop):
     laptop.ok("!rm -rf runs go")
     interrupted(

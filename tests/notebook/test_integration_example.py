@@ -42,6 +42,7 @@ def test_objects_and_settings_travel_in_both_directions(installed):
     assert k.ok("gauge.label(), gauge.depths") == "('Cork (cm)', [1, 2])"
 
 
+@pytest.mark.long
 def test_a_renamed_private_name_stops_only_its_feature(installed):
     k = installed(LIBRARY.replace("_options", "_config"))
     first = k.run("import tides\ngauge = tides.Gauge('Brest')")

@@ -16,6 +16,7 @@ def start(tmp_path):
         yield start
 
 
+@pytest.mark.long
 def test_jobs_and_plain_cells_take_turns(start):
     k = start()
     for seed in range(2):
@@ -86,6 +87,7 @@ get_ipython().register_magic_function(versions, magic_name="versions")
     assert version(kernel) != "[]"
 
 
+@pytest.mark.variants("dicts")
 @pytest.mark.parametrize("shape", SHAPES)
 def test_many_records_stay_with_the_worker_and_keep_their_aliases(kernel, shape):
     hold(kernel, f"rows = {SHAPES[shape]}")
@@ -101,6 +103,7 @@ def test_many_records_stay_with_the_worker_and_keep_their_aliases(kernel, shape)
     assert kernel.ok(f"type(rows) is type({SHAPES[shape]})") == "True"
 
 
+@pytest.mark.variants(first=1)
 @pytest.mark.parametrize("equal", ["rows[20_000]['meta']", "common", "others[3]['meta']", "large[1]"])
 def test_replacing_a_part_by_an_equal_object_is_a_change(kernel, equal):
     dicts = SHAPES["dicts"]
@@ -108,11 +111,13 @@ def test_replacing_a_part_by_an_equal_object_is_a_change(kernel, equal):
     assert kernel.ok(RUN + f"rows[1]['meta'] = {equal}", f"rows[1]['meta'] is {equal}") == "True"
 
 
+@pytest.mark.long
 def test_a_part_that_moves_to_another_large_variable_is_still_shared(kernel):
     hold(kernel, f"rows = {SHAPES['dicts']}; large = [bytes(40_000_000)]")
     assert kernel.ok(RUN + "large.append(rows[9])", "large[1] is rows[9]") == "True"
 
 
+@pytest.mark.variants("instances")
 @pytest.mark.parametrize("shape", ["dicts", "instances"])
 def test_a_job_changes_each_record_of_the_notebook_in_place(kernel, shape):
     kernel.ok("%reset -f", RECORDS, f"rows = {SHAPES[shape]}[:3000]; kept = meta(rows[7])")
@@ -121,6 +126,7 @@ def test_a_job_changes_each_record_of_the_notebook_in_place(kernel, shape):
     assert kernel.ok("kept, kept['new'] is new, row is rows[-1]") == "({'n': 7, 'new': []}, True, True)"
 
 
+@pytest.mark.long
 def test_jobs_and_plain_cells_change_the_slots_of_each_record(kernel):
     set_up = "rows = [Slim(i, common) for i in range(1200)]; kept = rows[7]"
     change = "for row in rows: object.__setattr__(row, 'id', row.id * 2)"
@@ -129,6 +135,7 @@ def test_jobs_and_plain_cells_change_the_slots_of_each_record(kernel):
     assert kernel.ok(set_up, RUN + change, change, RUN + change, check) == expected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shape", ["dicts", "instances"])
 def test_aliases_survive_a_fetch_between_an_interrupt_and_the_attachment(kernel, shape):
     hold(kernel, f"rows = {SHAPES[shape]}; first = rows[0]")

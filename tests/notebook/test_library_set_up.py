@@ -81,6 +81,7 @@ def hiding(tmp_path):
         yield k
 
 
+@pytest.mark.long
 def test_a_call_from_deep_within_a_variable_is_named(hiding):
     assert NOTE not in hiding.run(RUN + "len(steps), library.mode()").text
     hiding.ok("steps[-2]()")
@@ -88,6 +89,7 @@ def test_a_call_from_deep_within_a_variable_is_named(hiding):
     assert [f"`library.{name}`" in text for name in ("set_mode", "choose", "forget")] == [True, True, False]
 
 
+@pytest.mark.long
 def test_a_snapshot_has_the_set_up_from_deep_within_a_variable(hiding):
     loop = "for n in range(4):\n    if n == 0:\n        steps[-2]()\n    reached(n, 2)\nlevel = library.LEVEL"
     hiding.ok(CRASH)

@@ -68,6 +68,7 @@ def test_a_pickle_counts_only_the_definitions_that_it_uses(start):
     assert run_all(8, "red") == run_all(8, "blue") != run_all(16, "blue")
 
 
+@pytest.mark.long
 def test_a_computed_name_counts_only_if_it_is_looked_up(start):
     def run_all(rate, other):
         k = start()
@@ -81,6 +82,7 @@ def test_a_computed_name_counts_only_if_it_is_looked_up(start):
     assert run_all(1, 1) == run_all(1, 2) != run_all(2, 2)
 
 
+@pytest.mark.long
 def test_names_of_the_main_module(start):
     k = start()
     k.ok(
@@ -96,6 +98,7 @@ def test_names_of_the_main_module(start):
     assert "not sent" not in k.run(RUN + "lock = globals().get('size')").text
 
 
+@pytest.mark.long
 def test_open_files_are_inputs(start):
     pytest.importorskip("h5py")
     write = "with h5py.File('a.h5', 'w') as w: w['x'] = [{}]\nf = h5py.File('a.h5'); x = f['x']"

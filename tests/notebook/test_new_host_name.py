@@ -73,6 +73,7 @@ def test_a_new_container_continues_where_the_old_one_stopped(tmp_path, release):
         assert third.ok("%lakeshore load", "n") == "5"
 
 
+@pytest.mark.long
 def test_a_job_whose_directory_is_gone_says_so_and_leaves_other_projects_alone(tmp_path):
     writes = WAITS.replace("'data.txt').read()", "'out.txt', 'w').close()")
     for name in ("moved/train.ipynb", "other/report.ipynb"):
@@ -91,6 +92,7 @@ def test_a_job_whose_directory_is_gone_says_so_and_leaves_other_projects_alone(t
         assert f"{note}{displaced}" in k.run("%lakeshore logs second").text
 
 
+@pytest.mark.long
 def test_a_worker_with_other_files_says_where_a_job_writes(tmp_path):
     far = tmp_path / "far"
     far.mkdir()

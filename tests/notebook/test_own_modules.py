@@ -129,6 +129,7 @@ def test_changes_reach_the_job_and_come_back(k):
     assert play(RUN, "") == plain
 
 
+@pytest.mark.long
 def test_a_patch_in_the_statement_of_the_import_is_sent(k):
     source = "def f(): return 1\ndef g(): return 2\nclass Net:\n    def f(self=0): return 3"
     write(k, early=source, donor="def h(self=0): return 4")
@@ -148,6 +149,7 @@ def test_changes_that_cannot_be_pickled_are_named(k):
     assert k.ok("links.db is mine, links.tools['limit'], links.n") == "(True, 2, 2)"
 
 
+@pytest.mark.long
 def test_a_registration_with_a_generic_function_is_named(k):
     write(k, generic="import functools\n@functools.singledispatch\ndef f(x): return 'any'")
     k.ok("import generic")
@@ -156,6 +158,7 @@ def test_a_registration_with_a_generic_function_is_named(k):
     assert "`generic.f.registry`" in k.run(RUN + "generic.f(1)").text
 
 
+@pytest.mark.long
 def test_a_module_that_the_job_imports_first_comes_back(k):
     write(k, first="options = {'lr': 1}\ndef lr(): return options['lr']", second="from first import options")
     quietly(k, RUN + "import second as _\nfrom first import options, lr\noptions['lr'] = 2\ndel _")
@@ -186,6 +189,7 @@ def test_an_edit_reaches_the_job_when_it_reaches_the_kernel(k):
     k.ok("%autoreload 0")
 
 
+@pytest.mark.long
 def test_only_the_modules_that_a_cell_uses_are_its_inputs(start, k):
     """Each cell depends on the module of its name, which is edited in the second run. So is `plots`."""
     cells = {

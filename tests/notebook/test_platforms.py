@@ -52,6 +52,7 @@ def test_a_laptop_on_another_network_reuses_jobs_and_passes_credentials(tmp_path
         assert start(PYTHONPATH=str(packages)).ok(cell, "result") == result
 
 
+@pytest.mark.long
 def test_a_job_is_reused_in_the_interactive_window_of_vs_code(tmp_path):
     cells = ("import os\ndef draw():\n    return os.urandom(8).hex()", RUN + "result = draw()", "result")
     with project(tmp_path) as start:
@@ -61,6 +62,7 @@ def test_a_job_is_reused_in_the_interactive_window_of_vs_code(tmp_path):
         assert start().ok(INTERACTIVE_WINDOW, *cells) == result
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not importlib.util.find_spec("torch"), reason="needs PyTorch")
 def test_a_job_chooses_its_gpus_after_other_cells_have_used_pytorch(tmp_path):
     with project(tmp_path) as start:

@@ -87,6 +87,7 @@ def test_a_cell_is_known_by_its_id_within_its_notebook(start, tmp_path):
     assert states(cats, copy) != ["cancelled"]
 
 
+@pytest.mark.long
 def test_a_job_with_doubtful_inputs_is_replaced_with_one_answer(start):
     k = start()
     cell = RUN + TRAINING.format("rate")
@@ -100,6 +101,7 @@ def test_a_job_with_doubtful_inputs_is_replaced_with_one_answer(start):
     assert states(k, first, second) == ["cancelled", "running"]
 
 
+@pytest.mark.long
 def test_a_job_that_finished_after_its_page_was_closed_is_offered_once(start):
     k = start()
     k.ok(

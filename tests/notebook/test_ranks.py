@@ -49,6 +49,7 @@ def test_grids_whole_cells_and_errors_on_the_automatic_worker(kernel):
     assert '{"image": 0}["label"]' in seen.text
 
 
+@pytest.mark.long
 def test_mistakes_get_one_sentence_and_store_nothing(kernel):
     notebook = {"cells": [], "metadata": {}, "nbformat": 4, "nbformat_minor": 5}
     (kernel.folder / "whole.ipynb").write_text(json.dumps(notebook))
@@ -66,6 +67,7 @@ def test_mistakes_get_one_sentence_and_store_nothing(kernel):
     assert kernel.ok("SyncQueue('default').invocations()") == "[]"
 
 
+@pytest.mark.long
 def test_the_command_line_has_the_option(kernel):
     def submit(*words):
         command = [sys.executable, "-m", "lakeshore.cli", "submit", "--queue", "gpu", "--plane", kernel.home]

@@ -23,6 +23,7 @@ def start(tmp_path):
         yield lambda: start(LAKESHORE_LARGE_VARIABLE="1M")
 
 
+@pytest.mark.variants("run")
 @pytest.mark.parametrize("magic", [RUN, ""], ids=["run", "auto"])
 def test_training_is_reused_below_a_cell_that_leaves_a_generator(start, magic):
     results = []
@@ -48,6 +49,7 @@ def test_training_runs_again_if_the_repeated_cell_has_other_data(start):
         k.close()
 
 
+@pytest.mark.long
 def test_a_short_job_does_not_restore_the_labels_without_the_samples(start):
     data = "X = np.random.rand(500_000)\ny = X[:3].copy()" + GENERATOR
     runs = set()
@@ -60,6 +62,7 @@ def test_a_short_job_does_not_restore_the_labels_without_the_samples(start):
     assert len(runs) == 1
 
 
+@pytest.mark.long
 def test_commands_show_the_present_state(start):
     cells = [
         RUN + "!ls",
@@ -77,6 +80,7 @@ def test_commands_show_the_present_state(start):
         k.close()
 
 
+@pytest.mark.long
 def test_a_cell_that_records_the_time_attaches_to_its_running_job(start):
     cell = f"{RUN}import time\nbegan = time.time()\nprint('started', flush=True)\n{HOLD}"
     first = start()
@@ -89,6 +93,7 @@ def test_a_cell_that_records_the_time_attaches_to_its_running_job(start):
     assert (second.folder / "runs").read_text() == "x"
 
 
+@pytest.mark.long
 def test_a_converted_model_is_trained_again_and_a_printed_one_is_not(start):
     pytest.importorskip("torch")
     models = "import torch\na = torch.nn.Linear(1500, 1500).bfloat16()\nb = torch.nn.Linear(1500, 1500)"

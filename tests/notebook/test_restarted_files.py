@@ -67,6 +67,7 @@ for n in range(3):
     assert "undone" in same_as_plain(k, START, cell, "files()").text
 
 
+@pytest.mark.long
 def test_an_unfinished_directory_is_not_taken_for_a_finished_one(k):
     cell = """
 for n in range(3):
@@ -90,6 +91,7 @@ OWN_LOGIC = {
 }
 
 
+@pytest.mark.variants("checkpoint")
 @pytest.mark.parametrize("logic", OWN_LOGIC)
 def test_a_cell_still_resumes_from_its_own_files(k, logic):
     is_done, save = OWN_LOGIC[logic]
@@ -126,6 +128,7 @@ reached(0, 0)
     assert not (out / "own").exists()
 
 
+@pytest.mark.long
 def test_rows_and_unobserved_changes_that_may_be_doubled_are_named(k):
     cell = """
 import sqlite3, time

@@ -67,6 +67,7 @@ def fit(weights, epochs=5):
     assert [times_run(notebook, step) for step in ("before", (1, 0), (1, 1), (3, 2))] == [1, 1, 2, 2]
 
 
+@pytest.mark.long
 def test_blocks_are_continued_and_left_once(notebook):
     pytest.importorskip("torch")
     start = """
@@ -90,6 +91,7 @@ finally:
     assert times_run(notebook, 1) == 1
 
 
+@pytest.mark.long
 def test_a_function_of_the_users_module_resumes(notebook):
     (notebook.folder / "engine.py").write_text(
         "def train(n, report):\n    total = 0\n    for i in range(n):\n        total += i\n"
@@ -101,6 +103,7 @@ def test_a_function_of_the_users_module_resumes(notebook):
     assert "resumed at line 4" in seen.text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("keep", ["", "--keep none"])
 def test_held_variables_stay_shared_with_those_that_the_cell_does_not_read(far_notebook, keep):
     notebook = far_notebook
@@ -135,6 +138,7 @@ counts = []
     assert "started again from its first line, because `fragile` could not be loaded" in seen.text
 
 
+@pytest.mark.long
 def test_a_snapshot_that_the_store_has_lost_restarts_the_cell_with_the_reason(notebook):
     start = """
 import lakeshore, pathlib
@@ -161,6 +165,7 @@ def test_without_resuming_the_cell_starts_again(notebook):
     assert times_run(notebook, 0) == 2
 
 
+@pytest.mark.long
 def test_a_cell_with_checkpoints_keeps_its_own_logic(notebook):
     cell = """
 import lakeshore
@@ -191,6 +196,7 @@ for i in range(5):
     )
 
 
+@pytest.mark.long
 def test_closed_resources_and_a_tee_are_no_obstacles_and_a_timer_is_mentioned(notebook):
     start = """
 import sys, time
@@ -223,6 +229,7 @@ tee.file.close()
     assert "timers and deadlines also count" in seen.text
 
 
+@pytest.mark.long
 def test_what_ordinary_pickles_would_change_stays_as_it_is(notebook):
     start = """
 import types, numpy as np, pandas as pd
@@ -254,6 +261,7 @@ del proxy
     assert times_run(notebook, 0) == 1, seen.text
 
 
+@pytest.mark.long
 def test_a_snapshot_does_not_repeat_a_warning_and_an_error_shows_its_own_line(notebook):
     seen = notebook.run(
         RUN + "import warnings\nfor i in range(4):\n    warnings.warn('careful')\n    1 / (3 - i)"
@@ -262,6 +270,7 @@ def test_a_snapshot_does_not_repeat_a_warning_and_an_error_shows_its_own_line(no
     assert "----> 5" in re.sub(r"\x1b\[[\d;]*m", "", seen.text)
 
 
+@pytest.mark.long
 def test_an_edit_of_a_module_does_not_reach_a_job_that_resumes(notebook):
     source = "def run(edit, reached):\n    total = 0\n    for i in range(4):\n        total += i\n"
     source += "        edit(i)\n        reached(i, 2)\n    return total"

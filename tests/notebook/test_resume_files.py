@@ -80,6 +80,7 @@ del rows, streams, handler, file
     assert "may " not in seen.text
 
 
+@pytest.mark.long
 def test_the_part_that_runs_twice_finds_the_files_of_the_snapshot(notebook):
     start = f"""{START}
 pathlib.Path("out/lines.txt").write_text("".join(f"é{{n}}\\r\\n" for n in range(9000)))
@@ -126,6 +127,7 @@ counter.close()
     assert "may " not in seen.text
 
 
+@pytest.mark.long
 def test_a_cell_starts_again_if_the_next_attempt_lacks_its_files(notebook):
     cell = """
 with open("out/best.txt", "w") as file:
@@ -143,6 +145,7 @@ best = open("out/best.txt").read()
     assert "started again" in seen.text and "best.txt" in seen.text
 
 
+@pytest.mark.long
 def test_a_resumed_job_is_reused_until_an_input_of_its_first_attempt_changes(notebook, new_kernel):
     source = Path(notebook.folder, "out", "rate1.txt")
     source.write_text("2")

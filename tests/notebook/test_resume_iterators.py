@@ -56,6 +56,7 @@ seen += [modes(), bar.n, finished.n]
     assert "6/6" in shown.text
 
 
+@pytest.mark.long
 def test_a_block_that_cannot_be_continued_is_named(notebook):
     notebook.ok("import threading")
     shown = notebook.run(RUN + "with threading.Condition():\n    for step in range(2):\n        pass")
@@ -63,6 +64,7 @@ def test_a_block_that_cannot_be_continued_is_named(notebook):
     assert "`Condition`" in shown.text
 
 
+@pytest.mark.long
 def test_training_continues_within_an_epoch_and_within_the_modes_of_pytorch(notebook):
     pytest.importorskip("torch")
     start = """

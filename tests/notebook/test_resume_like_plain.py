@@ -79,6 +79,7 @@ def _killing(beats, kernel_pid, rng, n_beats):
         thread.join()
 
 
+@pytest.mark.variants(first=1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_killed_cell_leaves_what_a_plain_one_does(notebook, seed):
     definitions, body = generate(seed, EFFECTS, room=2)

@@ -113,6 +113,7 @@ settings = torch.get_num_threads(), torch.backends.cuda.matmul.allow_tf32, scale
 """
 
 
+@pytest.mark.long
 def test_training_on_a_device_continues_with_its_gradients_hooks_and_stale_graphs(tmp_path):
     pytest.importorskip("torch")
     with project(tmp_path) as start:

@@ -31,6 +31,7 @@ def ask(n):
     assert "with 7 finished items" in outcome.text
 
 
+@pytest.mark.variants(first=1)
 @pytest.mark.parametrize(
     "cell",
     [
@@ -43,6 +44,7 @@ def test_a_statement_resumes_after_its_worker_has_died(long, cell):
     assert long(cell, victim="worker").n_repeated == 1
 
 
+@pytest.mark.long
 def test_a_loop_within_async_with_resumes(long):
     cell = "async with httpx.AsyncClient() as c:\n result = [work((await c.get(URL)).text) for _ in 'abcde']"
     assert long("import httpx", cell).n_repeated == 1

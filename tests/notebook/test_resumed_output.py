@@ -85,6 +85,7 @@ def test_each_line_and_point_appears_once_after_a_kill_and_an_error(start):
     assert metrics.curves["loss"].places == [0, 1, 2, 3, 4]
 
 
+@pytest.mark.long
 def test_a_cell_that_starts_again_shows_only_its_new_output(start):
     cell = """
 class Fragile:
@@ -103,6 +104,7 @@ del fragile
     assert left_in_cell(seen) == ("0\n1\n2\n", [])
 
 
+@pytest.mark.long
 def test_a_cell_resumes_after_a_crash_of_its_process_unless_the_crash_repeats(start):
     cell = """
 for step in range(4):

@@ -74,11 +74,13 @@ def test_tasks(long):
     assert "never awaited" not in outcome.text
 
 
+@pytest.mark.long
 def test_many_tasks_that_ask_a_server_are_kept(long):
     ask = "async def ask(n):\n    return work(n) if n % 25 == 0 else n"
     long.keeps_all(START + ask, "await gather(*map(ask, range(250)))")
 
 
+@pytest.mark.long
 def test_processes_write_their_files_again(long):
     save = "def save(path):\n    with open(path, 'w') as file:\n        return file.write(work('x'))"
     tasks = "delayed(save)(os.path.abspath(f'out/{n}')) for n in items"
@@ -87,6 +89,7 @@ def test_processes_write_their_files_again(long):
     assert "they write files" in outcome.text
 
 
+@pytest.mark.long
 def test_errors_and_cancellations_are_unchanged(long):
     cell = """
 task = asyncio.create_task(grade(1))
@@ -99,6 +102,7 @@ del task, processes
     assert "never awaited" not in long(START, cell, crash=False).text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("clear", ["shutil.rmtree('out', True)", "os.system('rm -rf out')"])
 def test_calls_whose_native_files_are_gone_run_again(long, clear):
     pytest.importorskip("pyarrow")

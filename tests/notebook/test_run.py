@@ -172,12 +172,14 @@ def test_logging_writes_where_the_notebook_has_said_and_only_once(k):
     assert (k.folder / "log").read_text() == "epoch 1\n" * 2 + "done\n"
 
 
+@pytest.mark.long
 def test_pandas_that_the_cell_imports_has_the_defaults_of_a_notebook(tmp_path):
     pytest.importorskip("pandas")
     with project(tmp_path) as start:
         assert start().ok(RUN + "import pandas\npandas.options.display.max_columns") == "20"
 
 
+@pytest.mark.long
 def test_in_a_notebook_that_is_a_job_the_cell_runs_in_that_job(k):
     k.ok("import os; os.environ['LAKESHORE_NOTEBOOK'] = 'train.ipynb'")
     value, failed = k.ok(RUN + "pid = os.getpid()\n6 * 7"), k.run(RUN + "{}[1]")
@@ -185,6 +187,7 @@ def test_in_a_notebook_that_is_a_job_the_cell_runs_in_that_job(k):
     assert (value, failed.error) == ("42", "KeyError")
 
 
+@pytest.mark.long
 def test_a_retry_that_resumes_gives_the_variables_of_its_last_attempt(k):
     cell = "from lakeshore import run\nn = run.resume(0) + 1\nrun.checkpoint(n)\nassert n > 1"
     assert k.ok("%%lakeshore run q --retries 1\n" + cell, "n") == "2"
@@ -244,6 +247,7 @@ def test_the_keys_in_variables_reach_the_job_and_are_not_stored(k):
     assert not [file for file in k.home.rglob("*") if file.is_file() and b"hush1hush1" in file.read_bytes()]
 
 
+@pytest.mark.long
 def test_a_requeued_job_gets_the_keys_in_its_variables(k):
     k.ok("import lakeshore, os; headers = {'Authorization': 'Bearer ' + 'hush2' * 6}")
     assert k.run(RUN + "os.rmdir('ready'); assert 'hush2' in str(headers)").error
@@ -300,6 +304,7 @@ def test_an_interrupt_detaches_and_the_cell_attaches_again(k):
     assert (k.folder / "runs").read_text() == "x"
 
 
+@pytest.mark.variants("False")
 @pytest.mark.parametrize("by_interrupt", [False, True])
 def test_a_cancelled_cell_gives_its_variables(k, by_interrupt):
     k.ok("losses = []")
@@ -310,6 +315,7 @@ def test_a_cancelled_cell_gives_its_variables(k, by_interrupt):
     assert "last words" in seen.text
 
 
+@pytest.mark.long
 def test_a_cell_that_times_out_gives_its_variables(k):
     k.ok(RUN + "pass")
     seen = k.run("%%lakeshore run q --timeout 2\nepoch = 1\n" + HOLD)
@@ -331,6 +337,7 @@ def test_load_gives_what_a_job_changed(k):
     assert "no variable 'los'" in k.run("%lakeshore load fit los").text
 
 
+@pytest.mark.variants("--keep seen,big-kept1")
 @pytest.mark.parametrize(
     ("flag", "kept"),
     [("", ["big", "seen", "start"]), ("--keep seen,big", ["big", "seen"]), ("--keep 1K", ["seen", "start"])],
@@ -370,6 +377,7 @@ def test_large_variables_are_stored_once_and_changed_in_place(k):
     )
 
 
+@pytest.mark.long
 def test_a_cancelled_cell_gives_its_large_variables(k):
     k.ok("import numpy as np")
     cancel = (

@@ -43,6 +43,7 @@ def test_after_a_kill_the_same_cell_attaches_to_its_job(start):
     assert runs(second) == 2
 
 
+@pytest.mark.long
 def test_what_a_worker_thread_does_during_a_statement_is_not_its_input(start):
     submit = """
 import lakeshore, os, random, subprocess
@@ -68,6 +69,7 @@ lakeshore.SyncQueue('other').submit(lakeshore.thunk(other_work, os.getsid(0)))
     assert (second.ok(*cells), runs(second)) == (model, 1)
 
 
+@pytest.mark.long
 def test_a_changed_result_of_a_job_is_not_taken_for_a_random_draw(start):
     setup = """
 import lakeshore
@@ -82,6 +84,7 @@ job = q.submit(lakeshore.thunk(lambda: [open('d' + str('ata')).read()]))
         k.close()
 
 
+@pytest.mark.long
 def test_pytorch_trains_once_and_keeps_its_test_set(start):
     pytest.importorskip("torch")
     setup = """
@@ -116,6 +119,7 @@ def test_what_an_earlier_run_left_in_the_kernel_is_no_input(start):
     assert runs(second) == 1
 
 
+@pytest.mark.long
 def test_what_counts_as_a_changed_input(start):
     """Each case has a cell of its own; the first kernel runs all with one input, the second with another."""
     pytest.importorskip("numpy")
@@ -181,6 +185,7 @@ def test_kernels_that_share_a_worker_keep_their_own_environments(start):
     assert start(ONLY_B="b").ok(cell + "[:]") == "[None, 'b']"
 
 
+@pytest.mark.long
 def test_where_it_cannot_tell_the_user_chooses(start):
     setup, body = "import time; stamp = [time.time()]", HOLD + "copy = stamp[0]"
     first = start()
@@ -220,6 +225,7 @@ def shared_plane(request, tmp_path):
         yield {"LAKESHORE_URL": server.url, "LAKESHORE_CLIENT_TOKEN": server.token}
 
 
+@pytest.mark.variants("http")
 def test_on_a_shared_plane_consent_is_given_once_before_the_job(start, shared_plane, tmp_path):
     command = [sys.executable, "-m", "lakeshore.daemon", "--queue", "q", "--allow-pickled"]
     env = {**os.environ, **shared_plane, "LAKESHORE_HOME": str(tmp_path / "worker")}

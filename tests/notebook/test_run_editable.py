@@ -29,6 +29,7 @@ def loss_of(value):
     return f"def loss():\n    return {value}\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("padding", [0, LIBRARY_BYTES], ids=["project", "library"])
 def test_an_edit_replaces_the_process_once_the_notebook_has_it(lab, home, tmp_path, padding):
     lab.write("__init__.py", ONCE)
@@ -51,6 +52,7 @@ def test_an_edit_replaces_the_process_once_the_notebook_has_it(lab, home, tmp_pa
         assert kernel.ok(RUN + "next(numbers)") == "0"
 
 
+@pytest.mark.long
 def test_a_package_that_only_jobs_import_has_its_version_from_the_submission(lab, home, tmp_path):
     lab.write("__init__.py", ONCE)
     lab.write("losses.py", loss_of(1))
@@ -91,6 +93,7 @@ del spec
 """
 
 
+@pytest.mark.long
 def test_the_state_and_the_set_up_of_a_package_arrive_once(lab, home, tmp_path):
     lab.write("__init__.py", ONCE + STATE)
     lab.write("lazy.py", "open('loaded', 'w').close()")

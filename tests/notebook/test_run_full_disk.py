@@ -69,6 +69,7 @@ def test_variables_wait_for_space(k, disk):
     assert (k.folder / "runs").read_text() == "x"
 
 
+@pytest.mark.long
 def test_cancelling_the_wait_returns_the_small_variables(k, disk):
     k.ok("table = 'old'")
     disk.fill(18 * MB)
@@ -78,6 +79,7 @@ def test_cancelling_the_wait_returns_the_small_variables(k, disk):
     assert k.ok("acc, z, int(bias[0]), 'table' in globals()") == "(0.75, [0.75], 3, False)"
 
 
+@pytest.mark.long
 def test_a_held_variable_does_not_come_back_without_a_part_that_was_left_out(k, disk):
     disk.fill(18 * MB)
     code = "part = np.random.random(25 * 2**17)\nwhole = {'part': part}"
@@ -89,6 +91,7 @@ def test_a_held_variable_does_not_come_back_without_a_part_that_was_left_out(k, 
     assert seen.error == "VariableGone", seen.text
 
 
+@pytest.mark.long
 def test_what_can_never_fit_stays_with_the_worker(k, disk):
     cell = RUN + COUNT + "loss = 0.125\nhuge = np.ones(110 * 2**17)"
     seen = k.run(cell)

@@ -19,6 +19,7 @@ def stored(folder):
         return sorted(key.decode() for key in shelf), sorted(json.loads((folder / "cache.json").read_text()))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("opened_in", ["", RUN], ids=["kernel", "job"])
 def test_the_copies_in_a_worker_leave_the_files_alone(tmp_path, opened_in):
     with project(tmp_path) as start:
@@ -40,6 +41,7 @@ def test_an_earlier_result_does_not_replace_a_newer_file(tmp_path):
         assert k.ok("sorted(shelf), cache.data") == "(['a', 'b'], {'a': 1})", seen.text
 
 
+@pytest.mark.long
 def test_a_resumed_job_goes_on_with_its_writers(tmp_path):
     with project(tmp_path) as start:
         k = start(**ALWAYS)
@@ -52,6 +54,7 @@ def test_a_resumed_job_goes_on_with_its_writers(tmp_path):
     assert stored(k.folder) == (["a", "b", "c"],) * 2
 
 
+@pytest.mark.long
 def test_the_notebooks_copy_leaves_what_a_killed_job_has_written(tmp_path):
     with project(tmp_path) as start:
         k = start()
@@ -62,6 +65,7 @@ def test_the_notebooks_copy_leaves_what_a_killed_job_has_written(tmp_path):
     assert stored(k.folder) == (["a", "b"], ["a"])
 
 
+@pytest.mark.long
 def test_running_a_cell_again_leaves_the_newer_file(tmp_path):
     with project(tmp_path) as start:
         k = start()
@@ -71,6 +75,7 @@ def test_running_a_cell_again_leaves_the_newer_file(tmp_path):
         assert k.ok("n, len(dbm.dumb.open('shelf', 'r'))") == "(4, 2)"
 
 
+@pytest.mark.long
 def test_a_submit_leaves_the_files_to_the_originals_unless_the_job_changes_its_copy(tmp_path):
     submit = "%%lakeshore submit gpu --wait\n"
     with project(tmp_path) as start:

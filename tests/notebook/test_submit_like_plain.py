@@ -40,6 +40,7 @@ def test_two_jobs_give_the_result_of_a_direct_call(nb, name):
         assert nb.kernel.literal(call) == result
 
 
+@pytest.mark.variants(every=3)
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_a_worker_without_the_files_gives_it_too(far, name):
     files, cell, call, result, _ = SITUATIONS[name]
@@ -166,6 +167,7 @@ def test_a_traceback_shows_the_submitted_source(nb):
     assert "raise KeyError('old line')" in nb.kernel.run("q.result(job, timeout=80)").error_text
 
 
+@pytest.mark.variants(every=2)
 @pytest.mark.parametrize(
     "way",
     [
@@ -285,6 +287,7 @@ def test_an_autoreloaded_function_keeps_the_globals_of_its_module(nb):
         nb.ok("%autoreload 0")
 
 
+@pytest.mark.variants("detached")
 def test_a_job_runs_the_edit_of_a_package_that_is_too_large_to_send(nb):
     file = nb.editable.package.with_name("large") / "__init__.py"
     padding = "#" * 1_100_000

@@ -125,6 +125,7 @@ def test_an_undisturbed_job_has_no_note(k, body, cells):
     check(k, body, cells, None)
 
 
+@pytest.mark.variants(first=1)
 @pytest.mark.parametrize(
     ("cell", "subject"),
     [
@@ -203,6 +204,7 @@ def is_over(process):
         return True
 
 
+@pytest.mark.variants("close")
 @pytest.mark.parametrize("end", ["close", "shut_down"])
 def test_programs_end_with_a_cancel_and_with_the_kernel(tmp_path, end):
     def start_program():

@@ -64,6 +64,7 @@ CASES = {
 }
 
 
+@pytest.mark.variants("a module-False", "aliases-True", "a changed input-False")
 @pytest.mark.parametrize("is_released", [False, True])
 @pytest.mark.parametrize("case", CASES)
 def test_later_jobs_have_the_value(k, case, is_released):
@@ -92,6 +93,7 @@ def test_a_plain_cell_does_not_see_the_old_state_of_an_input(k):
     assert k.ok(RUN + "items[0] = items[0].item", "items") == "[1]"
 
 
+@pytest.mark.long
 def test_the_process_keeps_what_cannot_be_loaded_anywhere(k):
     cell = """
 class Odd:
@@ -103,6 +105,7 @@ stream = (each.n for each in [odd] * 3)
     assert k.ok(RUN + cell, RUN + "odd.n += 1", RUN + "next(stream)") == "2"
 
 
+@pytest.mark.long
 def test_a_new_kernel_reuses_the_jobs(k, start):
     cells = [RUN + "import lab\nkept = lab.Box(7)", RUN + COUNT + "kept.item += 1"]
     k.ok(*cells)

@@ -37,6 +37,7 @@ def test_a_checkpoint_belongs_to_the_reused_job(run_all):
         assert run_all(f"import torch\nlr = {lr}", job, "torch.load('model.pt')['lr']") == str(lr)
 
 
+@pytest.mark.long
 def test_outputs_of_scripts_and_appended_rows_are_written_again(run_all, folder):
     (folder / "train.py").write_text("open('weights.bin', 'w').write('1')\n")
     cells = (
@@ -79,6 +80,7 @@ def test_inputs_of_scripts_and_c_libraries_are_verified(run_all, folder):
     assert run_all(*cells, "seen") == seen
 
 
+@pytest.mark.long
 def test_a_running_job_whose_log_was_emptied_is_not_attached_to_silently(tmp_path, folder):
     header = "open('log.csv', 'w').write('epoch ')"
     # The pause lets the job report the file.
@@ -107,6 +109,7 @@ def size():
 """
 
 
+@pytest.mark.long
 def test_data_that_an_earlier_job_left_in_memory_is_an_input(run_all, folder):
     (folder / "loaders.py").write_text(LOADERS)
     (folder / "sizes.py").write_text("SIZE = int(open('size.txt').read())")
@@ -137,6 +140,7 @@ def test_data_that_an_earlier_job_left_in_memory_is_an_input(run_all, folder):
     assert run_all(*cells, "seen") == seen
 
 
+@pytest.mark.long
 def test_a_cache_that_is_older_than_its_file_is_named(tmp_path, folder):
     with project(tmp_path) as start:
         (folder / "loaders.py").write_text(LOADERS)
@@ -153,6 +157,7 @@ def test_a_cache_that_is_older_than_its_file_is_named(tmp_path, folder):
             assert "cached results" not in seen.text
 
 
+@pytest.mark.long
 def test_files_that_the_job_did_not_ask_for_start_no_new_job(tmp_path, folder):
     beside = tmp_path / "beside.log"
     beside.write_text("1")
@@ -175,6 +180,7 @@ def test_files_that_the_job_did_not_ask_for_start_no_new_job(tmp_path, folder):
         assert start().ok(cell, "steps") == "2"
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="needs inotify")
 def test_an_unused_module_is_no_input_of_a_job_that_runs_a_program(run_all, folder):
     cells = ("import plots, time", RUN + TOKEN + "!true\ntime.sleep(1.5)", "token")

@@ -193,6 +193,7 @@ def test_running_workers_finish_their_jobs_and_run_new_ones(laptop, kernel, fold
     assert (folder / "attempts").read_text() == "."
 
 
+@pytest.mark.long
 @needs_sshd
 def test_a_prepared_host_gets_the_new_code_and_keeps_its_work(lab, laptop, notebook, kernel, folder):
     laptop.run("lakeshore", "kernel", "add", "gpubox")

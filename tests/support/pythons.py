@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from support import long_form
+
 MINORS = (11, 12, 13, 14, 15)
 OTHERS = tuple(minor for minor in MINORS if minor != sys.version_info.minor)
 
@@ -23,9 +25,9 @@ def since(minor):
 
 
 def mainly_on(*minors):
-    """Skip a test that is the same on every Python, except on the oldest, on these, and with LONG_TESTS."""
-    is_repeated = sys.version_info.minor not in (MINORS[0], *minors) and not os.environ.get("LONG_TESTS")
-    return pytest.mark.skipif(is_repeated, reason="it is the same on every version; set LONG_TESTS=1")
+    """Skip a test that is the same on every Python, except on the oldest, on these, and in the long form."""
+    is_repeated = sys.version_info.minor not in (MINORS[0], *minors) and not long_form.LONG
+    return pytest.mark.skipif(is_repeated, reason=long_form.REASON)
 
 
 def _candidates(minor):

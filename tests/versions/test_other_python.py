@@ -92,6 +92,7 @@ def test_the_variables_of_each_python_outlast_work_with_the_other(open_with):
     assert open_with(THERE).ok(others, "answer()") == "42"
 
 
+@pytest.mark.long
 @on_the_newest
 def test_a_running_cell_does_not_go_on_with_another_python(open_with, folder):
     nb = open_with(HERE)
@@ -111,6 +112,7 @@ def test_a_running_cell_does_not_go_on_with_another_python(open_with, folder):
     assert not (folder / "started").exists()
 
 
+@pytest.mark.variants("29303f6c")
 @pytest.mark.parametrize("release", [FIFTH, SIXTH, SEVENTH], ids=lambda folder: folder.name)
 def test_the_save_of_a_release_is_refused_and_comes_back_by_itself(open_with, release, home):
     subprocess.run(["tar", "-xmf", release / "kernels.tar.gz", "--no-same-owner", "-C", home], check=True)
@@ -135,6 +137,7 @@ for job in (lambda: lambda x: [x + 1], lambda: Score(0.5), lambda: fractions.Fra
 """
 
 
+@pytest.mark.long
 def test_a_result_of_another_python_is_only_refused_if_it_has_code(home):
     command = [interpreter(THERE, has_lakeshore=True), "-c", STORE_RESULTS]
     function, instance, data = subprocess.check_output(command, text=True).split()

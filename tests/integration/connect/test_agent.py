@@ -58,6 +58,7 @@ def test_each_gpu_runs_one_job_at_a_time_in_any_queue(lab, connect):
     assert q.result(ids[2], timeout=120) in (first["pid"], second["pid"])
 
 
+@pytest.mark.long
 def test_options_choose_the_gpus_and_the_number_of_workers(lab, connect):
     with pytest.raises(lakeshore.DispatchError, match="GPU 7"):
         connect(gpus="7")
@@ -84,6 +85,7 @@ def test_pickles_need_no_flag_and_jobs_can_submit_jobs(connect):
     assert add_third(1) * 3 == 4
 
 
+@pytest.mark.long
 def test_async_code_a_fork_and_the_command_line_reach_the_agent(lab, connect):
     connect()
     id = SyncQueue("gpu").submit(thunk(pow, 2, 10))
@@ -136,6 +138,7 @@ def test_an_unknown_host_key_is_never_accepted_silently(lab, connect):
     assert (lab.folder / "known_hosts").read_text() == before
 
 
+@pytest.mark.long
 def test_a_terminal_asks_once_for_a_host_key_and_a_second_factor(lab, connect, home):
     connect()
     lab.add_host("guarded", hostname="gpubox", password="open sesame", is_known=False)
@@ -169,6 +172,7 @@ def converse(command, answers):
     return child.exitstatus, output
 
 
+@pytest.mark.long
 def test_dependencies_and_schedules_run_without_a_client(lab, connect):
     plane = connect()
     q, (call, go) = SyncQueue("alone"), gate(lab, "alone")
@@ -216,6 +220,7 @@ def test_outages_lose_no_job_and_finish_none_twice(lab, connect):
     assert collections.Counter(map(int, marks.read_text().split())) == dict.fromkeys(range(total), 1)
 
 
+@pytest.mark.long
 def test_the_job_of_a_killed_worker_runs_again_without_a_client(lab, connect):
     connect()
     q, (call, go) = SyncQueue("killed"), gate(lab, "killed")
@@ -245,6 +250,7 @@ def test_an_upgrade_replaces_the_agent_and_lets_running_jobs_finish(lab, connect
     assert q.result(id, timeout=120) == pid and q.plane.get(id)["fence"] == 1
 
 
+@pytest.mark.long
 def test_why_shows_the_log_of_a_worker_that_cannot_start(lab, connect):
     plane = connect()
     site = next((lab.agent / "environments").glob("*/lib/*/site-packages")).parents[3]
@@ -265,6 +271,7 @@ def test_why_shows_the_log_of_a_worker_that_cannot_start(lab, connect):
             path.unlink()
 
 
+@pytest.mark.long
 def test_a_damaged_list_of_environments_is_rebuilt(lab, connect):
     connect().close()
     lab.agents()[0].kill()
@@ -281,6 +288,7 @@ def test_a_worker_on_this_machine_is_refused(connect):
     assert done.returncode == 2 and b"starts its own workers" in done.stderr
 
 
+@pytest.mark.long
 def test_a_package_that_an_existing_environment_lacks_is_reported_at_submit(connect, capsys):
     plane = connect()
     assert f"{SYSTEM_PYTHON} lacks" in capsys.readouterr().err

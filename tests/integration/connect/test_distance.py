@@ -1,5 +1,7 @@
 """Cells on a host that is far away."""
 
+import pytest
+
 from tests.integration.connect.test_files import notebook  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - as above
@@ -31,6 +33,7 @@ requests = record_requests()
 """
 
 
+@pytest.mark.long
 def test_a_cell_finishes_on_a_host_that_is_300_ms_away(lab, notebook):
     notebook.ok(f"import os\nos.environ['LAKESHORE_SSH'] = {lab.distant_ssh(0.3)!r}")
     notebook.connect()

@@ -2,12 +2,14 @@
 
 import contextlib
 
+import pytest
 from support.call_situations import SITUATIONS
 from support.editable import AUTORELOAD, Editable
 from support.lab_machine import SYSTEM_PYTHON
 from support.submitting import Submitter
 
 
+@pytest.mark.long
 def test_a_cell_follows_an_edit(lab, home, tmp_path, tmp_path_factory):
     editable = Editable(tmp_path_factory.mktemp("editable"))
     editable.write(

@@ -177,6 +177,7 @@ def write(name):
 """
 
 
+@pytest.mark.long
 def test_a_sweep_gives_the_newest_version_of_a_file_that_two_jobs_stored(notebook):
     notebook.ok(OVERLAPPING)
     notebook.ok("%%lakeshore submit overlap --quiet\nsweep = [write(name) for name in ('quick', 'slow')]")
@@ -184,6 +185,7 @@ def test_a_sweep_gives_the_newest_version_of_a_file_that_two_jobs_stored(noteboo
     assert (notebook.folder / "slow.log").read_text() == "first\nsecond\n"
 
 
+@pytest.mark.long
 def test_jobs_run_in_the_given_directory_and_leave_its_files_alone(notebook, lab, connect):
     lab.run("mkdir -p given && printf theirs >given/a.csv")
     notebook.write({"a.csv": "mine", "b.csv": "b"})
@@ -218,6 +220,7 @@ def remote(name):
 """
 
 
+@pytest.mark.variants("False")
 @pytest.mark.parametrize("is_in_git", [False, True])
 def test_function_calls_get_their_files_and_modules(is_in_git, connect, tmp_path, monkeypatch):
     project = tmp_path / "project"
@@ -253,6 +256,7 @@ def test_function_calls_get_their_files_and_modules(is_in_git, connect, tmp_path
         del sys.modules["my_tasks"]
 
 
+@pytest.mark.long
 def test_a_notebook_job_takes_the_files_beside_its_notebook(tmp_path, connect):
     cells = [{"cell_type": "code", "source": "%matplotlib inline\nimport helper\nopen('a.csv')"}]
     (tmp_path / "train.ipynb").write_text(json.dumps({"nbformat": 4, "cells": cells}))
@@ -264,6 +268,7 @@ def test_a_notebook_job_takes_the_files_beside_its_notebook(tmp_path, connect):
     assert cfg["origin"]["folder"] == str(tmp_path)
 
 
+@pytest.mark.long
 def test_a_file_that_only_the_host_still_has_is_named_when_a_cell_uses_it(notebook):
     cell = "import os\nresumed = os.path.exists('state.txt')\nopen('state.txt', 'w').close()"
     assert "used state.txt" not in notebook.run(cell)
@@ -273,6 +278,7 @@ def test_a_file_that_only_the_host_still_has_is_named_when_a_cell_uses_it(notebo
     assert "used state.txt" not in notebook.run(cell) and not notebook.value("resumed")
 
 
+@pytest.mark.long
 def test_a_file_that_a_variable_has_open_is_sent(notebook):
     notebook.write({"data/lines.txt": "a\nb\nc\n"})
     notebook.connect()

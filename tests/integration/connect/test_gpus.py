@@ -29,6 +29,7 @@ def gpu_of_next_job(q):
     return q.result(q.submit(thunk(os.getenv, CUDA)), timeout=120)
 
 
+@pytest.mark.long
 def test_a_notebook_stays_on_the_gpu_that_it_was_given(lab, tmp_path):
     probe = f"used = os.popen('printenv {CUDA}').read().strip()"
     with project(tmp_path) as start:
@@ -48,6 +49,7 @@ def test_a_notebook_stays_on_the_gpu_that_it_was_given(lab, tmp_path):
         assert kernel.ok(f"%%lakeshore run given\n%env {CUDA}=-1\n{probe}", "used") == "'-1'"
 
 
+@pytest.mark.long
 def test_two_queues_do_not_share_a_gpu_while_another_is_idle(lab, connect):
     def wait(path):
         import os
@@ -88,6 +90,7 @@ def test_a_gpu_that_a_colleague_has_filled_is_avoided(lab, connect):
         lab.add_gpus(2)
 
 
+@pytest.mark.long
 def test_connect_says_if_pytorch_does_not_see_the_gpu(lab, connect, capsys):
     (lab.home / "fake").mkdir()
     (lab.home / "fake" / "torch.py").write_text(

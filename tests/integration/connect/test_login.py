@@ -57,6 +57,7 @@ def test_connect_picks_up_a_changed_login_and_keeps_the_workers_otherwise(lab, c
     assert not [path for path in files if path.is_file() and b"login-c1a5e7" in path.read_bytes()]
 
 
+@pytest.mark.long
 def test_setup_prepares_the_workers_without_slurm(lab, connect):
     (lab.home / "env.sh").write_text("echo loading; export FROM_SETUP='a b' CUDA_VISIBLE_DEVICES=1")
     q = SyncQueue("setup", dispatch=connect(queue="setup", setup="source env.sh"))

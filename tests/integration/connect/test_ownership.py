@@ -63,6 +63,7 @@ def hostname():
     return thunk(lambda: __import__("socket").gethostname())
 
 
+@pytest.mark.long
 def test_the_store_passes_on_only_when_its_owner_is_known_to_be_gone(lab, connect):
     q = SyncQueue("gpu", dispatch=connect("login1"))
     first = q.submit(hostname())
@@ -108,6 +109,7 @@ def test_a_frozen_owner_that_resumes_after_a_take_over_loses_no_commit(lab, conn
     lakeshore.disconnect(stop=True)
 
 
+@pytest.mark.long
 def test_simultaneous_connects_start_one_agent(lab, connect):
     connect("login1")
     lakeshore.disconnect(stop=True)

@@ -85,6 +85,7 @@ def test_ranks_get_the_project_and_the_files_of_all_come_back(connected, lab):
     assert lab.run("ls ranks/given").split() == ["out"]
 
 
+@pytest.mark.long
 def test_a_sharded_checkpoint_reaches_all_ranks(connected, connect, tmp_path):
     connected.ok(f"{SUBMIT} -w --out job\nshards()")
     q = lakeshore.SyncQueue("ranks", dispatch=connect(queue="ranks", gpus_per_worker=2))
@@ -102,6 +103,7 @@ hold()
 """
 
 
+@pytest.mark.long
 def test_the_advice_for_too_few_gpus_works_and_cancel_ends_all_ranks(connected, lab, connect):
     def refusal(code):
         reply = connected.kernel.run(code)

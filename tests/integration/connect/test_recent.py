@@ -1,5 +1,6 @@
 """`%lakeshore` alone lists the jobs on a connected host, in a new kernel."""
 
+import pytest
 from support.kernel import Kernel
 from support.lab_machine import SYSTEM_PYTHON
 from support.waiting import wait_until
@@ -39,6 +40,7 @@ def test_a_new_kernel_loads_and_cancels_jobs_on_the_host(lab, home, tmp_path):
         wait_until(lambda: morning.value("live.over"), SECONDS)
 
 
+@pytest.mark.long
 def test_the_stored_copies_of_a_host_s_files_are_shown_and_freed_at_once(lab, home, tmp_path):
     cell = "%%lakeshore run gpu\nimport os\nopen('model.pt', 'wb').write(os.urandom(3_000_000));"
 

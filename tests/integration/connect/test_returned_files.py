@@ -3,6 +3,8 @@
 import contextlib
 import os
 
+import pytest
+
 from tests.integration.connect.test_files import SECONDS, ConnectedFolder, notebook  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - as above
@@ -55,6 +57,7 @@ del file
 """
 
 
+@pytest.mark.long
 def test_a_large_file_is_downloaded_when_a_cell_needs_it(notebook, home):
     def pending():
         return "".join(sorted(path.stem for path in notebook.folder.rglob("*.bin") if path.is_symlink()))
@@ -85,6 +88,7 @@ def test_a_large_file_is_downloaded_when_a_cell_needs_it(notebook, home):
     assert (pending(), (notebook.folder / "d.bin").read_text()) == ("", "mine")
 
 
+@pytest.mark.long
 def test_a_job_is_only_reused_if_its_files_are_verified_on_both_sides(notebook, lab):
     def is_reused(rate=1):
         notebook.forget()
@@ -127,6 +131,7 @@ dated = os.path.getmtime("data/a.csv")
 PIPELINE = ("!cat data/*.csv >all.txt", TRAINING, EVALUATION)
 
 
+@pytest.mark.long
 def test_a_pipeline_of_programs_is_reused_until_its_data_changes(notebook):
     def reused():
         notebook.forget()

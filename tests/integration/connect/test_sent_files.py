@@ -2,6 +2,8 @@
 
 import os
 
+import pytest
+
 from tests.integration.connect.test_files import SECONDS, notebook  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - as above
@@ -89,6 +91,7 @@ options.best.write_text("best")
 """
 
 
+@pytest.mark.long
 def test_absolute_paths_and_the_data_of_packages_work(notebook):
     folder = notebook.folder
     notebook.write({"data/x.csv": "3", "data/y.csv": "four"})
@@ -104,6 +107,7 @@ def test_absolute_paths_and_the_data_of_packages_work(notebook):
     assert notebook.value("call") == {str(folder / "data/y.csv"): "four3"}
 
 
+@pytest.mark.long
 def test_an_edit_is_used_in_a_given_directory_or_stops_the_job(notebook, lab):
     lab.run("mkdir -p copied && printf 0.1 >copied/lr.txt && touch -d yesterday copied/lr.txt")
     notebook.write({"lr.txt": "0.1"})
@@ -134,6 +138,7 @@ found = hashlib.sha256(b"".join(path.read_bytes() for path in sorted(pathlib.Pat
 """
 
 
+@pytest.mark.long
 def test_large_data_is_sent_once_and_then_only_where_it_has_changed(notebook):
     def sent_mebibytes():
         notebook.forget()
@@ -155,6 +160,7 @@ def test_large_data_is_sent_once_and_then_only_where_it_has_changed(notebook):
     assert 8 < sent_mebibytes() < 10
 
 
+@pytest.mark.long
 def test_a_background_cell_gets_the_file_that_it_has_lacked_and_returns_its_own(notebook):
     notebook.write({"scores.csv": "0.5", "big/x.bin": "", "big/y.bin": ""})
     for name in ("big/x.bin", "big/y.bin"):

@@ -55,7 +55,7 @@ def where(flag=None):
     """Return a job that waits for a file in the far user's home, and returns where it ran."""
 
     def where():
-        import os, socket, time  # noqa: E401, I001
+        import socket, time  # noqa: E401, I001
 
         while flag and not os.path.exists(os.path.expanduser(f"~/{flag}")):
             time.sleep(0.05)
@@ -95,6 +95,7 @@ def test_allocations_follow_the_jobs_up_to_the_limit_and_end_when_idle(lab, queu
     assert sorted(q.result(id, timeout=SECONDS)[::2] for id in ids) == [("n1", "0,1"), ("n2", "0,1")]
 
 
+@pytest.mark.long
 def test_a_new_login_gets_a_new_allocation_whose_tasks_only_srun_starts(lab, queue):
     def shell(command):
         return q.result(q.submit(thunk(subprocess.getoutput, command)), timeout=SECONDS).split()
@@ -122,6 +123,7 @@ def test_a_new_login_gets_a_new_allocation_whose_tasks_only_srun_starts(lab, que
         queue(None, setup="true")
 
 
+@pytest.mark.long
 def test_why_shows_the_pending_reason_and_an_unneeded_allocation_is_cancelled(lab, queue):
     q = queue()
     lab.admin("scontrol update PartitionName=gpu State=DOWN")
@@ -141,6 +143,7 @@ def test_why_shows_the_pending_reason_and_an_unneeded_allocation_is_cancelled(la
     until(lambda: not lab.jobs("pending"))
 
 
+@pytest.mark.long
 def test_repeated_failures_stop_with_the_log_until_the_next_connect(lab, queue):
     q = queue(setup="echo 'Lmod: cuda/99 is unknown' >&2; false")
     before = lab.jobs("failed").keys()
@@ -156,9 +159,10 @@ def test_repeated_failures_stop_with_the_log_until_the_next_connect(lab, queue):
     assert q.result(q.submit(where()), timeout=SECONDS)[1] not in old, "the next job has the new options"
 
 
+@pytest.mark.long
 def test_a_time_limit_resumes_a_checkpoint_and_ends_a_job_without_one(lab, queue):
     def train():
-        import os, time  # noqa: E401, I001
+        import time  # noqa: E401, I001
         from lakeshore import run
 
         first, step = run.resume((os.environ["SLURM_JOB_ID"], 0))
@@ -171,7 +175,7 @@ def test_a_time_limit_resumes_a_checkpoint_and_ends_a_job_without_one(lab, queue
         yield step
 
     def train_on_ranks():
-        import os, pathlib, time  # noqa: E401, I001
+        import pathlib, time  # noqa: E401, I001
         from lakeshore import run
 
         rank, allocation = os.environ["RANK"], os.environ["SLURM_JOB_ID"]
@@ -206,7 +210,7 @@ def test_a_time_limit_resumes_a_checkpoint_and_ends_a_job_without_one(lab, queue
 
 def test_a_cancelled_allocation_returns_its_job_and_stop_ends_everything(lab, queue):
     def patient():
-        import os, time  # noqa: E401, I001
+        import time  # noqa: E401, I001
         from lakeshore import run
 
         if run.resume() is not None:
@@ -239,6 +243,7 @@ def allocation_of(lab, q):
     return id
 
 
+@pytest.mark.long
 def test_a_suspended_allocation_keeps_its_job_and_a_killed_one_returns_it(lab, queue):
     q = queue(idle=0)
     id = q.submit(where("resumed"))
@@ -260,6 +265,7 @@ def test_a_suspended_allocation_keeps_its_job_and_a_killed_one_returns_it(lab, q
     assert (q.status(id)["attempt"], q.status(id)["losses"]) == (1, 0)
 
 
+@pytest.mark.long
 def test_a_job_that_exceeds_the_memory_limit_says_so(lab, queue):
     def greedy():
         data = b"x" * 400_000_000
@@ -273,6 +279,7 @@ def test_a_job_that_exceeds_the_memory_limit_says_so(lab, queue):
     assert (failure.value.type, q.status(id)["attempt"]) == ("MemoryError", 1)
 
 
+@pytest.mark.long
 def test_another_login_node_and_an_allocation_carry_on_when_the_agent_is_killed(lab, queue):
     q = queue(idle=0)
     first = q.submit(where("killed"))
@@ -323,6 +330,7 @@ def test_the_port_needs_tls_and_the_token(lab, queue):
     assert not [path for path in (lab.agent / "logs").iterdir() if token in path.read_text()]
 
 
+@pytest.mark.long
 def test_a_node_that_cannot_reach_the_agent_says_what_to_do(lab, queue):
     queue()
     lakeshore.disconnect(stop=True)
@@ -369,6 +377,7 @@ lakeshore.disconnect(stop=True)
 """
 
 
+@pytest.mark.long
 def test_a_notebook_in_an_allocation_needs_no_ssh_and_slurm_confirms_its_end(
     lab, home, tmp_path, monkeypatch
 ):
@@ -399,7 +408,7 @@ def test_a_notebook_in_an_allocation_needs_no_ssh_and_slurm_confirms_its_end(
     assert done.stdout == "shared 0\n", done.stderr
 
 
-@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="takes three minutes: LONG_TESTS=1")
+@pytest.mark.long
 def test_the_array_script_works_with_a_time_limit_of_one_minute(lab, home, tmp_path):
     variables = (
         f"PATH={Path(sys.executable).parent}:$PATH LAKESHORE_URL=http://10.77.0.1:8765 LAKESHORE_INSECURE=1"
@@ -482,7 +491,7 @@ finally:
 '''
 
 
-@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="takes six minutes: LONG_TESTS=1")
+@pytest.mark.long
 def test_an_unchanged_pytorch_loop_finishes_in_several_allocations(lab, home, tmp_path):
     pytest.importorskip("torch")
     # The notebook runs on the cluster, so that PyTorch need not be installed there.
@@ -517,6 +526,7 @@ finally:
 """
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not importlib.util.find_spec("torch"), reason="needs torch")
 def test_ddp_gives_the_loss_of_one_process_after_its_worker_was_killed(lab, home, tmp_path):
     # The notebook runs on the cluster, as above.
@@ -524,7 +534,7 @@ def test_ddp_gives_the_loss_of_one_process_after_its_worker_was_killed(lab, home
     subprocess.run(command, cwd=tmp_path, check=True, timeout=800)
 
 
-@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="takes two minutes: LONG_TESTS=1")
+@pytest.mark.long
 def test_a_suspension_does_not_count_towards_the_time_limit(lab, queue):
     q = queue("--time=1")
     id = q.submit(where("awake"))

@@ -45,6 +45,7 @@ def test_words_in_data_send_no_files(study, lab):
     assert is_on_host(lab, public) and not is_on_host(lab, private)
 
 
+@pytest.mark.long
 def test_a_submitted_job_gets_what_it_joins_to_a_parent_directory(study):
     study.write({f"../{name}/{name}.csv": name for name in "abcd"})
     study.ok(
@@ -72,6 +73,7 @@ def test_a_cell_gets_the_outside_files_that_it_opens(study, lab):
     assert reply.error == "FileNotFoundError"
 
 
+@pytest.mark.long
 def test_the_program_of_the_upgrade_page_lists_what_was_sent(study):
     began = time.time()
     study.write({"../listed.txt": "text"})
@@ -82,6 +84,7 @@ def test_the_program_of_the_upgrade_page_lists_what_was_sent(study):
     assert f"{study.value('_lakeshore')} ../listed.txt" in listing
 
 
+@pytest.mark.long
 def test_a_cell_does_not_miss_an_outside_file_that_it_only_looks_for(study, lab):
     private = uuid.uuid4().hex
     study.write({f"../scans/{n}.png": "pixels" for n in range(5)} | {"../scans/names.txt": private})

@@ -186,6 +186,7 @@ def transfers(site, monkeypatch):
 # -- what is stored ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.variants("sqlite-inline", "postgres-inline", "http-process")
 @everywhere_and_in_a_child
 def test_arguments_captures_yields_and_results_are_stored_once(site, isolation):
     captured, argument = array(0), array(1, 5 * MB)
@@ -212,6 +213,7 @@ def test_arguments_captures_yields_and_results_are_stored_once(site, isolation):
     assert site.is_empty_after_prune()
 
 
+@pytest.mark.variants("sqlite-process")
 @everywhere_and_in_a_child
 def test_a_job_writes_to_its_data_and_no_other_sees_it(site, isolation):
     captured, argument = array(0), array(1)
@@ -314,6 +316,7 @@ def test_the_large_tensors_of_a_result_can_be_resized_in_place(site):
             assert got.resize_(2_000_000).numel() == 2_000_000
 
 
+@pytest.mark.variants("postgres-inline", "http-process")
 @everywhere_and_in_a_child
 def test_a_job_resumes_from_its_newest_checkpoint_and_older_ones_are_freed(site, isolation):
     def train():
@@ -335,6 +338,7 @@ def test_a_job_resumes_from_its_newest_checkpoint_and_older_ones_are_freed(site,
     assert site.n_bytes() == 0
 
 
+@pytest.mark.variants("http-inline", "sqlite-process")
 @everywhere_and_in_a_child
 def test_result_of_keeps_and_passes_a_large_result(site, isolation):
     first = site.q.submit(thunk(np.arange, 250_000.0))
@@ -379,6 +383,7 @@ def test_a_job_that_is_due_by_a_schedule_keeps_its_data(site, monkeypatch):
 # -- damage -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.variants("changed-inline-sqlite", "cut-inline-postgres", "missing-inline-http")
 @everywhere
 @pytest.mark.parametrize(
     ("how", "isolation"),
@@ -431,6 +436,7 @@ def test_a_read_during_a_restore_loses_no_rows(site):
     assert site.q.result(job)[-1] == 249_999
 
 
+@pytest.mark.variants("changed-sqlite", "cut-postgres", "missing-http")
 @everywhere
 @pytest.mark.parametrize("how", ["changed", "cut", "missing"])
 def test_a_damaged_result_is_an_error_until_it_is_computed_again(site, how):
@@ -458,6 +464,7 @@ def test_an_upload_starts_over_where_its_beginning_is_damaged(site, home):
 # -- the cache --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.variants("inline-postgres", "process-http")
 @with_cache
 @isolations
 def test_content_moves_once_in_each_direction(site, transfers, isolation, home):
@@ -543,6 +550,7 @@ def test_a_job_gets_its_data_although_other_workers_evict_it(site, home, monkeyp
     assert site.q.result(job, timeout=0) == array(0).sum()
 
 
+@pytest.mark.variants("changed-http")
 @pytest.mark.slow
 @over_http
 @pytest.mark.parametrize("how", ["changed", "missing"])
@@ -612,6 +620,7 @@ def test_a_token_is_held_to_its_namespace_and_its_role(site):
     assert producer_q.result(job) == data.sum() and (producer_q.result(second) == -data).all()
 
 
+@pytest.mark.variants("inline-http")
 @over_http
 @isolations
 def test_a_server_states_its_limit_of_content(site, isolation):
@@ -625,6 +634,7 @@ def test_a_server_states_its_limit_of_content(site, isolation):
         site.q.result(job, timeout=0)
 
 
+@pytest.mark.variants("process-http")
 @over_http
 @isolations
 def test_content_passes_a_small_limit_of_requests(site, isolation):
@@ -722,6 +732,7 @@ def kill_after(site, action, step):
     assert done.returncode == -signal.SIGKILL, done.stderr.decode()
 
 
+@pytest.mark.variants("in_upload-sqlite", "before_commit-postgres")
 @pytest.mark.slow
 @everywhere
 @pytest.mark.parametrize("step", ["Bar.advance", "ContentStore.put"], ids=["in_upload", "before_commit"])
@@ -731,6 +742,7 @@ def test_prune_frees_what_a_killed_submitter_left(site, step):
     assert site.is_empty_after_prune()
 
 
+@pytest.mark.variants("http")
 @pytest.mark.slow
 @with_cache
 def test_the_upload_of_a_killed_submitter_is_resumed(site, transfers):
@@ -751,6 +763,7 @@ def test_a_submitter_killed_within_its_commit_leaves_no_job(site):
     assert site.is_empty_after_prune()
 
 
+@pytest.mark.variants("sqlite")
 @pytest.mark.slow
 @everywhere
 def test_a_worker_killed_before_the_commit_of_a_checkpoint_leaves_the_one_before(site):
@@ -772,6 +785,7 @@ def test_a_worker_killed_before_the_commit_of_a_checkpoint_leaves_the_one_before
     assert site.is_empty_after_prune()
 
 
+@pytest.mark.variants("sqlite-ContentFolder.set_aside", "postgres-StoredContent._rows")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("site", "step"),
@@ -793,6 +807,7 @@ def test_a_killed_prune_leaves_each_job_its_data(site, step):
     assert site.is_empty_after_prune()
 
 
+@pytest.mark.variants("sqlite", "postgres")
 @pytest.mark.slow
 @everywhere
 def test_prunes_race_with_submitters_of_the_same_content(site):

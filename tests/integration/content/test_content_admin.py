@@ -181,6 +181,7 @@ def test_a_backup_that_always_loses_content_is_not_made(path, tmp_path, monkeypa
     assert not list((tmp_path / "out").iterdir())
 
 
+@pytest.mark.variants("missing-backup-sqlite", "damaged-migrate-sqlite")
 @pytest.mark.parametrize(
     ("command", "kind"), [("backup", "sqlite"), ("migrate", "sqlite"), ("migrate", "postgres")]
 )
@@ -208,6 +209,7 @@ def test_a_copy_that_would_lack_content_must_be_asked_for(store, tmp_path, cli, 
     assert np.array_equal(result(copy, kept), -DATA)
 
 
+@pytest.mark.variants("backup")
 @pytest.mark.parametrize("command", ["backup", "migrate"])
 def test_a_copy_needs_less_memory_than_its_content(path, tmp_path, cli, command):
     data = np.arange(8_000_000, dtype="float64")
@@ -244,6 +246,7 @@ def test_content_moves_there_and_back(store, cli, source_kind, target_kind):
     assert findings(cli, source)["content"]["state"] == "ok"
 
 
+@pytest.mark.variants("sqlite-postgres")
 @pytest.mark.parametrize(("source_kind", "target_kind"), [KINDS, KINDS[::-1]])
 def test_a_namespace_moves_with_its_own_content_only(store, cli, source_kind, target_kind):
     source, target = store(source_kind), store(target_kind, "b")
@@ -274,6 +277,7 @@ def test_an_interrupted_move_continues_within_a_content(path, tmp_path, cli, mon
 # -- doctor and prune
 
 
+@pytest.mark.variants("sqlite-missing", "postgres-damaged")
 @pytest.mark.parametrize("how", ["missing", "damaged"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_doctor_names_the_jobs_of_lost_content_until_it_is_repaired(store, cli, kind, how):

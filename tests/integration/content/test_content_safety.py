@@ -158,6 +158,7 @@ run(sys.argv[2:])
 """
 
 
+@pytest.mark.variants("9")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 def test_a_killed_backup_leaves_no_hidden_copy(path, tmp_path, number):
     finished(path)
@@ -189,6 +190,7 @@ def test_prune_frees_content_without_a_free_byte(disk):
     assert shutil.disk_usage(disk).free > 15 * MB
 
 
+@pytest.mark.variants(every=2)
 @pytest.mark.parametrize("is_served", [False, True])
 @pytest.mark.parametrize("log_bytes", [3000, 300_000])
 def test_prune_shrinks_a_database_that_has_filled_its_disk(disk, log_bytes, is_served):

@@ -97,6 +97,7 @@ def last_value(q, job):
     return values[-1]
 
 
+@pytest.mark.variants("sqlite-process", "http-inline")
 @pytest.mark.parametrize(
     ("kind", "isolation"),
     [("sqlite", "inline"), ("sqlite", "process"), ("http", "inline"), ("postgres", "process")],
@@ -158,6 +159,7 @@ def test_written_files_wait_for_space(open_queue, disk, tmp_path):
         assert q.result(job, timeout=60) == "model.bin"
 
 
+@pytest.mark.variants("inline")
 @pytest.mark.parametrize("isolation", ["inline", "process"])
 def test_a_waiting_job_can_be_cancelled_and_its_worker_stopped(open_queue, disk, isolation):
     q = open_queue()
@@ -171,6 +173,7 @@ def test_a_waiting_job_can_be_cancelled_and_its_worker_stopped(open_queue, disk,
     assert [q.status(job)["state"] for job in (first, second)] == ["cancelled", "queued"]
 
 
+@pytest.mark.variants(every=2)
 @pytest.mark.parametrize("cause", ["time", "size of the disk", "--max-content", "LAKESHORE_MAX_PAYLOAD"])
 def test_small_parts_are_stored_and_the_large_one_is_named(open_queue, disk, monkeypatch, cause):
     if cause == "time":

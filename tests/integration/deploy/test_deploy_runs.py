@@ -70,6 +70,7 @@ def ready(example: Example, name: str = "server") -> None:
     until(lambda: answers(f"{example.url}/readyz")[0] == 200, told=lambda: example.machine.said(name))
 
 
+@pytest.mark.variants("compose")
 def test_the_example_runs_jobs_stops_and_prunes(example: Example, tmp_path: Path) -> None:
     machine = example.machine
     again = example.setup if example.name == "compose" else []
@@ -134,6 +135,7 @@ def check_the_nightly_prune(example: Example, plane: HttpDispatch, finished: str
     assert plane.get(queued)["state"] == "queued"
 
 
+@pytest.mark.long
 def test_the_scaler_reads_the_depth_of_a_queue(tmp_path: Path) -> None:
     authentication, scaled = documents(DEPLOY / "kubernetes" / "scaler.yaml")
     (reference,) = authentication["spec"]["secretTargetRef"]
@@ -179,6 +181,7 @@ def first_process(outer: subprocess.Popen[bytes]) -> int:
     return int(inner)
 
 
+@pytest.mark.long
 def test_they_work_and_drain_in_their_containers(tmp_path: Path) -> None:
     """The processes write only to their volumes, and handle signals as PID 1."""
     example = of_kubernetes(tmp_path, postgres_server.shared().fresh())
@@ -298,6 +301,7 @@ def test_a_task_finishes_its_job_and_requeues_in_time(array: Array) -> None:
     assert array.nothing_is_left_behind()
 
 
+@pytest.mark.long
 def test_a_task_with_a_short_time_limit_drains_near_its_end(array: Array) -> None:
     array.q.submit({}, delay=3600)
     end = int(time.time()) + 10
@@ -307,6 +311,7 @@ def test_a_task_with_a_short_time_limit_drains_near_its_end(array: Array) -> Non
     assert array.nothing_is_left_behind()
 
 
+@pytest.mark.long
 def test_an_allocation_that_is_too_short_for_a_given_grace_is_refused(array: Array) -> None:
     task = array.start(LAKESHORE_GRACE="600", SLURM_JOB_END_TIME=str(int(time.time()) + 11 * 60))
     assert task.wait(60) == 2
@@ -315,6 +320,7 @@ def test_an_allocation_that_is_too_short_for_a_given_grace_is_refused(array: Arr
     assert array.nothing_is_left_behind()
 
 
+@pytest.mark.long
 def test_a_job_that_outlasts_the_grace_period_is_released(array: Array) -> None:
     job = array.job("long")
     task = array.start(LAKESHORE_GRACE="1")

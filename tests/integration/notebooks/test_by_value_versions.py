@@ -62,6 +62,7 @@ def place(tmp_path):
     return home, tmp_path / "mark"
 
 
+@pytest.mark.variants(every=5)
 @pytest.mark.parametrize(
     ("other", "policy"), [*((each, "minor") for each in OTHERS), *((each, "strict") for each in SOME_OTHERS)]
 )
@@ -96,6 +97,7 @@ def test_the_same_python_runs_the_job_under_the_strict_policy(place):
     assert mark.read_text() == "opened"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("other", SOME_OTHERS, ids=lambda minor: f"3.{minor}")
 @pytest.mark.parametrize("way", ["to", "from"])
 def test_the_policy_off_runs_jobs_without_bytecode(place, other, way):

@@ -123,6 +123,7 @@ def test_a_notebook_does_not_submit_itself(make, q, home):
     assert "no jobs" in cells[4].outputs[0].data["text/plain"].lower()
 
 
+@pytest.mark.long
 def test_figures_are_shown(make, q):
     make("import matplotlib.pyplot as plt\nplt.plot([1, 2]);")
     job = run(q, notebook_job("train.ipynb"), isolation="process")
@@ -174,6 +175,7 @@ def test_a_killed_kernel_is_a_failure_with_its_cause(make, q):
     assert printed(read_notebook(q.plane, job)) == "one\n"
 
 
+@pytest.mark.long
 def test_a_kernel_that_is_missing(make, q):
     make("print(1)", metadata={"kernelspec": {"name": "gone", "display_name": "Gone", "language": "python"}})
     job = run(q, notebook_job("train.ipynb"))
@@ -184,6 +186,7 @@ def test_a_kernel_that_is_missing(make, q):
         q.result(run(q, notebook_job("train.ipynb")))
 
 
+@pytest.mark.long
 def test_parameters_of_two_cells_hold_until_an_early_exit(make, q):
     file = make(
         ("width, height = 4, 3\narea = width * height", "parameters"),
@@ -198,12 +201,14 @@ def test_parameters_of_two_cells_hold_until_an_early_exit(make, q):
     assert "To exit" not in logged(q, job)
 
 
+@pytest.mark.long
 def test_an_exit_with_another_status_is_a_failure(make, q):
     job = run(q, notebook_job(make("raise SystemExit(3)")))
     with pytest.raises(InvocationFailed, match="SystemExit: 3"):
         q.result(job)
 
 
+@pytest.mark.long
 def test_another_host_name_and_a_long_temporary_folder(make, q, tmp_path, monkeypatch):
     with monkeypatch.context() as earlier:
         earlier.setattr(socket, "gethostname", lambda: "laptop.campus.example")
@@ -213,6 +218,7 @@ def test_another_host_name_and_a_long_temporary_folder(make, q, tmp_path, monkey
     assert printed(q.result(run(q, call))) == "['train.ipynb']\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_same_machine", [True, False])
 def test_a_notebook_with_its_files_knows_its_machine_under_another_host_name(
     make, q, monkeypatch, is_same_machine
@@ -227,6 +233,7 @@ def test_a_notebook_with_its_files_knows_its_machine_under_another_host_name(
     assert b"lakeshore_machine" not in result
 
 
+@pytest.mark.long
 def test_another_kernel_gets_tcp_and_no_options_of_ipykernel(make, q, tmp_path, monkeypatch):
     argv = ["/bin/sh", "-c", 'cp "$1" connection.json; echo $# > count', "sh", "{connection_file}"]
     (tmp_path / "kernels" / "go").mkdir(parents=True)
@@ -253,6 +260,7 @@ def http(folder, stack):
     return HttpDispatch(server.url)
 
 
+@pytest.mark.variants("http")
 @pytest.mark.parametrize("open_plane", [sqlite, postgres, http], ids=lambda each: each.__name__)
 def test_files_beside_it_travel_to_other_machines(open_plane, make, tmp_path, home):
     file = make("import mine", "print(mine.text())", "1 / 0")
@@ -311,6 +319,7 @@ def kernel_of(q, job):
     return int(wait_until(find, timeout=60).split()[1])
 
 
+@pytest.mark.variants("process")
 @pytest.mark.parametrize("isolation", ["process", "inline"])
 def test_no_kernel_outlives_its_job(isolation, make, home):
     make(*SLOW)
@@ -350,15 +359,18 @@ def test_what_travels_has_a_limit(tmp_path):
     assert sorted(taken) == ["lone.py", "pack/deep/__init__.py", "pack/plugin.py", "small.csv", "é.txt"]
 
 
+@pytest.mark.long
 def test_a_long_line_is_saved(make, q):
     job = run(q, notebook_job(make(r"print('x' * 1_000_000); print('a\rb\rc')")))
     assert printed(q.result(job)) == "x" * 1_000_000 + "\nc\n"
 
 
+@pytest.mark.long
 def test_a_text_that_is_too_long_for_a_path_names_no_file(tmp_path):
     assert carried_files(tmp_path, [f"prompt = '{'語' * 100}'"], {}, stores_content=True) == {}
 
 
+@pytest.mark.long
 def test_a_file_that_a_parameter_names_as_a_path_or_in_a_list_travels(make):
     for name in "abc":
         pathlib.Path(name).touch()
@@ -366,6 +378,7 @@ def test_a_file_that_a_parameter_names_as_a_path_or_in_a_list_travels(make):
     assert sorted(call.fn.with_files(call.kwargs).files) == ["a", "b"]
 
 
+@pytest.mark.long
 def test_a_time_of_numpy_stays_a_time(make, q):
     job = run(q, notebook_job(make("print(day)"), day=numpy.datetime64("2020-01-02", "ns")))
     assert printed(q.result(job)).startswith("2020-01-02")
@@ -379,6 +392,7 @@ def test_a_damaged_notebook_is_refused(tmp_path, cells):
         notebook_job(file)
 
 
+@pytest.mark.long
 def test_a_notebook_with_a_byte_order_mark_and_no_metadata_runs(tmp_path, q):
     file = tmp_path / "written.ipynb"
     cell = '{"cell_type": "code", "source": "print(7)"}'
@@ -402,6 +416,7 @@ def test_a_notebook_reports_metrics_and_leaves_no_trace_of_that(make, q):
     assert [(cell.execution_count, cell.outputs) for cell in codes(q.result(job))] == [(1, []), (2, [])]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("open_plane", [postgres, http], ids=lambda each: each.__name__)
 def test_curves_continue_from_a_checkpoint_on_other_planes(open_plane, tmp_path, home):
     def train():

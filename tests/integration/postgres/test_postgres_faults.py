@@ -34,6 +34,7 @@ def server():
         yield made
 
 
+@pytest.mark.variants("immediate")
 @pytest.mark.parametrize("how", ["immediate", "fast"])
 def test_a_restart_under_load_loses_nothing(server, how):
     with Load(server.dsn()) as load:
@@ -59,6 +60,7 @@ def test_sessions_killed_at_random_lose_nothing(server):
         load.check()
 
 
+@pytest.mark.long
 def test_a_backend_that_is_killed_by_force_loses_nothing(server):
     """The server then drops all sessions, and recovers as it does after a crash."""
     with Load(server.dsn()) as load:
@@ -81,6 +83,7 @@ def has_recovered(server, old_pids):
         return False
 
 
+@pytest.mark.long
 def test_a_server_that_is_down_for_a_while_is_waited_for(server):
     """The outage outlasts the pool's own reconnection attempts, and interrupts all eight connections."""
     with Load(server.dsn(), producers=6, workers=8) as load:

@@ -39,6 +39,7 @@ CLAIMER = """
 """
 
 
+@pytest.mark.variants("7")
 @pytest.mark.slow
 @pytest.mark.parametrize("n", [1, 7])
 def test_claimers_of_many_processes_take_each_job_once(n):

@@ -138,7 +138,7 @@ def apart():
         ip("netns", "del", name)
 
 
-@pytest.mark.skipif(not LONG, reason="takes a minute: LONG_TESTS=1")
+@pytest.mark.long
 def test_a_cable_that_is_pulled_is_noticed(server):
     """Nothing is acknowledged any more: noticed within 20 s; at work again within 30 s of its being back."""
     with apart() as (name, here, there, cable), contextlib.ExitStack() as stack:

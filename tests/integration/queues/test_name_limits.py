@@ -39,6 +39,7 @@ def q(where):
         yield SyncQueue(uuid.uuid4().hex, dispatch=plane)
 
 
+@pytest.mark.variants("sqlite-0", "postgres-0")
 @pytest.mark.parametrize("seed", range(20 if os.environ.get("LONG_TESTS") == "1" else 2))
 def test_each_claim_takes_the_first_job_that_may_start(q, seed):
     rng, jobs, limits = random.Random(seed), {}, {}
@@ -101,6 +102,7 @@ def test_one_claim_passes_a_whole_sweep(q, monkeypatch):
     assert len(checks) < 20, "the worker polls in a busy loop"
 
 
+@pytest.mark.variants("sqlite")
 def test_killed_workers_neither_exceed_nor_hold_a_limit(q, where, tmp_path):
     def alone(folder, n):
         import fcntl

@@ -42,6 +42,7 @@ if LONG:
     CASES += [("daemon", "inline"), ("impatient", "process")]
 
 
+@pytest.mark.variants("daemon-process")
 @pytest.mark.timing
 @pytest.mark.parametrize(("kind", "isolation"), CASES)
 def test_nothing_a_worker_did_is_lost_with_the_server(tmp_path: Path, isolation: str, kind: str) -> None:
@@ -124,6 +125,7 @@ def test_nothing_a_worker_did_is_lost_with_the_server(tmp_path: Path, isolation:
     assert not re.search("dropped|discarded", (tmp_path / "log").read_text())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("at_work", [False, True], ids=["idle", "at work"])
 def test_a_worker_ends_in_time_without_its_server(tmp_path: Path, at_work: bool) -> None:
     """A service manager would kill the worker some time after the grace period."""

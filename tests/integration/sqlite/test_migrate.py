@@ -168,6 +168,7 @@ def test_what_a_database_made_itself_comes_through(fresh, tmp_path):
     assert set(first["frame"]) < set(second["frame"])
 
 
+@pytest.mark.variants("to a database")
 @pytest.mark.parametrize("way", ["to a database", "between databases", "back to a file"])
 def test_run_again_after_all_ended_and_was_pruned_brings_no_job_back(way, fresh, tmp_path, cli):
     source, target = tmp_path / "a.sqlite", fresh
@@ -375,6 +376,7 @@ def killed_at(script, source, target, point):
     return int(done.stdout)
 
 
+@pytest.mark.variants("to_postgres")
 @pytest.mark.parametrize("back", [False, True], ids=["to_postgres", "to_a_file"])
 def test_killed_at_every_step_it_goes_on(filled, fresh, tmp_path, back):
     """The two stores are never both open, and a resumed move gives the same rows wherever it was killed."""
@@ -427,6 +429,7 @@ def rows_of(where, tmp_path):
         made.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rows", [200_000 if LONG else 3_000])
 def test_killed_at_any_moment_it_goes_on(tmp_path, rows):
     """The command itself is killed after ever longer times, until one run finishes the move."""
@@ -471,6 +474,7 @@ def test_ctrl_c_says_how_to_go_on(cli, source, fresh, monkeypatch):
     assert cli(source, fresh)[0] == 0
 
 
+@pytest.mark.variants("file-1", "database-2")
 @pytest.mark.parametrize("presses", [1, 2])
 @pytest.mark.parametrize("kind", ["file", "database"])
 def test_ctrl_c_at_the_switch_is_held_once_and_told_as_it_is(
@@ -534,6 +538,7 @@ def test_ctrl_c_while_it_waits_has_done_nothing(cli, source, tmp_path, monkeypat
 # -- hostile values
 
 
+@pytest.mark.variants(every=2)
 @pytest.mark.parametrize("kind", ["file", "database"])
 @pytest.mark.parametrize("gone", ["DELETE FROM {}", "DROP TABLE {} CASCADE"])
 def test_a_closed_store_whose_note_is_gone_is_refused_everywhere(source, tmp_path, capsys, kind, gone):

@@ -186,6 +186,7 @@ def test_a_start_waits_until_a_killed_worker_has_released_its_lock(plane, is_aut
     assert result(plane, submit(plane, "6 * 7")) == 42
 
 
+@pytest.mark.long
 def test_a_start_leaves_the_lock_to_a_worker_in_another_container(plane):
     path = record.path_of(plane, "q", environment_id())
     write_record(path, 2**30)  # no process of this container has that pid
@@ -194,6 +195,7 @@ def test_a_start_leaves_the_lock_to_a_worker_in_another_container(plane):
         assert not detached_workers.ensure(plane, "q")
 
 
+@pytest.mark.variants("folder")
 @pytest.mark.parametrize("what", ["folder", "file", "replaced"])
 def test_the_worker_exits_when_its_store_is_gone(plane, what):
     job = submit(plane, "__import__('time').sleep(600)")
@@ -234,6 +236,7 @@ def test_the_log_is_bounded(plane):
     wait_until(is_cut)
 
 
+@pytest.mark.variants("False")
 @pytest.mark.parametrize("is_up", [False, True])
 def test_the_command_stops_it(plane, is_up, capsys):
     from lakeshore.cli.app import run
@@ -266,6 +269,7 @@ def test_a_kernel_shows_and_stops_the_automatic_worker_but_leaves_it_at_unload(p
     assert workers.workers_of("q") == []
 
 
+@pytest.mark.long
 def test_a_kernel_leaves_the_automatic_worker_of_another_environment_alone(plane, workers, tmp_path):
     with kernel(
         plane, "detached_workers.ensure(plane, 'q')", env={**os.environ, "PYTHONPATH": str(tmp_path)}
@@ -292,6 +296,7 @@ def test_a_detached_worker_takes_all_jobs_and_is_started_once(plane, workers, tm
     assert not detached_workers.ensure(plane, "q")
 
 
+@pytest.mark.long
 def test_a_detached_worker_that_cannot_start_says_why(plane, workers):
     started = workers.start(plane, "q", detach=True, root=str(plane.path))
     assert started.state == "ended"
@@ -320,6 +325,7 @@ def test_a_detached_worker_of_a_control_plane_has_no_token_in_sight(home, tmp_pa
     assert started.state == "stopped"
 
 
+@pytest.mark.long
 def test_the_workers_of_a_real_kernel(plane, tmp_path):
     """Those that end with the kernel pass over a cell's job; the automatic one takes it, and survives."""
     kernel = Kernel(tmp_path)
@@ -343,6 +349,7 @@ def test_the_workers_of_a_real_kernel(plane, tmp_path):
     assert result(plane, submit(plane, "2")) == 2
 
 
+@pytest.mark.long
 def test_a_detached_worker_of_a_postgresql_database(home, tmp_path):
     with open_postgres(postgres_server.shared_dsn(), "detached") as store:
         try:

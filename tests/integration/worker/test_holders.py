@@ -103,6 +103,7 @@ def test_only_a_cell_that_requires_its_holder_waits_while_it_is_busy(fleet):
     assert running in fleet.why(required).text
 
 
+@pytest.mark.variants("sqlite-forgets", "sqlite-is silent", "postgres-is released", "http-holds another")
 @pytest.mark.parametrize("how", ["forgets", "is released", "holds another", "is silent"])
 def test_any_worker_takes_a_cell_whose_holder(fleet, monkeypatch, how):
     plane = fleet.plane
@@ -251,6 +252,7 @@ def test_the_functions_after_a_failure_of_the_gpu_get_a_new_process(q):
     assert len(set(pids)) == 2
 
 
+@pytest.mark.variants("sqlite")
 def test_the_cells_of_a_kernel_share_a_process_among_many_slots(any_q, cell, tmp_path):
     q = any_q
     with q.worker(concurrency=3, allow_pickled=True):
@@ -269,6 +271,7 @@ def test_the_cells_of_a_kernel_share_a_process_among_many_slots(any_q, cell, tmp
     assert holders(q.plane) == []
 
 
+@pytest.mark.variants("process")
 @pytest.mark.parametrize("isolation", ["inline", "process"])
 def test_another_job_runs_beside_the_process_unless_that_has_a_gpu(q, cell, isolation):
     with q.worker(isolation=isolation):

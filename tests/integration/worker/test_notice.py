@@ -108,6 +108,7 @@ def drain(q, **options):
     run_worker(q, stop=is_done, retries=0, log=False, **options)
 
 
+@pytest.mark.variants("sqlite-inline", "postgres-process", "http-inline")
 @pytest.mark.parametrize("isolation", ["inline", "process"])
 def test_a_job_and_a_sweep_are_told_once_each(plane, webhook, isolation):
     q = SyncQueue(f"gpu-{isolation}", dispatch=plane)
@@ -196,6 +197,7 @@ def first_attempt(q, address, **options):
     return next(row for row in q.invocations() if row["id"] != job)
 
 
+@pytest.mark.variants("inline-seconds")
 @pytest.mark.parametrize(
     ("isolation", "form"), [("inline", "seconds"), ("process", "seconds"), ("inline", "date")]
 )

@@ -14,7 +14,6 @@ from support.waiting import wait_until
 from lakeshore import Dispatch, SyncQueue, run, thunk
 
 pytestmark = pytest.mark.slow
-LONG = pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="set LONG_TESTS=1")
 
 
 @pytest.fixture
@@ -56,6 +55,7 @@ def system_variables(system, tmp_path):
     return simulated_macos.variables(tmp_path) if system == "macos" else {}
 
 
+@pytest.mark.variants("process-linux", "inline-linux")
 @pytest.mark.parametrize(
     ("isolation", "system"),
     [("process", "linux"), ("inline", "linux"), ("process", "macos")],
@@ -76,7 +76,8 @@ def test_cancel_ends_the_programs_of_that_job_only(q, daemon, programs, work, tm
     assert len(programs.running("kept")) == N_SERVERS
 
 
-@pytest.mark.parametrize("isolation", ["process", pytest.param("inline", marks=LONG)])
+@pytest.mark.variants("process")
+@pytest.mark.parametrize("isolation", ["process", pytest.param("inline", marks=pytest.mark.long)])
 def test_a_job_that_waits_in_c_code_is_retried_alone_after_its_time_limit(
     q, daemon, programs, work, isolation
 ):
@@ -99,9 +100,10 @@ def test_a_failed_job_leaves_nothing_and_a_stopped_worker_leaves_the_servers(q, 
     assert len(programs.running("kept")) == N_SERVERS
 
 
+@pytest.mark.variants("process-linux")
 @pytest.mark.parametrize(
     ("isolation", "system"),
-    [("process", "linux"), ("process", "macos"), pytest.param("inline", "linux", marks=LONG)],
+    [("process", "linux"), ("process", "macos"), pytest.param("inline", "linux", marks=pytest.mark.long)],
 )
 def test_the_programs_end_with_a_killed_worker(q, daemon, programs, work, tmp_path, isolation, system):
     worker = daemon("--isolation", isolation, **system_variables(system, tmp_path))

@@ -22,7 +22,6 @@ from support.waiting import wait_until
 from lakeshore import Dispatch, Executor, InvocationFailed, SyncQueue, result_of, run, thunk, udf
 
 pytestmark = pytest.mark.slow
-LONG = pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="set LONG_TESTS=1")
 HELPERS = """
 import os, socket, time
 from pathlib import Path
@@ -81,6 +80,7 @@ def processes(folder, name, n=2):
     return [psutil.Process(int(file.read_text())) for file in files]
 
 
+@pytest.mark.variants("process-linux")
 @pytest.mark.parametrize(
     ("isolation", "system"), [("process", "linux"), ("inline", "linux"), ("process", "macos")]
 )
@@ -160,6 +160,7 @@ def test_the_job_shows_the_first_real_error_and_all_ranks_end(q, daemon, start):
         assert not any(map(is_running, started))
 
 
+@pytest.mark.long
 def test_a_rank_that_fails_after_rank_0_has_returned_fails_the_job(q, start):
     def train():
         import peers
@@ -181,6 +182,7 @@ def test_a_rank_that_fails_after_rank_0_has_returned_fails_the_job(q, start):
         next(values)
 
 
+@pytest.mark.variants("killed worker")
 @pytest.mark.parametrize("how", ["error", "killed worker"])
 def test_a_retry_gives_every_rank_the_checkpoint_of_rank_0(q, daemon, start, how):
     def train():
@@ -221,6 +223,7 @@ def test_a_retry_gives_every_rank_the_checkpoint_of_rank_0(q, daemon, start, how
     assert how != "error" or "[rank 1] latest 2" in lines
 
 
+@pytest.mark.variants("process")
 @pytest.mark.parametrize("isolation", ["process", "inline"])
 def test_cancel_and_a_timeout_reach_all_ranks(q, daemon, start, isolation):
     def train(name):
@@ -268,6 +271,7 @@ def test_a_signal_to_all_processes_lets_rank_0_save_and_costs_no_attempt(q, daem
     assert list(q.result(id, timeout=60)) == [b"state of rank 1", 1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["SIGTERM", "SIGKILL"])
 def test_a_rank_that_is_killed_while_it_starts_fails_the_job_unless_all_are_stopping(q, daemon, start, name):
     (daemon.folder / "sitecustomize.py").write_text(
@@ -283,6 +287,7 @@ def test_a_rank_that_is_killed_while_it_starts_fails_the_job_unless_all_are_stop
         assert q.result(q.submit(thunk(int)), timeout=60) == 0
 
 
+@pytest.mark.long
 def test_the_job_waits_for_the_threads_and_pools_of_all_ranks(q, daemon, start):
     def train():
         import threading
@@ -304,6 +309,7 @@ def test_the_job_waits_for_the_threads_and_pools_of_all_ranks(q, daemon, start):
     assert len(list(daemon.folder.glob("*.saved"))) == 4
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["behind", "together", "only rank 0"])
 def test_the_log_warns_if_a_retry_would_skip_the_work_of_a_slower_rank(q, start, how):
     def train():
@@ -329,6 +335,7 @@ def test_the_log_warns_if_a_retry_would_skip_the_work_of_a_slower_rank(q, start,
     assert log_of(q, id).count("would skip work") == (how == "behind")
 
 
+@pytest.mark.long
 def test_two_jobs_at_once_get_different_ports(q, start):
     def train(name, other):
         import peers
@@ -360,6 +367,7 @@ def test_udfs_and_executors_have_ranks_too(q, plane, start):
         assert list(pool.map(plain, [1, 2])) == [2, 4]
 
 
+@pytest.mark.long
 def test_no_rank_starts_unless_all_can_load_the_function(q, daemon, start):
     class Argument:
         def __reduce__(self):
@@ -413,10 +421,11 @@ def test_only_a_worker_with_enough_gpus_runs_the_job(q, plane, daemon, start, gp
 WITHOUT_RANKS = [each for each in RELEASES if each.version in ("0.1.0", "0.3.0")]
 
 
+@pytest.mark.variants("cba276f")
 @pytest.mark.parametrize(
     "release",
     [
-        pytest.param(each, id=each.commit[:7], marks=() if each is WITHOUT_RANKS[-1] else LONG)
+        pytest.param(each, id=each.commit[:7], marks=() if each is WITHOUT_RANKS[-1] else pytest.mark.long)
         for each in WITHOUT_RANKS
     ],
 )
@@ -438,6 +447,7 @@ with q.worker():
     assert not (tmp_path / "ran").exists()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(12 if os.environ.get("LONG_TESTS") else 1))
 def test_no_value_is_lost_or_repeated_whatever_is_killed(q, daemon, start, seed):
     def train(n_steps):

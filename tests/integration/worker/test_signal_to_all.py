@@ -97,6 +97,9 @@ def job_for(case, ready):
     return thunk(locals()[case])
 
 
+@pytest.mark.variants(
+    "script_is_cut_short-0.2-process", "pool_breaks-0.2-process", "checkpoint_follows-0.2-process"
+)
 @pytest.mark.parametrize(
     ("case", "pause", "isolation"),
     [
@@ -125,6 +128,7 @@ def test_a_disturbed_job_is_released(daemon, plane, q, tmp_path, case, pause, is
         next(q.stream(id, timeout=0))
 
 
+@pytest.mark.variants("subprocesses_have_ended")
 @pytest.mark.parametrize("case", ["subprocesses_have_ended", "script_runs_on"])
 def test_a_job_that_the_signal_cannot_have_disturbed_keeps_its_result(daemon, plane, q, tmp_path, case):
     ready = tmp_path / "ready"
@@ -145,6 +149,7 @@ def test_a_script_that_signals_its_own_process_group_does_not_run_forever(daemon
     assert q.result(id, timeout=0) == signal.SIGTERM
 
 
+@pytest.mark.variants("nothing", "progress")
 @pytest.mark.parametrize(
     ("values", "states"),
     [([], ["failed"]), (["same"], ["queued", "failed"]), (["same", "later"], ["queued", "queued"])],

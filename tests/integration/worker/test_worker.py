@@ -107,6 +107,7 @@ def test_sigterm_lets_the_body_finish(daemon, plane, q, tmp_path):
     assert re.search(r"drained.* 1 job\b", out)
 
 
+@pytest.mark.variants("grace-process", "second signal-inline")
 @pytest.mark.parametrize("isolation", ["process", "inline"])
 @pytest.mark.parametrize("how", ["grace", "second signal"])
 def test_after_the_grace_the_job_is_released(daemon, plane, q, tmp_path, isolation, how):
@@ -188,6 +189,7 @@ def test_a_killed_worker_s_child_process_ends(daemon, q, tmp_path):
     wait_until(lambda: gone(pid))
 
 
+@pytest.mark.variants(first=2)
 @pytest.mark.parametrize(
     ("code", "message"),
     [
@@ -529,6 +531,7 @@ def test_a_child_that_cannot_start_fails_the_worker_and_not_the_job(daemon, plan
 LONG = os.environ.get("LONG_TESTS") == "1"
 
 
+@pytest.mark.variants("process")
 @pytest.mark.parametrize("isolation", ["process", "inline"])
 def test_a_worker_that_replaces_a_dead_one_continues_its_jobs_at_once(daemon, plane, q, isolation):
     def job():
@@ -551,6 +554,7 @@ def test_a_worker_that_replaces_a_dead_one_continues_its_jobs_at_once(daemon, pl
     assert plane.get(inv)["losses"] == 1
 
 
+@pytest.mark.variants("process")
 @pytest.mark.parametrize("isolation", ["process", "inline"])
 def test_a_store_locked_past_the_lease_loses_no_job(daemon, home, plane, q, tmp_path, isolation):
     """Nobody can claim then either: the running job is delivered once the lock is gone."""

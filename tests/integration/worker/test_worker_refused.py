@@ -26,6 +26,7 @@ def ended(*argv: str, **env: str) -> tuple[int, list[str]]:
 STARTED = [("lakeshore.daemon",), ("lakeshore.cli", "worker", "start"), ("lakeshore.cli", "worker", "once")]
 
 
+@pytest.mark.variants("daemon")
 @pytest.mark.parametrize(
     ("argv", "code"),
     [(STARTED[0], 403), (STARTED[1], 401), (STARTED[2], 401)],
@@ -56,6 +57,7 @@ def test_a_worker_continues_when_it_may_not_list_jobs():
     assert not any("Traceback" in line for line in lines)
 
 
+@pytest.mark.variants("start")
 @pytest.mark.parametrize("argv", STARTED[:2], ids=["daemon", "start"])
 def test_a_worker_on_a_moved_store_ends_with_3_and_one_line(argv, home, tmp_path):
     here, there = home / "dispatch.sqlite", tmp_path / "there.sqlite"

@@ -16,7 +16,6 @@ from support.waiting import wait_until
 pytest.importorskip("websocket")
 from tests.platforms.hub.real_hub import SECONDS, has_namespaces, has_sshfs
 
-long = pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="needs LONG_TESTS=1")
 network = pytest.mark.skipif(not (has_sshfs() and has_namespaces()), reason="needs sshfs and namespaces")
 GUIDE = guide_page("jupyterhub.md")
 CHECK = re.findall(r"^```i?python\n(.*?)\n```", GUIDE, re.MULTILINE | re.DOTALL)
@@ -79,7 +78,7 @@ def test_a_job_and_a_durable_kernel_outlast_their_server(hub):
     assert durable.ok("from lakeshore import SyncQueue", f"SyncQueue('cpu').result({id})").value == "42"
 
 
-@long
+@pytest.mark.long
 @pytest.mark.skipif(not has_namespaces(), reason="needs namespaces")
 @pytest.mark.parametrize("is_network", [False, pytest.param(True, marks=network)])
 def test_a_run_cell_resumes_in_the_next_server(hub, is_network):
@@ -95,7 +94,7 @@ def test_a_run_cell_resumes_in_the_next_server(hub, is_network):
     assert (hub.files / "rows.txt").read_text() == "012345"
 
 
-@long
+@pytest.mark.long
 @network
 @pytest.mark.parametrize("config", ["", SETTING], ids=["default", "allowed"])
 def test_a_durable_kernel_on_a_network_home_outlasts_its_server(hub, config):
@@ -107,7 +106,7 @@ def test_a_durable_kernel_on_a_network_home_outlasts_its_server(hub, config):
     assert hub.open(kernel="lakeshore").ok("scores").value == "[0.5, 0.97]"
 
 
-@long
+@pytest.mark.long
 @network
 @pytest.mark.parametrize("kernel", ["python3", "lakeshore"])
 def test_a_network_home_needs_one_setting_and_refuses_a_second_server(hub, kernel):
@@ -127,7 +126,7 @@ def test_a_network_home_needs_one_setting_and_refuses_a_second_server(hub, kerne
     assert hub.open("other.ipynb").ok(*reading).value == "42"
 
 
-@long
+@pytest.mark.long
 @pytest.mark.parametrize("kernel", ["python3", "lakeshore"])
 def test_the_culler_spares_a_running_job_but_not_a_waiting_one(hub, kernel):
     hub = hub(cull_seconds=20)
@@ -140,7 +139,7 @@ def test_the_culler_spares_a_running_job_but_not_a_waiting_one(hub, kernel):
     assert (hub.files / "done").exists()
 
 
-@long
+@pytest.mark.long
 def test_the_toolbar_describes_the_hub(hub):
     from playwright.sync_api import expect, sync_playwright
 

@@ -48,6 +48,7 @@ def test_the_examples_of_the_readme(user):
         kernel.ok(*map(checked, cells(ROOT / "README.md")))
 
 
+@pytest.mark.long
 def test_a_cell_reads_the_edited_file_and_resumes_without_repeating_a_line(user, tmp_path):
     with project(user / ICLOUD) as start:
         for text, total in (("1 2 3", "6"), ("10 20 30", "60")):
@@ -71,7 +72,7 @@ def test_a_kernel_does_not_repeat_a_cell_that_has_written(user, tmp_path, home):
     assert (folder / "log.txt").read_text().split() in (list("0123"), list("012345"))
 
 
-@pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="set LONG_TESTS=1")
+@pytest.mark.long
 @pytest.mark.parametrize(
     "tests",
     [

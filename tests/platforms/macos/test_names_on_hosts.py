@@ -143,6 +143,7 @@ def link_to(folder):
     return link / folder.name
 
 
+@pytest.mark.long
 def test_a_kernel_finds_the_files(mac, far_notebook):
     nb = far_notebook()
     check(nb, mac, "")

@@ -1,13 +1,12 @@
 """The demo and the unit tests of the queue on Windows. Under Wine, they need `.ci/wine.py --long`."""
 
-import os
 from pathlib import Path
 
 import pytest
 from support.waiting import wait_until
 from support.windows_python import IS_NATIVE, WindowsKernel, needs_windows, run_python
 
-pytestmark = [needs_windows, pytest.mark.skipif(not os.environ.get("LONG_TESTS"), reason="set LONG_TESTS=1")]
+pytestmark = [needs_windows, pytest.mark.long]
 
 ROOT = Path(__file__).parents[3].as_posix() if IS_NATIVE else "R:"
 FOR_POSIX = (

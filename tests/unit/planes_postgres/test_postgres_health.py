@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import subprocess
 import sys
 import threading
@@ -19,7 +18,6 @@ from lakeshore.operations import doctor as checks
 from lakeshore.planes import health
 from lakeshore.planes.postgres import PostgresDispatch, admin
 
-LONG = os.environ.get("LONG_TESTS") == "1"
 CONNECTIONS = 20
 OPTIONS = (f"max_connections={CONNECTIONS}", "max_prepared_transactions=2", "wal_level=logical")
 
@@ -392,7 +390,7 @@ def test_a_look_leaves_nothing_behind(plane, at):
     assert plane._read(lambda tx: tx.raw.execute("SHOW lock_timeout").fetchone()[0]) != "500ms"
 
 
-@pytest.mark.skipif(not LONG, reason="LONG_TESTS=1: copies a server")
+@pytest.mark.long
 def test_a_standby(own, at, plane, raw, monkeypatch):
     with postgres_server.own(*OPTIONS, follows=own) as standby:
         end = time.monotonic() + 60
