@@ -1,7 +1,7 @@
 """The repository's commands. They require only Python 3.11+ and git, and use only the standard library.
 
     python3 tasks.py demo        run the tutorial's training job and watch it stream
-    python3 tasks.py test        run the quick tests; `test all` runs all tests
+    python3 tasks.py test        run the basic tests; `test quick` and `test all` run more
     python3 tasks.py test SUITE  run the slower tests of one suite, such as cells, hosts or browser
     python3 tasks.py lint        run ruff and mypy --strict
     python3 tasks.py extension   check the types and the format of the JupyterLab extension; this needs npm
@@ -37,7 +37,7 @@ PYTHON = str(WINDOWS_PYTHON if os.name == "nt" else POSIX_PYTHON)
 STAMP = VENV / "lakeshore-installed.json"
 EXTRAS = {
     "demo": "notebooks",
-    "test": "dev",
+    "test": "test",
     "libraries": "dev",
     "lint": "dev",
     "docs": "docs",
@@ -45,6 +45,7 @@ EXTRAS = {
     "lab": "notebooks",
     "notebooks": "notebooks",
 }
+INCLUDED = {"test": ("notebooks",), "dev": ("notebooks", "test")}  # the extras that an extra installs
 NBVAL = ("--nbval", "--nbval-current-env", "--nbval-sanitize-with", "notebooks/sanitize.cfg")
 # Sorting the files by size would undo the order that tests/conftest.py gives them.
 BY_FILE = ("--dist", "loadfile", "--no-loadscope-reorder")
@@ -56,6 +57,8 @@ PROGRAMS = {  # each program that some tests use, with its Debian packages
     "sshfs": ["sshfs"],
     "/usr/sbin/slurmctld": ["slurm-wlm", "munge"],
     "ip": ["iproute2"],
+    "promtool": ["prometheus"],
+    "systemd-analyze": ["systemd"],
 }
 # See tests/suites.py.
 SUITES = (
@@ -71,6 +74,10 @@ SUITES = (
     "queue",
     "core",
 )
+MORE_TESTS = """\
+  python3 tasks.py test quick   all quick tests; this installs PyTorch and PostgreSQL into .venv
+  python3 tasks.py test cells   one suite of slower tests; CONTRIBUTING.md lists the suites
+  bash .ci/run                  all checks that a change must pass"""
 NO_TESTS = 5  # the exit code of pytest if it has selected nothing
 TORCH = "2.13.0"
 TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"
@@ -205,7 +212,7 @@ def install(extra):
     if not venv_works():
         say(f"creating .venv with Python {HERE}")
         make_venv()
-    extras = sorted({extra, *read_stamp().get("extras", []), *(["notebooks"] if extra == "dev" else [])})
+    extras = sorted({extra, *read_stamp().get("extras", []), *INCLUDED.get(extra, ())})
     target = f".[{','.join(extras)}]"
     say(f"installing lakeshore{target[1:]} into .venv")
     if not any(run(command) == 0 for command in installers(target)):
@@ -221,22 +228,11 @@ def installers(target):
     """Yield the commands that can install `target`, the fastest first."""
     pip = [PYTHON, "-m", "pip", "--disable-pip-version-check"]
     uv = shutil.which("uv")
+    arguments = ["pip", "install", "--quiet", "--python", PYTHON, "-e", target]
     if uv:
-        yield [uv, "pip", "install", "--quiet", "--compile-bytecode", "--python", PYTHON, "-e", target]
+        yield [uv, *arguments]
     elif run([*pip, "install", "--quiet", "uv"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) == 0:
-        yield [
-            PYTHON,
-            "-m",
-            "uv",
-            "pip",
-            "install",
-            "--quiet",
-            "--compile-bytecode",
-            "--python",
-            PYTHON,
-            "-e",
-            target,
-        ]
+        yield [PYTHON, "-m", "uv", *arguments]
     say("falling back to pip, which is slower than uv")
     yield [*pip, "install", "--quiet", "-e", target]
 
@@ -298,6 +294,7 @@ def torch_installers():
     use pip, since uv does not read the folders and mirrors of pip's configuration.
     """
     pip = [PYTHON, "-m", "pip", "--disable-pip-version-check", "install", "--quiet", "--only-binary", ":all:"]
+    pip.append("--no-compile")  # most of its modules are never imported
     if sys.platform != "linux":
         return [[*pip, f"torch=={TORCH}"]]
     cpu = [*pip, f"torch=={TORCH}+cpu"]
@@ -342,14 +339,26 @@ def timing_files():
     return [str(file.relative_to(ROOT)) for file in files if "mark.timing" in file.read_text("utf-8")]
 
 
+def basic_tests():
+    """Run the tests that need only the demo's packages and pytest, and say how to run more."""
+    with isolated() as env:
+        code = run_in_parallel(env, "quick", "--suite=basic", "-k", "not postgres", "-rfE")
+    say(f"the basic tests {'failed' if code else 'passed'} after {time.time() - STARTED:.0f} s. To run more:")
+    print(MORE_TESTS)
+    return code
+
+
 def test(arguments):
-    """Run the quick tests, `all` tests, the `rest` that are not quick, or one suite of that rest.
+    """Run the basic tests, the `quick` ones, `all`, the `rest` that are not quick, or one suite of that rest.
 
     Any other arguments are passed to pytest. A failed test is never rerun.
     """
+    if not arguments:
+        return basic_tests()
+    install("dev")
     has_torch = install_torch()
     with isolated() as env:
-        if arguments in ([], ["quick"]):
+        if arguments == ["quick"]:
             return run_in_parallel(env, "quick")
         if len(arguments) > 1 or arguments[0] not in ("all", "rest", *SUITES):
             return run([PYTHON, "-m", "pytest", *arguments], env=env)

@@ -1,6 +1,7 @@
 """Create an environment for each supported Python, with lakeshore and the packages of its tests.
 
     python3 .ci/environments.py FOLDER 3.11 3.15
+    python3 .ci/environments.py FOLDER --prepare    once tasks.py has filled `.venv`
 
 The environment of the oldest Python is `.venv`, which tasks.py fills. The others are created in FOLDER.
 A missing interpreter is installed there from conda-forge, and it is an error if that is not possible.
@@ -14,11 +15,16 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
+sys.path.insert(1, str(ROOT))  # before an installed checkout, whose tasks.py would run its own tests
+import tasks  # noqa: E402 - it needs the path
+
 VERSIONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 OLDEST, NEWEST = VERSIONS[0], VERSIONS[-1]
 WITH_OLD_LIBRARIES = "3.12"
 WITH_HUB = "3.12"  # not the Python of the browser's tests, whose servers would load jupyter-server-proxy
 INSTALLERS = ("micromamba", "mamba", "conda")
+COMMON_MODULES = "ipykernel.kernelapp, ipywidgets, matplotlib.pyplot, nbconvert, pandas, sklearn.ensemble"
+LARGE_MODULES = "jax, lightning, torch._dynamo, transformers.trainer"
 
 
 def python_of(folder: Path, version: str) -> Path:
@@ -63,14 +69,44 @@ def create(folder: Path, version: str) -> None:
     if not has_version(python, version):
         sys.exit(f"{python} is not Python {version}. Delete its environment, and try again.")
     if version == OLDEST:
+        add_cpythons_tests(python, version)
         return
-    uv = shutil.which("uv") or ROOT / ".venv" / "bin" / "uv"
     pins = ["--requirement", "tests/oldest.txt"] if version == WITH_OLD_LIBRARIES else []
-    install = [uv, "pip", "install", "--quiet", "--compile-bytecode", "--python", python]
     extras = ".[dev,test-hub]" if version == WITH_HUB else ".[dev]"
-    subprocess.run([*install, "--editable", extras, *pins], cwd=ROOT, check=True)
+    uv_pip(python, "install", "--editable", extras, *pins)
+    prepare(python, COMMON_MODULES)
+
+
+def add_cpythons_tests(python: Path, version: str) -> None:
+    """Install the tests of Debian's Python, since lakeshore's executor must pass those of its model."""
+    is_debians = python.resolve().parent == Path("/usr/bin")
+    has_tests = any(Path(f"/usr/lib/python{version}/test").glob("test_concurrent_futures*"))
+    if is_debians and tasks.as_root() and not has_tests:
+        tasks.apt_install(f"libpython{version}-testsuite")
+
+
+def uv_pip(python: Path, *arguments: str) -> None:
+    """Change the packages of an environment."""
+    uv = shutil.which("uv") or ROOT / ".venv" / "bin" / "uv"
+    subprocess.run([uv, "pip", *arguments, "--quiet", "--python", python], cwd=ROOT, check=True)
+
+
+def prepare(python: Path, modules: str) -> None:
+    """Make the processes of an environment start quickly. Compiling all its packages would take minutes."""
+    # jsonschema imports this optional package if it can, which adds two seconds to `import nbformat`.
+    uv_pip(python, "uninstall", "rfc3987-syntax")
+    subprocess.run([python, "-m", "compileall", "-q", "lakeshore"], cwd=ROOT, check=True)
+    subprocess.run([python, "-E", "-c", f"import {modules}"], check=True)
+
+
+def main(folder: Path, arguments: list[str]) -> None:
+    """Do what the command line asks for."""
+    if arguments == ["--prepare"]:
+        prepare(python_of(folder, OLDEST), f"{COMMON_MODULES}, {LARGE_MODULES}")
+        return
+    for version in arguments or VERSIONS:
+        create(folder, version)
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:] or VERSIONS:
-        create(Path(sys.argv[1]).resolve(), name)
+    main(Path(sys.argv[1]).resolve(), sys.argv[2:])

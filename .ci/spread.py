@@ -1,13 +1,14 @@
 """Run the test suites side by side, each on its own Python, and print a table of the results.
 
-    python3 .ci/spread.py FOLDER            all suites, but `stores` only after a change (see stores.py)
+    python3 .ci/spread.py FOLDER            all suites
     python3 .ci/spread.py FOLDER hosts      only these suites
+    python3 .ci/spread.py FOLDER --long     their long forms
 
 FOLDER keeps the environments, the logs and the outcomes, and in FOLDER/windows the result of .ci/wine.py.
 
 A failed test is never rerun. A skipped test runs on another Python instead: on the oldest, which has PyTorch
-and made the released stores, or on the newest, which has all syntax. The run fails if a whole suite was
-skipped.
+and made the released stores, or on the newest, which has all syntax. The run fails if a test ran on no
+Python, unless skips.py accepts the reason.
 """
 
 from __future__ import annotations
@@ -15,7 +16,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import re
 import subprocess
 import sys
 import time
@@ -25,22 +25,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import environments
-import stores
+import skips
 import wine
-from environments import NEWEST, OLDEST, ROOT, VERSIONS, WITH_HUB, WITH_OLD_LIBRARIES
-
-sys.path.insert(1, str(ROOT))  # before an installed checkout, whose tasks.py would run its own tests
-import tasks
+from environments import NEWEST, OLDEST, VERSIONS, WITH_HUB, WITH_OLD_LIBRARIES, tasks
 
 REST = "not timing and not quick"
 ALL = "not timing"
 PROCESSES = min(2 * (os.cpu_count() or 1), 16)
 """The number of processes in all. There are two for each core, so that waiting overlaps computing."""
 HALF = PROCESSES // 2
-MISSING_SET_UP = re.compile(
-    r"sshd|lab machine|slurm|chromium|history|other Python|torch|FUSE|WINDOWS_PYTHON", re.IGNORECASE
-)
-"""Matches the reasons for a skip that a better prepared machine would remove."""
 
 
 @dataclass(frozen=True)
@@ -75,10 +68,11 @@ class Outcome:
 PLAN = (  # the longest come first, so that the short ones fill the gaps at the end
     Run("hosts", "3.14", processes=HALF),
     Run("cells", "3.14", processes=HALF),
+    Run("quick", OLDEST, "quick", HALF),
+    Run("stores", NEWEST, processes=HALF),
     Run("libraries", OLDEST),
     Run("browser", "3.13"),
     Run("queue", NEWEST, processes=HALF),
-    Run("stores", NEWEST, processes=HALF),
     Run("hub", WITH_HUB, ALL),
     Run("windows", wine.VERSION, ALL),
     Run("macos", "3.14", ALL),
@@ -88,7 +82,7 @@ PLAN = (  # the longest come first, so that the short ones fill the gaps at the 
     *(Run("smoke", version, ALL) for version in reversed(VERSIONS)),
     Run("timing", OLDEST, "timing", PROCESSES, tuple(tasks.timing_files())),  # it has the machine to itself
 )
-FAST = (Run("core", OLDEST, processes=PROCESSES), Run("smoke", NEWEST, ALL))
+FAST = (Run("quick", OLDEST, "quick", HALF), Run("core", OLDEST, processes=HALF), Run("smoke", NEWEST, ALL))
 
 
 def file_of(test: str) -> str:
@@ -107,6 +101,7 @@ def read_outcome(folder: Path, suite: str, python: str) -> Outcome:
 def arguments_of(run: Run, folder: Path) -> list[str]:
     """Return the arguments of pytest for a run."""
     arguments = ["-q", "-rfE", "-p", "no:cacheprovider", *tasks.NBVAL, "-m", run.markers]
+    arguments += ["--durations=0", "--durations-min=8"]
     if run.processes > 1 and run.markers != "timing":
         arguments += ["-n", str(run.processes), *tasks.BY_FILE]
     if not run.tests:
@@ -127,6 +122,9 @@ def execute(run: Run, folder: Path) -> Outcome:
     with tasks.isolated() as env, log.open("wb") as output:
         env["TEST_OUTCOMES"] = str(record)
         env["TEST_PYTHONS"] = os.pathsep.join(str(python) for python in pythons if python.exists())
+        env["PATH"] += os.pathsep + str(folder / "programs" / "bin")
+        if (legacy := folder / "legacy" / "bin" / "python").exists():
+            env["LEGACY_PYTHON"] = str(legacy)
         if (windows := folder / "windows" / "python").exists():
             env["WINDOWS_PYTHON"] = str(windows)
         tasks.run(command, env=env, stdout=output, stderr=subprocess.STDOUT)
@@ -152,7 +150,12 @@ def execute_all(runs: list[Run], folder: Path) -> list[Outcome]:
 def runs_of_skipped(outcomes: list[Outcome]) -> list[Run]:
     """Return the runs that try the skipped tests and files on another Python."""
     ran = {test for outcome in outcomes for test in (*outcome.passed, *outcome.failed)}
-    skipped = {test for outcome in outcomes for test in outcome.skipped if test.startswith("tests/")} - ran
+    skipped = {
+        test
+        for outcome in outcomes
+        for test, reason in outcome.skipped.items()
+        if test.startswith("tests/") and test not in ran and reason not in skips.ACCEPTED
+    }
     on_oldest = {test for outcome in outcomes if outcome.python == OLDEST for test in outcome.skipped}
     runs = [
         Run("skipped", NEWEST, ALL, 1, tuple(sorted(skipped & on_oldest))),  # these take a few seconds
@@ -165,11 +168,12 @@ def never_run(outcomes: list[Outcome]) -> dict[str, str]:
     """Return the tests and files that were skipped and ran nowhere else, with the reasons."""
     ran = {test for outcome in outcomes for test in (*outcome.passed, *outcome.failed)}
     ran |= {file_of(test) for test in ran}
-    skipped = {test: reason for outcome in outcomes for test, reason in outcome.skipped.items()}
-    return {test: reason for test, reason in skipped.items() if test not in ran}
+    skipped = [item for outcome in outcomes for item in outcome.skipped.items()]
+    skipped.sort(key=lambda item: item[1] not in skips.ACCEPTED)  # an accepted reason must not hide another
+    return {test: reason for test, reason in skipped if test not in ran}
 
 
-def problems_of(outcomes: list[Outcome], *, is_strict: bool) -> list[str]:
+def problems_of(outcomes: list[Outcome], *, allows_skips: bool = False) -> list[str]:
     """Return the reasons why the whole run has failed."""
     problems = []
     for outcome in outcomes:
@@ -179,9 +183,9 @@ def problems_of(outcomes: list[Outcome], *, is_strict: bool) -> list[str]:
             problems.append(f"{run}: pytest ended with the status {outcome.exit_code}")
         elif not (outcome.passed or outcome.failed or outcome.suite == "skipped"):
             problems.append(f"{run}: the whole suite was skipped")
-    if is_strict:
-        reasons = set(never_run(outcomes).values())
-        problems += [f"tests were skipped: {each}" for each in sorted(reasons) if MISSING_SET_UP.search(each)]
+    for test, reason in never_run(outcomes).items():
+        if reason not in skips.ACCEPTED and not allows_skips:
+            problems.append(f"{test} ran on no Python: {reason}")
     return problems
 
 
@@ -200,32 +204,30 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("folder", type=lambda text: Path(text).resolve())
     parser.add_argument("suites", nargs="*")
-    parser.add_argument("--fast", action="store_true", help="run only a selection, on two Pythons")
-    parser.add_argument("--strict", action="store_true", help="fail if a test lacks a program or a library")
+    parser.add_argument("--fast", action="store_true", help="run only a selection, and allow any skip")
+    parser.add_argument("--long", action="store_true", help="run the long forms")
+    parser.add_argument("--list", action="store_true", help="only print the names of the suites")
     options = parser.parse_args()
     plan = FAST if options.fast else PLAN
     if unknown := set(options.suites) - {run.suite for run in plan}:
         parser.error(f"unknown suites: {', '.join(sorted(unknown))}")
     runs = [run for run in plan if run.suite in options.suites or not options.suites]
-    if not (options.suites or options.fast) and stores.has_passed():
-        print("--- stores has passed with these sources, and is left out. To run it anyway, name it.")
-        runs = [run for run in runs if run.suite != "stores"]
-    tested = stores.digest()
+    if options.list:
+        print(*dict.fromkeys(run.suite for run in runs))
+        return 0
+    if options.long:
+        os.environ["LONG_TESTS"] = "1"
     for version in (OLDEST, NEWEST) if options.fast else VERSIONS:
         if not environments.python_of(options.folder, version).exists():
             parser.error(f"Python {version} is missing. Run .ci/environments.py first.")
     started = time.monotonic()
     outcomes = execute_all(runs, options.folder)
-    if (options.folder / f"quick-{OLDEST}.json").exists():  # .ci/run has called the README's command
-        outcomes.insert(0, read_outcome(options.folder, "quick", OLDEST))
     outcomes += execute_all(runs_of_skipped(outcomes), options.folder)
     report(outcomes)
     print(f"The suites took {(time.monotonic() - started) / 60:.1f} minutes together.")
-    problems = problems_of(outcomes, is_strict=options.strict)
+    problems = problems_of(outcomes, allows_skips=options.fast)
     for problem in problems:
         print(f"error: {problem}")
-    if not problems and "stores" in options.suites:
-        stores.record_pass(tested)
     return 1 if problems else 0
 
 

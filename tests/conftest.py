@@ -201,8 +201,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """Print the duration of each file of a suite or a listing, the slowest first."""
-    if config.getoption("suite") is None and config.getoption("only") is None:
+    """Print the duration of each file of a suite or a listing that took a second, the slowest first."""
+    if config.getoption("suite") in (None, "basic") and config.getoption("only") is None:
         return
     seconds: Counter[str] = Counter()
     for reports in terminalreporter.stats.values():
@@ -211,7 +211,8 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
                 seconds[report.fspath] += report.duration
     terminalreporter.section("durations of files")
     for path, total in seconds.most_common():
-        terminalreporter.line(f"{total:7.1f} s  {path}")
+        if total >= 1:
+            terminalreporter.line(f"{total:7.1f} s  {path}")
 
 
 def pytest_collection_finish() -> None:

@@ -3,12 +3,10 @@
 The tests that have the marker ``quick`` are a suite of their own. All others are assigned by their path.
 """
 
-_ALWAYS = ("tests/integration/worker/test_ranks.py", "tests/integration/worker/test_detached.py")
-"""These test code that .ci/stores.py does not watch, so they are outside the suite that CI may leave out."""
 PATHS = {  # the first match counts
     "cells": ("tests/notebook/", "tests/differential/", "tests/unit/cells/", "tests/unit/notebook/"),
     "libraries": ("tests/libraries/", "notebooks/15_ranks.ipynb"),
-    "hosts": ("tests/kernel/", "tests/integration/connect/", "tests/unit/kernel/", *_ALWAYS),
+    "hosts": ("tests/kernel/", "tests/integration/connect/", "tests/unit/kernel/"),
     "browser": ("tests/browser/",),
     "versions": ("tests/versions/",),
     "macos": ("tests/platforms/macos/",),
@@ -28,6 +26,18 @@ PATHS = {  # the first match counts
     "queue": ("tests/", "notebooks/"),
 }
 SELECTIONS = {
+    # What the README's command runs: the quick tests of the contract, the three ways of use and a tutorial.
+    "basic": (
+        "tests/versions/test_main_paths.py",
+        "tests/conformance/",
+        "tests/unit/queues/",
+        "tests/unit/functions/",
+        "tests/repository/test_docs.py",
+        "tests/released/test_store.py",
+        "notebooks/00_start.ipynb",
+    ),
+    # Any file may have quick tests.
+    "quick": ("tests/", "notebooks/"),
     # What `.ci/run fast` adds to the quick tests.
     "core": (
         "tests/released/",

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import suites
 import yaml
-from support import pythons
+from support import long_form, pythons
 
 ROOT = Path(__file__).parents[2]
 VERSIONS = [f"3.{minor}" for minor in pythons.MINORS]
@@ -50,25 +50,15 @@ def test_all_places_name_the_same_pythons(spread):
 
 def test_ci_and_the_workflow_run_every_suite(spread):
     planned = {run.suite for run in spread.PLAN}
-    assert planned == {*suites.NAMES, "timing"} - {"core"}
-    assert set(" ".join(JOBS["suite"]["strategy"]["matrix"]["suites"]).split()) == planned
+    assert planned == {*suites.NAMES, "timing"} - {"basic", "core"}
+    assert JOBS["all"]["steps"][-1] == {"run": "bash .ci/run"}
 
 
-@pytest.mark.parametrize(
-    "changed",
-    ["lakeshore/planes/sql/verbs.sql", "lakeshore/wire/new.py", "tests/integration/server/test_new.py"],
-)
-def test_the_suite_of_stores_runs_again_after_a_change(spread, tmp_path, monkeypatch, changed):
-    monkeypatch.setattr(spread.stores, "ROOT", tmp_path)
-    monkeypatch.setattr(spread.stores, "RECORD", tmp_path / "record")
-    for name in ("pyproject.toml", "tests/suites.py", changed):
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(f"PATHS = {suites.PATHS}")
-    assert not spread.stores.has_passed()
-    spread.stores.record_pass(spread.stores.digest())
-    assert spread.stores.has_passed()
-    (tmp_path / changed).write_text("edited")
-    assert not spread.stores.has_passed()
+@pytest.mark.parametrize("arguments", [["long", "host"], ["lng"], ["fast", "hosts"]])
+def test_a_typo_starts_nothing(arguments):
+    done = subprocess.run(["bash", ROOT / ".ci/run", *arguments], capture_output=True, text=True)
+    assert (done.returncode, done.stdout) == (2, "")
+    assert arguments[-1] + "'" in done.stderr
 
 
 def test_the_workflow_fetches_the_history():
@@ -95,6 +85,7 @@ def test_a_skipped_test_runs_on_another_python(spread, outcome):
             python="3.11", passed=["tests/a.py::quick", "tests/b.py::ran"], skipped={"tests/c.py::new": ""}
         ),
         outcome(skipped={"tests/a.py": "", "tests/b.py::ran": "", "tests/b.py::torch": ""}),
+        outcome(skipped={"tests/b.py::long": long_form.REASON}),
     ]
     assert {run.python: run.tests for run in spread.runs_of_skipped(outcomes)} == {
         "3.11": ("tests/a.py", "tests/b.py::torch"),
@@ -103,24 +94,29 @@ def test_a_skipped_test_runs_on_another_python(spread, outcome):
 
 
 @pytest.mark.parametrize(
-    ("fields", "is_strict", "problem"),
+    ("fields", "allows_skips", "problem"),
     [
-        ({"passed": ["a"], "skipped": {"b": "no sshd"}}, False, None),
-        ({"passed": ["a"], "skipped": {"b": "no sshd"}}, True, "no sshd"),
-        ({"passed": ["a"], "skipped": {"b": "set LONG_TESTS=1"}}, True, None),
-        ({"skipped": {"b": "no Chromium"}}, False, "the whole suite was skipped"),
+        ({"passed": ["a"], "skipped": {"b": "no sshd"}}, True, None),
+        ({"passed": ["a"], "skipped": {"b": "any new reason"}}, False, "any new reason"),
+        ({"passed": ["a"], "skipped": {"b": long_form.REASON}}, False, None),
+        ({"skipped": {"b": "no Chromium"}}, True, "the whole suite was skipped"),
         ({"exit_code": pytest.ExitCode.NO_TESTS_COLLECTED}, False, "the whole suite was skipped"),
         ({"passed": ["a"], "failed": ["b"], "exit_code": 1}, False, "b failed"),
         ({"passed": ["a"], "exit_code": 3}, False, "status 3"),
     ],
 )
-def test_what_fails_a_run(spread, outcome, fields, is_strict, problem):
-    problems = spread.problems_of([outcome(**fields)], is_strict=is_strict)
+def test_what_fails_a_run(spread, outcome, fields, allows_skips, problem):
+    problems = spread.problems_of([outcome(**fields)], allows_skips=allows_skips)
     assert [problem in each for each in problems] == ([True] if problem else [])
 
 
+def test_an_accepted_skip_does_not_hide_another(spread, outcome):
+    outcomes = [outcome(passed=["a"], skipped={"b": reason}) for reason in ("no sshd", long_form.REASON)]
+    assert spread.problems_of(outcomes) == ["b ran on no Python: no sshd"]
+
+
 def test_a_run_that_leaves_no_record_has_failed(spread, tmp_path):
-    assert spread.problems_of([spread.read_outcome(tmp_path, "hosts", "3.14")], is_strict=False)
+    assert spread.problems_of([spread.read_outcome(tmp_path, "hosts", "3.14")])
 
 
 @pytest.mark.slow

@@ -16,10 +16,6 @@ FILES = [
 ]
 
 
-def test_each_file_belongs_to_one_suite():
-    assert {sum(suites.includes(name, file) for name in suites.PATHS) for file in FILES} == {1}
-
-
 def test_each_path_has_tests():
     starts = [start for starts in (suites.PATHS | suites.SELECTIONS).values() for start in starts]
     assert not [start for start in starts if not any(file.startswith(start) for file in FILES)]

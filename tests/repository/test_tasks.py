@@ -54,7 +54,7 @@ def test_installs_once_until_pyproject_changes(tasks, monkeypatch):
     tasks.install("notebooks")
     assert ran == [["install", ".[notebooks]"]]
     tasks.install("dev")
-    assert ran[1:] == [["install", ".[dev,notebooks]"]]
+    assert ran[1:] == [["install", ".[dev,notebooks,test]"]]
     tasks.install("notebooks")
     assert len(ran) == 2
     (tasks.ROOT / "pyproject.toml").write_text("[project]\nname = 'x'\n")
@@ -125,7 +125,7 @@ def stages(tasks, monkeypatch):
         return stages.codes.pop(0) if stages.codes else 0
 
     monkeypatch.setattr(tasks, "run", run)
-    monkeypatch.setattr(tasks, "install_torch", lambda: True)
+    monkeypatch.setattr(tasks, "install_torch", lambda: stages.installed.append("torch") or True)
     monkeypatch.setattr(tasks, "install", stages.installed.append)
     monkeypatch.setattr(tasks, "programs", lambda _: stages.installed.append("programs"))
     return stages
@@ -144,14 +144,25 @@ def test_a_suite_needs_no_timing_tests(tasks, stages):
     assert ["--suite=hosts" in command for command in stages.runs] == [True, True]
 
 
-def test_the_quick_tests_install_no_programs_or_large_libraries(tasks, stages):
-    assert tasks.test([]) == 0
-    assert stages.installed == []
-    tasks.test(["all"])
-    assert stages.installed == ["programs", "test-libraries"]
+@pytest.mark.parametrize(
+    ("arguments", "installed"),
+    [([], []), (["quick"], ["dev", "torch"]), (["all"], ["dev", "torch", "programs", "test-libraries"])],
+)
+def test_each_form_installs_only_what_it_needs(tasks, stages, arguments, installed):
+    assert tasks.test(arguments) == 0
+    assert stages.installed == installed
 
 
-@pytest.mark.parametrize("forms", [[[], ["rest"]], [["all"]], [["quick"], ["hosts"]]])
+@pytest.mark.parametrize(("code", "word"), [(0, "passed"), (1, "failed")])
+def test_the_basic_tests_say_how_to_run_more(tasks, stages, capsys, code, word):
+    stages.codes.append(code)
+    assert tasks.test([]) == code
+    printed = capsys.readouterr().out
+    assert word in printed
+    assert "tasks.py test quick" in printed
+
+
+@pytest.mark.parametrize("forms", [[["quick"], ["rest"]], [["all"]], [["quick"], ["hosts"]]])
 @pytest.mark.parametrize("marker", ["quick", "timing", "slow"])
 def test_each_test_runs_once(tasks, stages, forms, marker):
     for arguments in forms:

@@ -30,12 +30,13 @@ class OnAQueue(unittest.TestCase):
 
     worker_count = 5
 
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        for name in dir(cls):
+            if name.startswith(tuple(NOT_OF_A_QUEUE)):
+                setattr(cls, name, None)
+
     def setUp(self) -> None:
-        reason = next(
-            (why for name, why in NOT_OF_A_QUEUE.items() if self._testMethodName.startswith(name)), None
-        )
-        if reason:
-            self.skipTest(reason)
         plane = Dispatch(":memory:")
         self.addCleanup(plane.close)
         self.queue = SyncQueue("gpu", dispatch=plane)

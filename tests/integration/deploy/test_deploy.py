@@ -68,10 +68,8 @@ def test_the_compose_file_is_valid(tmp_path: Path) -> None:
 
 
 def test_docker_takes_the_compose_file(tmp_path: Path) -> None:
-    docker = tool("docker", "its compose plugin reads the file as it will be run")
-    if subprocess.run([docker, "compose", "version"], capture_output=True).returncode != 0:
-        pytest.skip("no docker compose: the plugin is not installed")
-    ok(docker, "compose", "--file", DEPLOY / "compose" / "compose.yaml", "config", "--quiet")
+    program = tool("docker-compose", "it reads the file as it will be run")
+    ok(program, "--file", DEPLOY / "compose" / "compose.yaml", "config", "--quiet")
 
 
 def test_every_service_is_hardened_and_declares_its_secrets() -> None:

@@ -114,7 +114,7 @@ def test_an_ipv6_address_works(connect):
     try:
         server = RealServer(host="::1")
     except OSError:
-        pytest.skip("no IPv6 loopback here")
+        pytest.skip("no IPv6 here")
     with server:
         plane = connect(server)
         assert plane.submit("gpu", b"e", id="a") == "a"
@@ -503,14 +503,17 @@ def test_an_unusable_proxy_is_named(name, value, message, monkeypatch):
     assert not [text for text in everything_of(caught.value) if TOKEN in text]
 
 
-@pytest.mark.parametrize("kind", ["missing", "empty", "folder", "text"])
-@pytest.mark.parametrize("name", ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE"])
+@pytest.mark.parametrize(
+    ("name", "kind"),
+    [
+        *(("SSL_CERT_FILE", kind) for kind in ("missing", "empty", "folder", "text")),
+        *(("REQUESTS_CA_BUNDLE", kind) for kind in ("missing", "empty", "text")),  # this one may be a folder
+    ],
+)
 def test_a_malformed_certificate_file_is_named(kind, name, tmp_path, monkeypatch):
     path = tmp_path / "ca.pem"
     if kind == "folder":
         path.mkdir()
-        if name != "SSL_CERT_FILE":
-            pytest.skip("it may be a folder")
     elif kind != "missing":
         path.write_text("hello" if kind == "text" else "")
     monkeypatch.setenv(name, str(path))

@@ -98,9 +98,8 @@ def test_a_value_stays_a_pickle_when_its_job_is_pruned_meanwhile(q, client, trap
     assert next(stream) == trap
 
 
+@pytest.mark.parametrize("client", ["admin", None], indirect=True)  # a worker ends only its own claims
 def test_an_admin_may_end_the_claim_of_the_owner_and_is_recorded(q, client, trap):
-    if client.role == "worker":
-        pytest.skip("a worker's token ends only its own claims")
     job = q.submit({"x": 1})
     claimed = q.claim()
     client.plane.ack(job, q.worker_id, result=wire.pack(trap), fence=claimed.fence)

@@ -1,0 +1,12 @@
+"""The reasons for which a test may run on no Python. Any other reason fails the run."""
+
+LONG_FORM = "part of the long form: set LONG_TESTS=1"
+"""The reason in tests/support/long_form.py. `.ci/run long` runs these tests."""
+ACCEPTED = frozenset(
+    {
+        LONG_FORM,
+        "root may read any directory",  # CI is root, and the workflow runs this test as another user
+        "no IPv6 here",  # no installation can add these to a machine
+        "this kernel has no routing rules",
+    }
+)
