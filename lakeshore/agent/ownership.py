@@ -28,10 +28,10 @@ import psutil
 from lakeshore.agent.layout import Layout, open_private, save_json
 from lakeshore.agent.slurm.commands import own_allocation
 from lakeshore.base import posix
+from lakeshore.base.processes.identity import boot_id, pid_namespace, start_mark
 from lakeshore.base.text import timestamp
 from lakeshore.planes.place import is_this_machine, machine_id
 from lakeshore.planes.ssh.protocol import SHARED_HOME, known_fields
-from lakeshore.planes.workers import boot_id, pid_namespace, start_mark
 
 DATABASE: Final = "dispatch.sqlite"
 _ZONE_STEP_SECONDS: Final = 900

@@ -31,6 +31,7 @@ from lakeshore.base import posix
 from lakeshore.base.gpus import Assignment, with_assignment
 from lakeshore.base.gpus.load import Load
 from lakeshore.base.locks import Lock
+from lakeshore.base.processes import tree
 from lakeshore.base.retry import poll_until
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.place import share_machine_id, short_id
@@ -206,7 +207,7 @@ class Workers:
     def _origin(self, found: Record) -> _Origin:
         if found.pid not in self._origins:  # an earlier agent has started it
             variables: Mapping[str, str] = {}
-            with contextlib.suppress(psutil.Error, OSError, SystemError):  # it has just exited
+            with tree.UNLESS_UNREADABLE:
                 variables = psutil.Process(found.pid).environ()
             self._origins[found.pid] = _Origin.of(variables)
         return self._origins[found.pid]
@@ -342,10 +343,10 @@ class Workers:
 
     def interpreters(self) -> list[Path]:
         """Return the interpreters of the running workers."""
-        paths = []
+        paths: list[Path] = []
         for found in self.running():
-            with contextlib.suppress(psutil.Error, OSError, SystemError, IndexError):  # it has just exited
-                paths.append(Path(psutil.Process(found.pid).cmdline()[0]))
+            with tree.UNLESS_UNREADABLE:
+                paths += map(Path, psutil.Process(found.pid).cmdline()[:1])
         return paths
 
     def drain(self) -> None:

@@ -16,6 +16,7 @@ from typer import Argument, Option
 
 from lakeshore import settings
 from lakeshore.base import posix
+from lakeshore.base.processes.identity import inspect
 from lakeshore.base.retry import Backoff
 from lakeshore.base.text import visible
 from lakeshore.cli import output
@@ -35,7 +36,7 @@ from lakeshore.operations.wait import Watch
 from lakeshore.operations.why import why
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.workers import inspect, is_gone
+from lakeshore.planes.workers import is_gone
 from lakeshore.queues.stream import Stream
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.states import State

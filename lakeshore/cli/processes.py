@@ -25,8 +25,8 @@ from typing import Final
 from lakeshore.base.gpus import with_assignment
 from lakeshore.base.locks import Lock
 from lakeshore.base.posix import handling_signals
+from lakeshore.base.processes import identity
 from lakeshore.base.retry import poll_until
-from lakeshore.planes import workers
 from lakeshore.worker.launch import Daemon, is_stoppable
 from lakeshore.worker.options import DRAIN, DRAIN_AT_ONCE
 
@@ -53,7 +53,7 @@ class Process:
                 raise
             except OSError:  # old kernels and some sandboxes have no pidfds
                 pass
-        if self._fd < 0 and not workers.exists(pid):
+        if self._fd < 0 and not identity.exists(pid):
             raise ProcessLookupError(pid)
 
     def close(self) -> None:
@@ -65,14 +65,14 @@ class Process:
     def why_not(self, seen_at: float) -> str | None:
         """Return why this process is not the worker that the plane saw at `seen_at`, or None if it is."""
         try:
-            uid, started_at, command = workers.inspect(self.pid)
+            uid, started_at, command = identity.inspect(self.pid)
         except (OSError, ValueError):
             return "cannot be inspected"
         if uid != os.geteuid():
             return "belongs to another user"
         if not is_stoppable(command):
             return "was not started by `lakeshore worker start`"
-        if started_at > seen_at + workers.CLOCK_SLACK:
+        if started_at > seen_at + identity.CLOCK_SLACK:
             return "now belongs to another process: the worker has exited and its pid was reused"
         return None
 
@@ -91,7 +91,7 @@ class Process:
             poll.register(self._fd, select.POLLIN)
             return bool(poll.poll(max(0, int(timeout * 1000))))
         end = time.monotonic() + timeout
-        return poll_until(lambda: not workers.exists(self.pid), end, _POLL_SECONDS)
+        return poll_until(lambda: not identity.exists(self.pid), end, _POLL_SECONDS)
 
 
 # Supervision: a crashed daemon is restarted after a delay. If one keeps crashing, all daemons are stopped.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
 import time
 from pathlib import Path
@@ -10,6 +9,7 @@ from typing import Final
 
 import psutil
 
+from lakeshore.base.processes import tree
 from lakeshore.metrics.memory import memory_limit
 from lakeshore.metrics.nvidia import gpu_use
 from lakeshore.metrics.usage import Usage
@@ -55,10 +55,9 @@ class Meter:
         """Return the current use, or None if this is the first call or the process has exited."""
         now = time.monotonic()
         began = time.thread_time()
-        try:
+        usage = None
+        with tree.UNLESS_UNREADABLE:
             usage = self._read(now)
-        except (psutil.Error, OSError):
-            usage = None
         shortest, longest = MEASURE_EVERY
         pause = min(longest, max(shortest, (now - self._began_at) / _MEASUREMENTS_PER_AGE))
         if usage is not None:  # the first call also loads libraries
@@ -74,11 +73,11 @@ class Meter:
         memory = root.memory_info().rss
         if not memory:  # it is exiting
             return None
-        descendants = root.children(recursive=True) if _may_have_children(self._pid) else []
+        descendants = tree.descendants(self._pid) if _may_have_children(self._pid) else []
         if descendants:
             memory = _proportional_bytes(root)
         for process in descendants:
-            with contextlib.suppress(psutil.Error, OSError):  # it has exited, or belongs to another user
+            with tree.UNLESS_UNREADABLE:
                 seconds += _processor_seconds(process)
                 memory += _proportional_bytes(process)
         self._peak = max(self._peak, memory)
@@ -136,6 +135,6 @@ def _may_have_children(pid: int) -> bool:
 def _proportional_bytes(process: psutil.Process) -> int:
     """Return a process's memory with only its share of shared pages, which forked processes have many of."""
     if psutil.LINUX:
-        with contextlib.suppress(psutil.AccessDenied):
+        with tree.UNLESS_UNREADABLE:
             return int(process.memory_full_info().pss)
     return int(process.memory_info().rss)

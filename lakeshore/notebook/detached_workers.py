@@ -17,6 +17,7 @@ import psutil
 
 from lakeshore import settings
 from lakeshore.base import posix
+from lakeshore.base.processes.identity import exists
 from lakeshore.base.retry import poll_until
 from lakeshore.errors import DispatchError
 from lakeshore.notebook.planes import flag
@@ -25,7 +26,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, check_name
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.place import environment_id
-from lakeshore.planes.workers import PRESENT_SECONDS, Share, exists, share_of
+from lakeshore.planes.workers import PRESENT_SECONDS, Share, share_of
 from lakeshore.worker import launch, record
 from lakeshore.worker.options import THREAD_INSTEAD
 from lakeshore.worker.record import Record

@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
-import importlib
 import os
 import re
 import socket
-import subprocess
-import sys
 import time
-import zlib
 from collections.abc import Iterable, Mapping
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.processes.identity import exists, has_ended, pid_namespace
 from lakeshore.inventory import Inventory
 from lakeshore.planes.place import host_names
 from lakeshore.states import State
@@ -24,8 +19,6 @@ PRESENT_SECONDS: Final = 30.0
 """A worker that polled for jobs within this many seconds counts as running."""
 SILENT_SECONDS: Final = 600.0
 """An idle worker that has not asked for a job for this many seconds is considered gone."""
-CLOCK_SLACK: Final = 5.0
-"""The maximum difference, in seconds, between two readings of a process's start time."""
 _ID_END: Final = r"[0-9a-f]{6}(?:-(?P<share>kernel|auto(?P<environment>[0-9a-f]{16})))?(-gpu\d+)?(\.\d+)?"
 
 
@@ -127,34 +120,6 @@ def problem_of(row: Mapping[str, Any]) -> str | None:
     return row.get("error")
 
 
-def boot_id() -> str:
-    """Return an id of the machine's current boot, which is the same in all processes."""
-    try:
-        return Path("/proc/sys/kernel/random/boot_id").read_text("ascii").strip()
-    except OSError:
-        return _darwin_boot_id() if sys.platform == "darwin" else "one"
-
-
-def _darwin_boot_id() -> str:
-    import ctypes
-
-    size = ctypes.c_size_t(64)
-    buffer = ctypes.create_string_buffer(size.value)
-    libc = ctypes.CDLL(None)
-    if libc.sysctlbyname(b"kern.bootsessionuuid", buffer, ctypes.byref(size), None, 0) != 0:
-        return "one"
-    return buffer.value.decode("ascii", "replace")
-
-
-@functools.cache
-def pid_namespace() -> str:
-    """Return a hash of this process's pid namespace. Machines and containers may share a hostname."""
-    namespace = 0  # on systems without pid namespaces
-    with contextlib.suppress(OSError):
-        namespace = os.stat("/proc/self/ns/pid").st_ino  # noqa: PTH116 - the link does not point to a path
-    return f"{zlib.crc32(f'{boot_id()} {namespace}'.encode()) & 0xFFFF:04x}"
-
-
 def is_gone(worker: Mapping[str, Any]) -> bool:
     """Return whether a worker has exited. For another machine, this is inferred from its inactivity."""
     is_local = worker["host"] == socket.gethostname() or is_traceable(worker["worker_id"])
@@ -163,76 +128,7 @@ def is_gone(worker: Mapping[str, Any]) -> bool:
     return not worker["running"] and time.time() - worker["seen_at"] > SILENT_SECONDS
 
 
-def has_ended(pid: int, seen_at: float) -> bool:
-    """Return whether the local process that had this pid at the time `seen_at` has exited."""
-    if not exists(pid):
-        return True
-    with contextlib.suppress(OSError, ValueError):
-        return inspect(pid)[1] > seen_at + CLOCK_SLACK  # the pid has been reused
-    return False
-
-
-def start_mark(pid: int) -> str | None:
-    """Return a value that differs between two processes with this pid, or None if none is running.
-
-    Unlike the start time in `inspect`, it does not change when the clock is set.
-    """
-    try:
-        if exists(pid):
-            return _stat(pid)[19] if Path("/proc/self/stat").exists() else str(inspect(pid)[1])
-    except (FileNotFoundError, ProcessLookupError):
-        pass
-    return None
-
-
 def none_for(queue: str | None, workers: Iterable[Mapping[str, Any]]) -> str | None:
     """Return a hint that `queue` has no worker but other queues do, or None if the hint does not apply."""
     queues = ", ".join(repr(name) for name in sorted({worker["queue"] for worker in workers}))
     return f"no worker for {queue!r}; workers are running for {queues}" if queue and queues else None
-
-
-def exists(pid: int) -> bool:
-    """Return whether a process with this pid is running. A zombie process counts as exited."""
-    if sys.platform == "win32":  # where signal 0 is Ctrl-C
-        return bool(importlib.import_module("psutil").pid_exists(pid))
-    with contextlib.suppress(PermissionError):
-        try:
-            os.kill(pid, 0)
-        except ProcessLookupError:
-            return False
-    with contextlib.suppress(OSError):
-        return _stat(pid)[0] != "Z"
-    import psutil  # Linux does not need it
-
-    with contextlib.suppress(psutil.Error, OSError):  # on macOS, `kill` also succeeds for a zombie
-        return bool(psutil.Process(pid).status() != psutil.STATUS_ZOMBIE)
-    return True
-
-
-def _stat(pid: int) -> list[str]:
-    """Return the fields of Linux's ``/proc/PID/stat`` after the name, which is in parentheses."""
-    return Path(f"/proc/{pid}/stat").read_text("utf-8", "surrogateescape").rpartition(")")[2].split()
-
-
-def inspect(pid: int) -> tuple[int, float, list[str]]:
-    """Return a process's user id, its start time in Unix seconds, and its command line."""
-    folder = Path(f"/proc/{pid}")
-    if sys.platform != "win32" and folder.exists():
-        command = folder.joinpath("cmdline").read_bytes().decode("utf-8", "surrogateescape").split("\0")
-        uptime = time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
-        started_at = time.time() - uptime + int(_stat(pid)[19]) / os.sysconf("SC_CLK_TCK")
-        return folder.stat().st_uid, started_at, command
-    import calendar  # Linux does not need it
-
-    # On macOS, psutil 7 shifts a start time once the clock is set, so a running worker would seem to be new.
-    fields = subprocess.run(  # noqa: S603 - a fixed command and a number
-        ["/bin/ps", "-ww", "-o", "uid=,lstart=,command=", "-p", str(pid)],
-        capture_output=True,
-        text=True,
-        check=False,
-        env={"LC_ALL": "C", "TZ": "UTC0"},
-    ).stdout.split()
-    if len(fields) < 7:
-        raise ProcessLookupError(pid)
-    started_at = calendar.timegm(time.strptime(" ".join(fields[1:6]), "%a %b %d %H:%M:%S %Y"))
-    return int(fields[0]), float(started_at), fields[6:]

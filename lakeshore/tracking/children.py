@@ -10,9 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-import psutil
-
 from lakeshore.base import posix
+from lakeshore.base.processes.identity import exists
 from lakeshore.tracking import accesses
 from lakeshore.tracking.startup import sitecustomize
 
@@ -25,7 +24,7 @@ def _reports_path() -> Path:
     """Return where this process's children report. It stays the same, since a pool may serve many cells."""
     folder = posix.private_folder("reports")
     for left in folder.iterdir():  # by jobs that were killed
-        if left.name.isdigit() and not psutil.pid_exists(int(left.name)):
+        if left.name.isdigit() and not exists(int(left.name)):
             left.unlink(missing_ok=True)
     path = folder / str(os.getpid())
     posix.after_fork(functools.partial(_report_from_fork, str(path)))

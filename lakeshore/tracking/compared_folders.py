@@ -5,13 +5,10 @@ Every file in them counts as one that the job may have read, and every change as
 
 from __future__ import annotations
 
-import contextlib
 import time
-from collections.abc import Iterable
 from typing import Final
 
-import psutil
-
+from lakeshore.base.processes import tree
 from lakeshore.tracking.places import Listing, Places, walk
 from lakeshore.tracking.reads import Reads
 from lakeshore.tracking.stamps import Stamp, has_digest_of, is_unchanged, stamp_of
@@ -97,7 +94,7 @@ class ComparedFolders:
         changed = {path for path, before in self._before.items() if not is_unchanged(path, before)}
         foreign = changed - self._reads.written()
         # The worker and the programs above it write their logs meanwhile.
-        logs = files_open_in(psutil.Process().parents()) & foreign if foreign else set()
+        logs = tree.files_open_in(tree.ancestors()) & foreign if foreign else set()
         is_long = ended_ns - self._started_ns >= _LONG_JOB_NS
         for path, before in self._before.items():
             if path in logs:
@@ -110,12 +107,3 @@ class ComparedFolders:
                 self._reads.note_ambiguous(path)
             else:
                 self._reads.note_observed_change(path)
-
-
-def files_open_in(processes: Iterable[psutil.Process]) -> set[str]:
-    """Return the files that some processes have open, as far as this user may see them."""
-    paths: set[str] = set()
-    for process in processes:
-        with contextlib.suppress(psutil.Error):
-            paths.update(file.path for file in process.open_files())
-    return paths

@@ -19,11 +19,11 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore import settings
+from lakeshore.base.processes.identity import has_ended
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.place import short_id
-from lakeshore.planes.workers import has_ended
 
 if sys.platform != "win32":
     import fcntl

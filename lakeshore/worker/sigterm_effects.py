@@ -21,6 +21,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from lakeshore.base.processes import exemptions
+from lakeshore.base.processes.identity import has_begun_to_exit
 from lakeshore.base.retry import poll_until
 
 if sys.platform != "win32":
@@ -125,7 +127,7 @@ class Watch:
 
     def note_kill(self, pid: int) -> None:
         """Note that the job sends SIGTERM to a process, as a pool does when it is closed."""
-        if _is_running(pid):
+        if not has_begun_to_exit(pid):  # a broken pool also signals a process that is exiting
             self._signalled.add(pid)
 
     def note_exit(self, pid: int | None, code: int) -> None:
@@ -202,22 +204,11 @@ def _has_subprocesses() -> bool:
     try:
         if hasattr(os, "waitid"):  # macOS lacks it before Python 3.13
             os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-        import psutil
+        from lakeshore.base.processes import tree  # it loads psutil
 
-        commands = [" ".join(child.cmdline()) for child in psutil.Process().children()]
+        commands = [tree.command_of(child) for child in tree.children()]
     except ChildProcessError:
         return False
     except Exception:  # noqa: BLE001 - a child has just ended, or the signal has interrupted this import
         return True
-    # The trackers of multiprocessing and joblib ignore the signal, and stay after their pools have ended.
-    return any("resource_tracker import main" not in command for command in commands)
-
-
-def _is_running(pid: int) -> bool:
-    """Return False for a process that has begun to exit. A broken pool signals it before it is a zombie."""
-    try:
-        import psutil
-
-        return bool(psutil.Process(pid).cmdline())
-    except Exception:  # noqa: BLE001 - it is gone, or this is the id of a group, or Python is exiting
-        return False
+    return not all(map(exemptions.ignores_sigterm, commands))

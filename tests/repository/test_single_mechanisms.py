@@ -1,8 +1,9 @@
-"""There is one search of object graphs, one version of a file, and one place for finders of modules."""
+"""Searches of objects, versions of files, finders of modules and processes each have one place."""
 
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Callable
 from pathlib import Path
 
@@ -31,9 +32,29 @@ def is_version(node: ast.AST) -> bool:
     return bool(fields & {"st_mtime_ns", "st_ctime_ns"} and fields & {"st_size", "st_ino"})
 
 
-def files_with(is_match: Callable[[ast.AST], bool], word: str) -> set[str]:
+def is_about_processes(node: ast.AST) -> bool:
+    """Return whether code lists processes, tests whether one lives, or chooses among psutil's errors."""
+    names = r"pids|process_iter|pid_exists|wait_procs|STATUS_\w+|Error|AccessDenied|(NoSuch|Zombie)Process"
+    match node:
+        case ast.Attribute(value=ast.Name("psutil"), attr=name):
+            return bool(re.fullmatch(names, name))
+        case ast.ImportFrom(module="psutil", names=aliases):
+            return any(re.fullmatch(names, alias.name) for alias in aliases)
+        case ast.Call(func=ast.Attribute(value=owner, attr="children" | "parent" | "parents")):
+            return ast.unparse(owner) != "tree"
+        case ast.Call(func=ast.Attribute(attr="kill"), args=[_, ast.Constant(0)]):
+            return True
+    return False
+
+
+def is_exemption(node: ast.AST) -> bool:
+    """Return whether code names the helper of multiprocessing, which every list of exemptions needs."""
+    return isinstance(node, ast.Constant) and "resource_tracker" in str(node.value)
+
+
+def files_with(is_match: Callable[[ast.AST], bool], *words: str) -> set[str]:
     texts = {path.relative_to(PACKAGE).as_posix(): path.read_text("utf-8") for path in PACKAGE.rglob("*.py")}
-    trees = {name: ast.parse(text) for name, text in texts.items() if word in text}
+    trees = {name: ast.parse(text) for name, text in texts.items() if any(word in text for word in words)}
     return {name for name, tree in trees.items() if any(map(is_match, ast.walk(tree)))}
 
 
@@ -59,6 +80,12 @@ def test_only_shipping_and_the_loader_of_calls_find_the_users_modules() -> None:
     }
 
 
+def test_processes_are_found_and_exempted_in_one_place() -> None:
+    found = files_with(is_about_processes, "psutil", "base.processes", "os.kill(")
+    assert found == {"base/processes/identity.py", "base/processes/tree.py"}
+    assert files_with(is_exemption, "resource_tracker") == {"base/processes/exemptions.py"}
+
+
 @pytest.mark.parametrize(
     ("rule", "source", "is_found"),
     [
@@ -68,6 +95,12 @@ def test_only_shipping_and_the_loader_of_calls_find_the_users_modules() -> None:
         (is_version, "key = found.st_size, found.st_mtime_ns", True),
         (is_version, "key = f'{found.st_ino} {found.st_ctime_ns}'", True),
         (is_version, "is_new = found.st_mtime_ns > started_ns", False),
+        (is_about_processes, "with suppress(psutil.Error): pass", True),
+        (is_about_processes, "from psutil import process_iter", True),
+        (is_about_processes, "process.children(recursive=True)", True),
+        (is_about_processes, "os.kill(pid, 0)", True),
+        (is_about_processes, "tree.children()", False),
+        (is_about_processes, "psutil.Process().memory_info()", False),
     ],
 )
 def test_the_rules(rule: Callable[[ast.AST], bool], source: str, is_found: bool) -> None:

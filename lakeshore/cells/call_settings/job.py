@@ -14,6 +14,7 @@ from typing import Any
 from lakeshore.base.integrations import libraries
 from lakeshore.base.integrations.imports import patched
 from lakeshore.base.integrations.registry import package_of
+from lakeshore.base.processes.identity import this_process
 from lakeshore.base.text import first_line
 from lakeshore.cells.call_settings import log_handlers, records, replay, values, variables, warning_filters
 from lakeshore.cells.call_settings.records import Value
@@ -21,7 +22,7 @@ from lakeshore.cells.settings import environment, process_settings
 from lakeshore.cells.settings.process_settings import is_equal
 from lakeshore.errors import ClaimLost, JobCancelled, RuntimeMismatch
 from lakeshore.functions.pickler import loads
-from lakeshore.functions.project.surroundings import Contents, Note, process_token
+from lakeshore.functions.project.surroundings import Contents, Note
 
 
 @contextlib.contextmanager
@@ -129,7 +130,7 @@ class _OnThread(_Job):
                     self._put(value)
         names = variables.differing(self._contents.variables, self._contents.file)
         differing = [f"${name}" for name in names]
-        if self._contents.kernel != process_token():
+        if self._contents.kernel != this_process():
             differing += self._differing(loaded)
             if files := log_handlers.files_in(self._settings.loggers):
                 files -= log_handlers.files_in(log_handlers.read())

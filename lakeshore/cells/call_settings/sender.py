@@ -16,13 +16,14 @@ from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from lakeshore.base.integrations import libraries
+from lakeshore.base.processes.identity import this_process
 from lakeshore.cells.call_settings import log_handlers, steps, values, variables, warning_filters
 from lakeshore.cells.call_settings.private_file import PrivateFiles
 from lakeshore.cells.call_settings.records import Settings, Value, has_code, small_pickle
 from lakeshore.cells.settings import environment, of_notebook, unread
 from lakeshore.cells.settings.environment import Changes
 from lakeshore.errors import LakeshoreError
-from lakeshore.functions.project.surroundings import Contents, process_token
+from lakeshore.functions.project.surroundings import Contents
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import machine_id
@@ -151,7 +152,7 @@ def read(
         sent = variables.Variables(stored, withheld, list(allowed), None if is_hosted else machine_id())
         file = None if is_hosted else _file_with(plane, rest, found.everything)
         is_private = bool(found.plain) and not is_shared
-        batch[key] = Contents(process_token(), cell, sent.packed(), settings, file, is_private)
+        batch[key] = Contents(this_process(), cell, sent.packed(), settings, file, is_private)
     contents: Contents = batch[key]
     return contents
 

@@ -22,13 +22,14 @@ from lakeshore.base import call_hooks
 from lakeshore.base.file_version import modified_at
 from lakeshore.base.integrations.imports import ImportHook
 from lakeshore.base.locks import RLock
+from lakeshore.base.processes.identity import this_process
 from lakeshore.functions import pickler
 from lakeshore.functions.project import changes, partial_copies, running
 from lakeshore.functions.project.import_path import read_file, stamp_of
 from lakeshore.functions.project.kept import Imported, Kept
 from lakeshore.functions.project.locations import Locations
 from lakeshore.functions.project.partial_copies import PartialCopy
-from lakeshore.functions.project.record import COPY, WHOLE, Bundle, ModuleSource, Project, this_process
+from lakeshore.functions.project.record import COPY, WHOLE, Bundle, ModuleSource, Project
 from lakeshore.functions.project.source_loader import PinnedLoader, spec_for
 from lakeshore.shipping.moved_paths import moved
 

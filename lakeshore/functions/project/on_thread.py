@@ -19,12 +19,13 @@ from typing import Any, NamedTuple
 from lakeshore.analysis.modules import find_source, is_own, namespace_of
 from lakeshore.analysis.source_scan import is_inert, words_in
 from lakeshore.base.patching import Assigned
+from lakeshore.base.processes.identity import this_process
 from lakeshore.base.text import some
 from lakeshore.functions.project import changes, forwarding, module_origins, running
 from lakeshore.functions.project.import_path import read_file
 from lakeshore.functions.project.job_modules import JobModules
 from lakeshore.functions.project.module_origins import current_origin, origin_of, recorded_origins
-from lakeshore.functions.project.record import ModuleSource, this_process
+from lakeshore.functions.project.record import ModuleSource
 from lakeshore.functions.project.source_loader import PinnedLoader
 from lakeshore.functions.project.sources import dependents
 from lakeshore.functions.project.watch import Overview

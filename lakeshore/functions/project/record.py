@@ -26,7 +26,6 @@ Stored = bytes | str
 OpenContent = Callable[[str], memoryview]
 
 _MOST_BUNDLES: Final = 4
-_TOKEN: Final = os.urandom(6).hex()
 
 
 class Project(TypedDict, total=False):
@@ -164,8 +163,3 @@ def bundle_of(project: Project, open_content: OpenContent) -> Bundle:
     }
     bundle = Bundle(modules, frozenset(table["needed"]), table["data"])
     return caching.remember(_bundles, stored, bundle, most=_MOST_BUNDLES)
-
-
-def this_process() -> str:
-    """Return the `submitter` of the projects that are submitted here."""
-    return f"{_TOKEN}-{os.getpid()}"

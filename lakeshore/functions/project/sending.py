@@ -12,12 +12,13 @@ from lakeshore import wire
 from lakeshore.analysis.bytecode import string_literals
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.source_scan import strings_in
+from lakeshore.base.processes.identity import this_process
 from lakeshore.functions import transport
 from lakeshore.functions.project import surroundings
 from lakeshore.functions.project.import_path import has_entry, own_path, read_file
 from lakeshore.functions.project.mentions import parts_of, strings_among
 from lakeshore.functions.project.needs import Needs
-from lakeshore.functions.project.record import Project, Stored, this_process
+from lakeshore.functions.project.record import Project, Stored
 from lakeshore.functions.source import inner_function
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.place import machine_id

@@ -10,12 +10,13 @@ import importlib
 import operator
 from typing import Any
 
+from lakeshore.base.processes.identity import this_process
 from lakeshore.functions import pickler
 from lakeshore.functions.project import copying, running
 from lakeshore.functions.project.in_process import ModulesOfProcess
 from lakeshore.functions.project.kept import Kept
 from lakeshore.functions.project.locations import Locations
-from lakeshore.functions.project.record import NO_BUNDLE, Project, this_process
+from lakeshore.functions.project.record import NO_BUNDLE, Project
 
 _adopted: list[ModulesOfProcess] = []
 """In a process that a job has started, the modules that it has for that job."""

@@ -6,7 +6,6 @@ This module has their stored form. `lakeshore.cells.call_settings` reads and app
 from __future__ import annotations
 
 import contextlib
-import os
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextvars import ContextVar
@@ -23,7 +22,6 @@ Note = Callable[[str], object]
 _INLINE_BYTES: Final = 4096
 """A larger part is stored as content, which costs a single submit another transaction."""
 _LABEL: Final = Label("the notebook's settings")
-_TOKEN: Final = os.urandom(8).hex()
 
 
 class Surroundings(TypedDict):
@@ -43,7 +41,7 @@ class Contents(NamedTuple):
     Attributes
     ----------
     kernel : str
-        The `process_token` of the notebook.
+        The result of `this_process` in the notebook.
     cell : int
         The number of the submitting cell. A process gives each note once for all jobs of a cell.
     variables, settings : bytes
@@ -68,11 +66,6 @@ class Contents(NamedTuple):
 _of_job: Final[ContextVar[Contents | None]] = ContextVar("lakeshore_surroundings", default=None)
 _of_child: Final[list[Contents]] = []
 """Those of the job that has this process to itself. The threads that it starts lack its context."""
-
-
-def process_token() -> str:
-    """Return a token that differs between any two processes."""
-    return f"{_TOKEN}{os.getpid():x}"
 
 
 def _notebook_shell() -> Any:

@@ -19,11 +19,12 @@ def _close_outdated() -> None:
 def _is_here(pid: int) -> bool:
     import psutil  # a kernel does not need it
 
-    try:
+    from lakeshore.base.processes import tree
+
+    with tree.UNLESS_UNREADABLE:
         folder = f"/proc/{pid}/cwd" if sys.platform == "linux" else psutil.Process(pid).cwd()
-    except psutil.Error:
-        return False
-    return identity_of(folder) == identity_of(os.curdir)
+        return identity_of(folder) == identity_of(os.curdir)
+    return False
 
 
 CLOSERS.add(

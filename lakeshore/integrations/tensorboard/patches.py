@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import ModuleType
 
 from lakeshore.base.patching import Patches
-from lakeshore.planes.workers import exists
+from lakeshore.base.processes.identity import exists
 from lakeshore.worker.patches.install import IN_KERNELS
 
 

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import psutil
 from jupyter_core.paths import jupyter_runtime_dir
 
+from lakeshore.base.processes import tree
 from lakeshore.kernel.client.records import KernelRecord
 from lakeshore.kernel.messages import Message
 from lakeshore.planes.place import short_id
@@ -112,9 +113,8 @@ def path_from_server() -> str | None:
     if name and _is_being_exported(name):
         return None
     # The parent alone is not enough, since `setproctitle` overwrites the environment that others can read.
-    with contextlib.suppress(OSError, SystemError, psutil.Error):  # psutil may raise any of them on macOS
-        ancestor = psutil.Process()
-        while ancestor := ancestor.parent():
+    with tree.UNLESS_UNREADABLE:
+        for ancestor in tree.ancestors():
             if ancestor.environ().get("JPY_SESSION_NAME") == name:
                 return None  # a program that runs within that notebook has passed the variable on
     # The kernel starts in the notebook's directory. Some servers give a path relative to their own.
@@ -127,10 +127,10 @@ def _is_being_exported(path: str) -> bool:
     It names the notebook just as Jupyter Server does. Unlike a server, it keeps the file open while the cells
     run (``Exporter.from_filename``), and has no file in Jupyter's runtime directory.
     """
-    with contextlib.suppress(OSError, ValueError, SystemError, psutil.Error):
+    with contextlib.suppress(ValueError), tree.UNLESS_UNREADABLE:
         launcher = psutil.Process(int(os.environ.get("JPY_PARENT_PID") or os.getppid()))
         if not Path(jupyter_runtime_dir(), f"jpserver-{launcher.pid}.json").exists():
-            return os.path.realpath(path) in (file.path for file in launcher.open_files())
+            return os.path.realpath(path) in tree.files_open_in([launcher])
     return False
 
 

@@ -10,6 +10,7 @@ from typing import Final
 
 import psutil
 
+from lakeshore.base.processes import tree
 from lakeshore.kernel.client.records import KernelRecord
 
 _REFERENCE: Final = getattr(os, "O_PATH", os.O_RDONLY)
@@ -30,7 +31,7 @@ class NotebookFile:
         if record.notebook is None or self._is_at(record.notebook):
             return
         # A file that has not moved may have been replaced, as by git, or saved for the first time.
-        with contextlib.suppress(OSError, psutil.Error):
+        with contextlib.suppress(OSError), tree.UNLESS_UNREADABLE:
             path = self._new_path(Path(record.notebook).suffix) or record.notebook
             descriptor = os.open(path, _REFERENCE)
             self.close()

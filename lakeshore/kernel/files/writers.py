@@ -8,13 +8,13 @@ import json
 import os
 import socket
 import time
-from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import psutil
 
 from lakeshore.base import posix
+from lakeshore.base.processes import tree
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.shipping.chunks import time_in
 from lakeshore.shipping.kernel_copies import KernelCopies
@@ -39,20 +39,12 @@ class _Mark(NamedTuple):
 def leave_mark(kernel: Path, *, is_running: bool) -> None:
     """In the kernel with this directory, record that a cell begins or has ended."""
     with accesses.unobserved(), contextlib.suppress(OSError):  # a kernel also works on a full disk
-        own = psutil.Process()
         # A depot on a cluster's login node cannot see these processes.
-        processes = [own, *own.children(recursive=True)] if "SLURM_JOB_ID" in os.environ else []
-        mark = _Mark(is_running, socket.gethostname(), _written_by(processes))
+        processes = [psutil.Process(), *tree.descendants()] if "SLURM_JOB_ID" in os.environ else []
+        mark = _Mark(
+            is_running, socket.gethostname(), sorted(tree.files_open_in(processes, for_writing=True))
+        )
         posix.write_atomically(kernel / _MARK, json.dumps(mark).encode(), suffix=".json.new")
-
-
-def _written_by(processes: Iterable[psutil.Process]) -> list[str]:
-    """Return the files that are open for writing. Only Linux tells them from those that are being read."""
-    paths = []
-    for process in processes:
-        with contextlib.suppress(psutil.Error, OSError):  # it has exited, or belongs to another user
-            paths += [file.path for file in process.open_files() if getattr(file, "mode", None) != "r"]
-    return paths
 
 
 def main_file_of(path: str) -> str:
@@ -77,7 +69,7 @@ class Writers:
 
     @functools.cached_property
     def _open(self) -> set[str]:
-        return {*self._elsewhere, *_written_by(psutil.process_iter())}
+        return {*self._elsewhere, *tree.files_open_in(tree.all_processes(), for_writing=True)}
 
     def has(self, path: str) -> bool:
         """Return whether a file or its database is open for writing, or may be opened again to append."""

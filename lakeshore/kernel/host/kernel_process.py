@@ -19,6 +19,7 @@ import psutil
 import zmq
 import zmq.asyncio
 
+from lakeshore.base.processes import tree
 from lakeshore.kernel.host.environment import activate
 from lakeshore.kernel.host.last_output import LastOutput
 from lakeshore.kernel.messages import Message, Signer
@@ -166,9 +167,9 @@ class KernelProcess:
     def cpu_seconds(self) -> float:
         """Return the processor time of the kernel and of its descendants."""
         total = 0.0
-        with contextlib.suppress(psutil.Error):
+        with tree.UNLESS_UNREADABLE:
             kernel = psutil.Process(self._process.pid)
-            for process in (kernel, *kernel.children(recursive=True)):
+            for process in (kernel, *tree.descendants(kernel.pid)):
                 total += sum(process.cpu_times()[:4])
         return total
 

@@ -9,11 +9,10 @@ import subprocess
 import time
 from typing import Any, Final
 
-import psutil
-
 from lakeshore import settings
 from lakeshore.agent.slurm import endings
 from lakeshore.base.patching import Patches
+from lakeshore.base.processes import exemptions, tree
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving.attempt import Interrupts
 from lakeshore.worker import os_process
@@ -57,20 +56,18 @@ def terminate_at_time_limit() -> None:
     watch.note_signal()
     shells = []
     programs = []
-    for child in psutil.Process().children(recursive=True):
-        with contextlib.suppress(psutil.Error):
+    for child in tree.descendants():
+        with tree.UNLESS_UNREADABLE:
             if child.name() in _SHELLS:  # its end would hang up on a program that is writing a checkpoint
                 child.suspend()
                 shells.append(child)
-            elif "resource_tracker" not in " ".join(child.cmdline()):  # it ignores the signal
+            elif not exemptions.may_ignore_sigterm(tree.command_of(child)):
                 child.terminate()
                 programs.append(child)
-    for program in programs:
-        with contextlib.suppress(psutil.Error):
-            while program.status() != psutil.STATUS_ZOMBIE:  # the keeper ends all processes at the limit
-                time.sleep(0.05)
+    while any(map(tree.is_running, programs)):  # the keeper ends all processes at the limit
+        time.sleep(0.05)
     for shell in shells:
-        with contextlib.suppress(psutil.Error):
+        with tree.UNLESS_UNREADABLE:
             shell.terminate()
             shell.resume()
 

@@ -15,7 +15,7 @@ import zlib
 from pathlib import Path
 from typing import Final
 
-from lakeshore.planes.workers import boot_id
+from lakeshore.base.processes.identity import boot_id
 
 _MILLISECOND_NS: Final = 10**6
 _SEALING_NS: Final = 3 * _MILLISECOND_NS

@@ -17,9 +17,9 @@ import time
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.processes.identity import boot_id
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.sqlite.files import FileIdentity
-from lakeshore.planes.workers import boot_id
 
 SILENT_SECONDS = 45.0
 """By then, Linux has sent a machine's cached writes: see ``dirty_expire_centisecs`` in its sysctl/vm.rst."""

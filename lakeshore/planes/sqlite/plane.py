@@ -25,6 +25,7 @@ import apsw
 
 from lakeshore import settings
 from lakeshore.base.file_systems import file_system, is_network
+from lakeshore.base.processes.identity import boot_id
 from lakeshore.base.retry import Backoff, retry
 from lakeshore.errors import CaptureError, DispatchError, PlaneUnavailable
 from lakeshore.planes import notifier
@@ -59,7 +60,7 @@ from lakeshore.planes.sqlite.selection import Selector
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import Transaction
 from lakeshore.planes.store.jobs import Store
-from lakeshore.planes.workers import boot_id, share_of
+from lakeshore.planes.workers import share_of
 
 if TYPE_CHECKING:
     from lakeshore.planes.health import Finding, Measure

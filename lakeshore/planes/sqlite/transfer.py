@@ -17,6 +17,7 @@ from typing import Any, Literal
 import apsw
 
 from lakeshore import settings
+from lakeshore.base.processes.identity import boot_id
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.planes.content.folder import PIECE_BYTES
 from lakeshore.planes.content.store import folder_name
@@ -32,7 +33,6 @@ from lakeshore.planes.sqlite.files import content_folder, make_private, refuse_f
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import CLOSED, RESERVED, without_note
 from lakeshore.planes.store.transfer import TABLES, ClosedNote, Counters, Endpoint, Row, Selection, Table
-from lakeshore.planes.workers import boot_id
 
 _CONTENT = next(table for table in TABLES if table.name == "content")
 

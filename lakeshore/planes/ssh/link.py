@@ -15,12 +15,12 @@ from typing import Final
 
 from lakeshore.base import posix
 from lakeshore.base.locks import Lock
+from lakeshore.base.processes.identity import exists
 from lakeshore.planes.http.connection import ConnectionFailure
 from lakeshore.planes.ssh import prompts
 from lakeshore.planes.ssh.command import Session, Ssh, SshFailed
 from lakeshore.planes.ssh.multiplex import Multiplexer
 from lakeshore.planes.ssh.protocol import NOT_INSTALLED, READY, STOPPED
-from lakeshore.planes.workers import exists
 
 _RETRY_SECONDS: Final = 1.0
 _REFUSED_SECONDS: Final = 300.0

@@ -63,13 +63,9 @@ def is_used_here() -> bool:
 
 def is_used_under(pid: int) -> bool:
     """Return whether a process or one of its descendants, such as an inference server, has opened a GPU."""
-    import psutil  # most workers never keep a process
+    from lakeshore.base.processes import tree  # it loads psutil, and most workers never keep a process
 
-    try:
-        descendants = psutil.Process(pid).children(recursive=True)
-    except psutil.Error:  # it has exited
-        return False
-    return _has_device_file(pid) or any(_has_device_file(each.pid) for each in descendants)
+    return _has_device_file(pid) or any(_has_device_file(each.pid) for each in tree.descendants(pid))
 
 
 def _has_device_file(pid: int) -> bool:

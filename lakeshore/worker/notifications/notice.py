@@ -12,9 +12,8 @@ import subprocess
 from collections.abc import Mapping
 from typing import Any, Final
 
-import psutil
-
 from lakeshore import settings
+from lakeshore.base.processes import tree
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.queues.notice import read_address, text_of_ending
@@ -106,14 +105,12 @@ def _run(text: str, command: list[str]) -> str:
 
 def _kill_with_children(process: subprocess.Popen[bytes]) -> None:
     """Kill a command and its descendants, which could otherwise deliver the notification a second time."""
-    descendants = []
-    with contextlib.suppress(psutil.Error):
-        descendants = psutil.Process(process.pid).children(recursive=True)  # includes other process groups
+    descendants = tree.descendants(process.pid)  # includes other process groups
     if hasattr(os, "killpg"):
         with contextlib.suppress(OSError):
             os.killpg(process.pid, signal.SIGKILL)  # includes orphans
     process.kill()
     for descendant in descendants:
-        with contextlib.suppress(psutil.Error):
+        with tree.UNLESS_UNREADABLE:
             descendant.kill()
     process.wait()

@@ -7,23 +7,21 @@ import ctypes
 import importlib
 import itertools
 import os
-import re
 import subprocess
 from collections.abc import Callable
 from types import ModuleType
 from typing import Any, Final
 
 from lakeshore.base.patching import Patches
+from lakeshore.base.processes import exemptions
 from lakeshore.tracking.accesses import texts_of
 from lakeshore.worker.patches.wrappers import Function, around
 from lakeshore.worker.programs.attempt import Attempt, current
-from lakeshore.worker.programs.ending import SERVICES, VARIABLE
+from lakeshore.worker.programs.ending import VARIABLE
 from lakeshore.worker.programs.shelter import group_for
 
 FORKSERVER_MODULE: Final = "multiprocessing.popen_forkserver"
 _NAME: Final = VARIABLE.encode()
-_UNMARKED: Final = rf"{SERVICES}|\blakeshore\.worker\b|\.(forkserver|resource_tracker) import main"
-"""The command lines of the services, and of the helpers that last as long as this process."""
 _ENVIRONMENT: Final = 5
 """The position of the environment among the arguments of ``fork_exec``, in Modules/_posixsubprocess.c."""
 _NEW_SESSION: Final = 15
@@ -70,7 +68,7 @@ def _parsed(entries: list[bytes]) -> dict[bytes, bytes]:
 
 
 def _is_unmarked(argv: Any) -> bool:
-    return bool(re.search(_UNMARKED, " ".join(texts_of(argv))))
+    return exemptions.is_unmarked(" ".join(texts_of(argv)))
 
 
 def _spawn(attempt: Attempt, original: Function, path: Any, argv: Any, env: Any, **options: Any) -> Any:

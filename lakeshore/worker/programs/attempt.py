@@ -17,13 +17,13 @@ from lakeshore import settings
 from lakeshore.base import posix
 from lakeshore.base.locks import RLock
 from lakeshore.base.patching import tolerating
+from lakeshore.base.processes.identity import pid_namespace, unique_name
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.planes.place import short_id
-from lakeshore.planes.workers import pid_namespace
 from lakeshore.tracking.accesses import unobserved
 from lakeshore.worker.programs import ending
-from lakeshore.worker.programs.ending import VARIABLE, identity, records
+from lakeshore.worker.programs.ending import VARIABLE, records
 
 _GUARD: Final = f"""\
 exec 3<&0
@@ -101,7 +101,7 @@ class Attempt:
             contextlib.suppress(Exception),  # the program is already running, so the job must get its id
             posix.opened(records() / self.mark, os.O_WRONLY | os.O_APPEND) as record,
         ):
-            os.write(record, f"{identity(pid)}\n".encode())
+            os.write(record, f"{unique_name(pid)}\n".encode())
 
     def close(self, *, keeps_programs: bool) -> None:
         """Let the programs outlive the attempt, or else end them and wait until they have exited."""

@@ -69,10 +69,10 @@ def _close(kernel: int, group: int, pipe: int) -> None:
     """End the kernel's descendants in the group, as ipykernel does in its own. Daemons keep running."""
     if os.getpid() != kernel:
         return
-    import psutil  # only a shutdown needs it
+    from lakeshore.base.processes import tree  # only a shutdown needs psutil
 
-    for process in psutil.Process().children(recursive=True):
-        with contextlib.suppress(OSError, psutil.Error):
+    for process in tree.descendants():
+        with tree.UNLESS_UNREADABLE:
             if os.getpgid(process.pid) == group:
                 process.terminate()
     with contextlib.suppress(OSError):  # the sentinel has been ended

@@ -23,15 +23,15 @@ def test_workers_and_agents_are_found_in_any_time_zone(tmp_path, zone):
     code = """
 import os, subprocess, time
 from lakeshore.agent.ownership import Owner
-from lakeshore.planes import workers
+from lakeshore.base.processes import identity
 
 pid = os.getpid()
-assert not workers.has_ended(pid, time.time())
-assert workers.has_ended(pid, time.time() - 600), "a reused id must be noticed"
+assert not identity.has_ended(pid, time.time())
+assert identity.has_ended(pid, time.time() - 600), "a reused id must be noticed"
 # This is how earlier releases have made the mark.
 text = subprocess.check_output(["/bin/ps", "-o", "lstart=", "-p", str(pid)], env={"LC_ALL": "C"}, text=True)
 earlier = time.mktime(time.strptime(text.strip(), "%a %b %d %H:%M:%S %Y"))
-for mark, is_same in (workers.start_mark(pid), True), (earlier, True), (earlier - 100, False):
+for mark, is_same in (identity.start_mark(pid), True), (earlier, True), (earlier - 100, False):
     assert Owner(None, "", "", "", "", pid, str(mark), 0.0, 0).has_process == is_same
 """
     on_macos(tmp_path, code, TZ=zone)
@@ -40,13 +40,13 @@ for mark, is_same in (workers.start_mark(pid), True), (earlier, True), (earlier 
 def test_a_zombie_has_exited(tmp_path):
     code = """
 import subprocess, time
-from lakeshore.planes import workers
+from lakeshore.base.processes import identity
 
 with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
-    assert workers.exists(child.pid)
+    assert identity.exists(child.pid)
     child.stdin.close()
     deadline = time.monotonic() + 60
-    while workers.exists(child.pid):
+    while identity.exists(child.pid):
         assert time.monotonic() < deadline
         time.sleep(0.01)
 """

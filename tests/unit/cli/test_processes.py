@@ -10,8 +10,8 @@ import time
 
 import pytest
 
+from lakeshore.base.processes import identity
 from lakeshore.cli.processes import Process
-from lakeshore.planes import workers
 
 STAND_IN = "import sys; print('up', flush=True); sys.stdin.read()"
 
@@ -77,12 +77,12 @@ def test_it_is_signalled_and_waited_for(child, by_either):
 def test_ps_says_the_same_as_proc(child, monkeypatch):
     before = time.time()
     pid = child("-m", "lakeshore.daemon", "--drain-on-eof").pid
-    uid, started_at, command = workers.inspect(pid)
+    uid, started_at, command = identity.inspect(pid)
     assert uid == os.geteuid()
     assert before - 5 < started_at < time.time() + 5
-    monkeypatch.setattr(workers, "Path", lambda text: _Nowhere())
+    monkeypatch.setattr(identity, "Path", lambda text: _Nowhere())
     before = time.time()
-    by_ps = workers.inspect(pid)
+    by_ps = identity.inspect(pid)
     assert by_ps[0] == uid
     assert abs(by_ps[1] - started_at) < 2 + time.time() - before
     assert by_ps[2][-3:] == ["-m", "lakeshore.daemon", "--drain-on-eof"]

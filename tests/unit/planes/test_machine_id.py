@@ -9,6 +9,7 @@ import pytest
 
 from lakeshore import Dispatch, SyncQueue, thunk
 from lakeshore.base import same_files
+from lakeshore.base.processes import identity
 from lakeshore.planes import paths, place, workers
 from lakeshore.planes.sqlite import machines
 from lakeshore.server.namespaces import SystemStore
@@ -63,7 +64,7 @@ def test_a_dead_worker_is_noticed_under_an_earlier_name(start, host, is_same_boo
     for name in ("home", "cafe", "work", "train"):
         start("laptop", name)
     pid = 2**22 + 1  # above the largest pid of Linux
-    namespace = int(workers.pid_namespace(), 16) ^ (not is_same_boot)
+    namespace = int(identity.pid_namespace(), 16) ^ (not is_same_boot)
     id = f"{host}-{pid}-{namespace:04x}abcdef"
     worker = {"worker_id": id, "host": host, "pid": pid, "seen_at": time.time(), "running": 1}
     assert workers.is_gone(worker) == workers.has_died(id) == (is_same_boot and host != "other")

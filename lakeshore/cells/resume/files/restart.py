@@ -11,8 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-import psutil
-
+from lakeshore.base.processes import tree
 from lakeshore.cells.resume.files.first_log import LostAttempt
 from lakeshore.cells.resume.files.paths import CLOCK_NS, entries_under, is_folder, shown, version_of
 from lakeshore.cells.resume.files.rollback import put_back, version_before
@@ -26,7 +25,6 @@ from lakeshore.cells.resume.files.undo_log import (
     read_limit,
     read_number,
 )
-from lakeshore.tracking.compared_folders import files_open_in
 
 _LONG_NS: Final = 60 * 10**9
 """After this much work, any file that the cell has used before changing it counts as its checkpoint."""
@@ -58,7 +56,7 @@ class Restart:
         if why is not None:
             self.notes.append(f"the files of its earlier attempt were kept, because {why}")
             return
-        in_use = files_open_in(psutil.process_iter())
+        in_use = tree.files_open_in(tree.all_processes())
         for attempt in reversed(self._attempts):
             self._undo(attempt, in_use)
             attempt.forget()
