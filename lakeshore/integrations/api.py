@@ -1,4 +1,4 @@
-"""The public names for an integration in another package. CONTRIBUTING.md has a complete example."""
+"""The public names for an integration in another package. docs/integrations.md has an example."""
 
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.pickling.reducers import REDUCERS

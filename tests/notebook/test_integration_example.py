@@ -1,4 +1,4 @@
-"""The integration in CONTRIBUTING.md works through its entry point, and fails only where it has to."""
+"""The integration in the guide works through its entry point, and fails only where it has to."""
 
 import re
 import tomllib
@@ -8,7 +8,7 @@ import pytest
 from support.cells import RUN
 from support.projects import project
 
-PAGE = (Path(__file__).parents[2] / "CONTRIBUTING.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[2] / "docs/integrations.md").read_text("utf-8")
 LIBRARY, INTEGRATION, METADATA = re.findall(r"^```(?:py|toml)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 
 

@@ -174,7 +174,7 @@ def anchors(page):
 @pytest.mark.slow
 def test_the_links_of_the_guide_lead_to_files_and_headings():
     broken = []
-    others = ["CHANGELOG.md", "SECURITY.md", "benchmarks/README.md"]
+    others = ["ARCHITECTURE.md", "CHANGELOG.md", "SECURITY.md", "benchmarks/README.md", "tests/README.md"]
     for page in filter(Path.is_file, [*PAGES, *(ROOT / name for name in others)]):
         for name, anchor in re.findall(r"\]\(([^)#:\s]*)(?:#([^)]*))?\)", page.read_text("utf-8")):
             target = page.parent / name if name else page
