@@ -15,7 +15,7 @@ import socket
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -215,8 +215,19 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
             terminalreporter.line(f"{total:7.1f} s  {path}")
 
 
-def pytest_collection_finish() -> None:
-    """Exclude the collected tests and their libraries from garbage collection, which would rescan them."""
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Pause the garbage collector, which would rescan the syntax trees and libraries of the tests."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _old_objects_frozen() -> None:
+    """Exclude the tests, and the libraries that earlier files have imported, from garbage collection."""
     gc.collect()
     gc.freeze()
 

@@ -92,7 +92,6 @@ def test_a_job_in_a_thread_ends_its_programs_and_not_those_of_the_kernel(kernel,
     assert len(programs.running("own")) == N_SERVERS + 2
 
 
-@pytest.mark.long
 def test_the_pool_of_joblib_survives_the_cell_that_has_started_it(kernel, programs):
     pytest.importorskip("joblib")
     call = "joblib.Parallel(2)(joblib.delayed(os.getpid)() for _ in range(2))"

@@ -10,7 +10,7 @@ from lakeshore.cells.bulks import reading
 from lakeshore.cells.pickling import picklers
 from lakeshore.cells.pickling.input_digests import input_digest
 
-SEEDS = range(3000 if os.environ.get("LONG_TESTS") else 100)
+SEEDS = range(3000 if os.environ.get("LONG_TESTS") else 30)
 pytestmark = pytest.mark.slow
 
 

@@ -411,6 +411,7 @@ def test_a_digest_ignores_what_differs_between_processes():
     assert digest("def x(): return 1") != digest("def x(): return 2")
 
 
+@pytest.mark.variants(first=15)
 @pytest.mark.parametrize("seed", range(40))
 def test_random_changes_to_a_graph_of_objects(seed):
     pytest.importorskip("numpy")

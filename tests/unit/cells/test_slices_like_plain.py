@@ -14,7 +14,7 @@ from lakeshore.cells.resident.footprints import Surveyor
 from lakeshore.cells.resident.group_parcels import table_of
 from lakeshore.cells.resident.live_groups import LiveGroup, pack_group
 
-SEEDS = range(3000 if os.environ.get("LONG_TESTS") else 100)
+SEEDS = range(3000 if os.environ.get("LONG_TESTS") else 30)
 GROUP = {
     "variables": {name: {"why_not_stored": None} for name in "abc"},
     "code": {"own_modules": []},

@@ -194,6 +194,7 @@ def test_each_result_is_stored_once():
     assert 100_000 < sum(map(len, job.batches)) < 105_000
 
 
+@pytest.mark.variants(first=10)
 @pytest.mark.parametrize("seed", range(40))
 def test_generated_calls_give_the_result_of_an_uninterrupted_run(seed):
     choices = random.Random(seed)
