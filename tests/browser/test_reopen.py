@@ -8,6 +8,7 @@ import nbformat
 import pytest
 from playwright.sync_api import expect
 from support.lab_machine import SYSTEM_PYTHON
+from support.stored_texts import assert_not_stored
 from support.waiting import wait_until
 
 from lakeshore.kernel.client.specs import Spec
@@ -211,7 +212,7 @@ def test_unsaved_cells_and_their_prompts_return_on_request(jupyter):
     offer.get_by_text("Add as a new cell").click()
     expect(tab.prompts).to_have_count(4)
     assert tab.sources()[:2] == ["print('accuracy 0.51')", "print('discarded')"]
-    assert not any(b"One? a" in each.read_bytes() for each in jupyter.home.glob("*/kernels/*/journal"))
+    assert_not_stored(jupyter.home.glob("*/kernels/*/journal"), "One? a", "hunter2", control="accuracy 0.97")
 
 
 @pytest.mark.long

@@ -1,6 +1,7 @@
 """The clients of a kernel whose process has died."""
 
 import pytest
+from support.stored_texts import CONTROL, SET_CONTROL, assert_not_stored
 
 CLIENTS = """
 import getpass, httpx, os, sqlite3
@@ -16,6 +17,7 @@ writing.execute('insert into t values (2)');
 def test_clients_are_created_again_or_named(notebook, home, monkeypatch):
     monkeypatch.setenv("TEAM_TOKEN", "abc123" * 4)
     nb = notebook()
+    nb.ok(SET_CONTROL)
     cell = nb.send(CLIENTS)
     nb.answer("correct horse")
     nb.wait(cell)
@@ -27,9 +29,7 @@ def test_clients_are_created_again_or_named(notebook, home, monkeypatch):
     assert named.keys() == {"typed", "writing"}
     assert "transaction" in named["writing"]
     nb.ok("assert inherited.headers['Authorization'] == 'Bearer ' + os.environ['TEAM_TOKEN']")
-    stored = b"".join(path.read_bytes() for path in home.rglob("*") if path.is_file())
-    assert b"correct horse" not in stored
-    assert b"abc123abc123" not in stored
+    assert_not_stored(home, "correct horse", "abc123abc123", control=CONTROL)
 
 
 @pytest.mark.long

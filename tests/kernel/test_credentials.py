@@ -6,6 +6,7 @@ import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
+from support.stored_texts import CONTROL, SET_CONTROL, assert_not_stored
 
 KEYS = [f"sk-{n}{os.urandom(16).hex()}" for n in range(4)]
 CLIENTS = """
@@ -66,7 +67,7 @@ def test_keys_come_back_from_their_files_or_are_named(notebook, folder, home, se
     (folder / "key.txt").write_text(f"{KEYS[2]}\n")
     (folder / "config.json").write_text(json.dumps({"api_key": KEYS[3]}))
     nb = notebook()
-    nb.ok(CLIENTS, ASKING)
+    nb.ok(SET_CONTROL, CLIENTS, ASKING)
     assert server.keys == KEYS * 3
     nb.kill()
     assert losses_in(nb.run("1")) == set()
@@ -80,8 +81,7 @@ def test_keys_come_back_from_their_files_or_are_named(notebook, folder, home, se
     process.wait(60)
     assert losses_in(nb.run("client.models.list()")) == {"os.environ['LAB_KEY']", "text", "headers"}
     assert server.keys[12:] == KEYS[:1]
-    files = [path for path in home.rglob("*") if path.is_file()]
-    assert [(key, path) for key in KEYS for path in files if key.encode() in path.read_bytes()] == []
+    assert_not_stored(home, *KEYS, control=CONTROL)
 
 
 @pytest.mark.long

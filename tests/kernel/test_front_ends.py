@@ -11,7 +11,7 @@ import pytest
 from support.cells import GATE
 from support.kernel import SECONDS
 from support.processes import processes_of
-from support.waiting import wait_until
+from support.waiting import disappearing, wait_until
 
 RUN_ALL = (GATE, "score = 0.9\nprint('evaluated')", "open('done', 'w').close()\nprint('saved')")
 
@@ -70,8 +70,8 @@ def test_quitting_jupyter_lets_the_cells_finish_and_keeps_their_output(notebook,
     run_all(nb)
     nb.close(now=False)
     assert "(running)" in cli("kernel", "output", nb.path)
-    (folder / "go").touch()
-    wait_until(lambda: not processes_of(home))
+    with disappearing(lambda: processes_of(home)):
+        (folder / "go").touch()
 
     nb = notebook()
     assert "evaluated\n── [3] open('done'" in nb.run("%lakeshore kernel output").stdout

@@ -7,7 +7,7 @@ import time
 
 import pytest
 from support.kernel import SECONDS
-from support.waiting import wait_until
+from support.waiting import disappearing, wait_until
 
 from lakeshore.cli import app
 from lakeshore.kernel.client.specs import Spec
@@ -135,8 +135,8 @@ def test_ordinary_state_is_no_loss_but_a_temporary_table_is(brief, folder):
 
 @pytest.mark.long
 def test_it_does_not_stay_for_what_a_crash_has_already_taken(brief, home):
-    brief.kill()
-    wait_until(lambda: not list(home.glob("kernels/*/address")), SECONDS)
+    with disappearing(lambda: home.glob("kernels/*/address"), SECONDS):
+        brief.kill()
     assert "server" in brief.run("pass").text
 
 

@@ -16,7 +16,7 @@ from support.kernel import SECONDS
 from support.lab_machine import SYSTEM_PYTHON
 from support.notebook import notebooks
 from support.slurm_cluster import needs_slurm
-from support.waiting import wait_until
+from support.waiting import disappearing, wait_until
 
 from lakeshore.kernel.client.specs import Spec
 
@@ -116,7 +116,7 @@ def test_tensorboard_opens_although_its_port_is_taken_here(readable_packages, la
     assert reply.json() == {"logdir": "runs"}
     assert re.findall(r"const port = (\d+)", str(nb.recall()[1])) == [port]
 
-    nb.kill()
-    wait_until(lambda: not lab.processes("tensorboard.main"))
+    with disappearing(lambda: lab.processes("tensorboard.main")):
+        nb.kill()
     assert "Reusing" not in nb.run(f"%tensorboard --logdir runs --port {wanted}").text
     assert httpx.get(reply.url, timeout=SECONDS, trust_env=False).json() == reply.json()

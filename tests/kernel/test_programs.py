@@ -9,7 +9,7 @@ import pytest
 from support.kernel import SECONDS, Kernel
 from support.notebook import restore_command
 from support.processes import processes_of
-from support.waiting import wait_until
+from support.waiting import disappearing, wait_until
 
 from lakeshore.kernel.client.records import all_records
 
@@ -30,8 +30,8 @@ def from_tool(nb, code, **options):
 
 
 def shut_down(nb, home):
-    nb.close(now=False)
-    wait_until(lambda: not processes_of(home), timeout=SECONDS)
+    with disappearing(lambda: processes_of(home), SECONDS):
+        nb.close(now=False)
 
 
 def write_report(folder, program):

@@ -10,6 +10,7 @@ from support.cells import GATE
 from support.kernel import SECONDS
 from support.notebook import notebooks
 from support.small_disk import mounted
+from support.stored_texts import CONTROL, SET_CONTROL, assert_not_stored
 from support.waiting import wait_until
 
 from lakeshore.kernel.client.sites import site_of
@@ -149,10 +150,10 @@ def test_a_password_is_not_stored(notebook, home):
     cell = nb.send("import getpass, os\nos.environ['HF_TOKEN'] = token = getpass.getpass()")
     nb.answer("dummy-of-this-test")
     nb.wait(cell)
-    assert nb.ok("len(os.environ['HF_TOKEN'])") == "18"
+    assert nb.ok(SET_CONTROL, "len(os.environ['HF_TOKEN'])") == "18"
     nb.wait_until_saved()
     nb.process().suspend()
-    assert not [path for path in home.rglob("*") if path.is_file() and b"dummy-of" in path.read_bytes()]
+    assert_not_stored(home, "dummy-of", control=CONTROL)
 
 
 def test_a_full_disk_stops_the_saving_and_not_the_kernel(folder, tmp_path, monkeypatch):

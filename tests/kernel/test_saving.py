@@ -3,6 +3,7 @@
 import time
 
 import pytest
+from support.stored_texts import CONTROL, SET_CONTROL, assert_not_stored
 from support.waiting import wait_until
 
 from lakeshore.kernel.saving.head import heads, latest
@@ -113,7 +114,7 @@ def test_losses_are_named_and_secrets_stay_off_the_disk(notebook, home):
     cell = nb.send("import getpass\npassword = getpass.getpass()")
     nb.answer("correct horse")
     nb.wait(cell)
-    nb.ok(AWKWARD)
+    nb.ok(SET_CONTROL, AWKWARD)
     nb.wait_until_saved()
     assert nb.ok("random.random() == random.Random(0).random()") == "True"
     nb.ok(
@@ -127,9 +128,7 @@ def test_losses_are_named_and_secrets_stay_off_the_disk(notebook, home):
     variables = {"a_broken", "db", "password", "headers", "token", "a part of ticks"}
     assert named == variables | {"os.environ['HF_TOKEN']", "the widgets", "the thread `t`"}
     assert not any("pickling" in each.stdout for each in nb.results.values())
-    stored = b"".join(path.read_bytes() for path in home.rglob("*") if path.is_file())
-    assert b"correct horse" not in stored
-    assert b"abc123abc123" not in stored
+    assert_not_stored(home, "correct horse", "abc123abc123", control=CONTROL)
 
 
 @pytest.mark.long

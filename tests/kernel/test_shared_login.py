@@ -86,6 +86,7 @@ def test_scripts_beyond_the_limit_keep_their_streams_and_their_status(lab, forwa
         sessions = list(threads.map(start, range(1, 31)))
         assert list(threads.map(ssh.run, ["sleep 0.2; echo brief"] * 12)) == [["brief"]] * 12
         assert ssh.login.hub().suffix == (".ssh" if forwards else ".hub")
+        assert forwards or lab.processes("lakeshore.kernel", "hub")
         last = start(0)
         for status, session in enumerate(sessions, 1):
             data = os.urandom(10_000)

@@ -11,7 +11,7 @@ import pytest
 from support.cells import GATE
 from support.kernel_shell import STILL_RUNNING, finish, kernel, start, value_of
 from support.processes import processes_of
-from support.waiting import wait_until
+from support.waiting import disappearing, wait_until
 
 from lakeshore.cli import app
 from lakeshore.kernel.client.records import KernelRecord, all_records
@@ -138,8 +138,8 @@ def test_a_stopped_kernel_is_restored_and_a_run_can_be_undone(notebook, home):
     assert "x.clear()" in kernel("run", nb.path, "-c", "%lakeshore kernel history").stdout
     value_of(nb.path, "%lakeshore undo")
     assert value_of(nb.path, "x") == "[1, 2]"
-    assert kernel("remove", nb.path).code == 0
-    wait_until(lambda: not any("shell" in each.cmdline() for each in processes_of(home)))
+    with disappearing(lambda: [each for each in processes_of(home) if "shell" in each.cmdline()]):
+        assert kernel("remove", nb.path).code == 0
     assert list((home / "kernels").iterdir()) == []
 
 

@@ -16,6 +16,7 @@ from support.kernel import SECONDS
 from support.lab_machine import SYSTEM_PYTHON, LabMachine
 from support.notebook import notebooks, restore_command
 from support.pythons import OTHERS, interpreter
+from support.stored_texts import CONTROL, SET_CONTROL, assert_not_stored
 from support.waiting import wait_until
 
 from lakeshore.cli import app
@@ -98,7 +99,7 @@ def test_only_named_variables_and_included_files_follow(lab, notebook, folder, f
         (folder / name).write_text("EPOCHS=30")
     nb = notebook(kernel=add("gpubox", "--python", SYSTEM_PYTHON, "--env", "HF_TOKEN", "--env", "UNSET"))
     assert "UNSET" in nb.run("import os\ntoken = os.environ['HF_TOKEN']").text
-    assert nb.ok("len(token), 'OTHER_TOKEN' in os.environ") == f"({len(TOKEN)}, False)"
+    assert nb.ok(SET_CONTROL, "len(token), 'OTHER_TOKEN' in os.environ") == f"({len(TOKEN)}, False)"
     assert nb.run("open('vne.'[::-1])").status == "error"
     (folder / ".lakeshoreinclude").write_text(".env\n*\n")
     assert nb.ok("open('vne.'[::-1]).read()") == "'EPOCHS=30'"
@@ -128,7 +129,10 @@ def test_only_named_variables_and_included_files_follow(lab, notebook, folder, f
     seen = nb.run("token == os.environ['HF_TOKEN']")
     assert seen.value == "True"
     assert "HF_TOKEN" in seen.text
-    assert files_with(TOKEN, lab.home, folder.parent, os.environ["LAKESHORE_HOME"]) == []
+    places = [lab.home, folder.parent, os.environ["LAKESHORE_HOME"]]
+    assert files_with("EPOCHS=30", lab.home)
+    assert files_with(TOKEN, *places) == []
+    assert_not_stored(lab.agent / "kernels" / record.id, TOKEN, control=CONTROL)
 
 
 @pytest.mark.long
@@ -198,8 +202,10 @@ def test_the_local_kernel_runs_with_a_home_that_two_machines_share(lab, folder, 
         (spec.folder / "kernel.json").write_text(json.dumps(document))
         nb = notebook()
         assert nb.process() == process
+        address = mount / "home/kernels" / nb.record.id / "address"  # a glob can miss it on sshfs
+        assert address.exists()
         nb.ok("%lakeshore kernel stop")
-        wait_until(lambda: not list(mount.glob("home/kernels/*/address")), SECONDS)
+        wait_until(lambda: not address.exists(), SECONDS)
         assert nb.ok("x, socket.gethostname()") == "(42, 'second')"
 
 

@@ -58,12 +58,14 @@ def until(condition):
 def test_run_all_waits_for_the_allocation_which_ends_when_the_kernel_is_idle(lab, on_cluster):
     lab.admin("scontrol update PartitionName=gpu State=DOWN")
     nb = on_cluster("--gres=gpu:2", idle=3)
-    first = nb.send(f"import os\nfirst = {ALLOCATION}")
+    count_logs = f"len(glob.glob(f'{lab.agent}/logs/slurm-{{first}}[.-]*'))"
+    first = nb.send(f"import glob, os\nfirst = {ALLOCATION}\n{count_logs}")
     second = nb.send("os.environ['CUDA_VISIBLE_DEVICES']")
     nb.read_until(first, lambda seen: "the partition is down" in seen.text)
     (allocation,) = lab.jobs()
     lab.admin("scontrol update PartitionName=gpu State=UP")
     assert nb.wait(second).value == "'0,1'"
+    assert int(nb.wait(first).value) > 0
     until(lambda: not lab.jobs())
     until(lambda: not list(lab.agent.glob(f"logs/slurm-{allocation}[.-]*")))
     job = nb.record.job

@@ -6,6 +6,7 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+from support.stored_texts import assert_not_stored
 
 from lakeshore.base.integrations.imports import patched
 from lakeshore.cells.clients import credentials, standard
@@ -76,6 +77,7 @@ def send(names, *, shares_files=True):
     assert packer.add("x", names["x"]), packer.refused
     parcel = packer.pack()
     data = b"".join(map(bytes, parcel.parts))
+    assert len(data) == parcel.size > 0
     forget()
     (loaded,) = unpack(parcel, Table(names))
     return loaded, data
@@ -215,5 +217,5 @@ def test_another_machine_needs_neither_a_placeholder_nor_a_cookie(names, capsys)
 def test_a_response_is_stored_without_a_key_from_the_environment(names, library):
     exec(f"x = {library}.get(URL, headers={{'X-Api-Key': KEY}})", names)
     loaded, data = send(names)
-    assert KEY.encode() not in data
+    assert_not_stored(data, KEY, control="X-Api-Key")
     assert loaded.value.request.headers["X-Api-Key"] == KEY

@@ -6,6 +6,7 @@ import pytest
 from support.cells import RUN
 from support.long_cells import FRESH, long_cells
 from support.projects import kernel_with_extension
+from support.stored_texts import assert_not_stored
 
 pytest.importorskip("openai")
 pytestmark = pytest.mark.slow
@@ -72,17 +73,12 @@ def light(tmp_path_factory):
         yield long
 
 
-def files_with(kernel, text):
-    files = (path for path in kernel.home.rglob("*") if path.is_file())
-    return [path.name for path in files if text.encode() in path.read_bytes()]
-
-
 @pytest.mark.variants("OpenAI", "sqlite3")
 @pytest.mark.parametrize("client", CLIENTS)
 def test_a_cell_resumes_with_the_client_of_an_earlier_cell(long, client):
     make, use = CLIENTS[client]
     long(make, f"{LOOP}result.append({use})", check=f"result, {use}")
-    assert not files_with(long.kernel, KEY)
+    assert_not_stored(long.kernel.home, KEY, control="result.append(")
 
 
 @pytest.mark.long
@@ -205,7 +201,7 @@ def test_credentials_reach_the_job_but_not_the_store(long):
     assert long.kernel.ok(FRESH + "own.api_key[::-1]") == repr(in_file[::-1])
     failing = "fail(client)", "model.with_options(max_retries=0).post('/', cast_to=str, body=id)"
     assert all(long.kernel.run(FRESH + cell).error for cell in failing)
-    assert [files_with(long.kernel, key) for key in (literal, in_file, KEY)] == [[], [], []]
+    assert_not_stored(long.kernel.home, literal, in_file, KEY, control=in_file[::-1])
 
 
 @pytest.mark.long
@@ -245,4 +241,4 @@ def test_an_own_module_keeps_its_clients(long):
     )
     assert seen.value == "[(1,)]", seen.text
     assert long.kernel.ok(FRESH + f"client.{ASK}.choices[0].message.content") == "'ROW 1'"
-    assert not files_with(long.kernel, KEY)
+    assert_not_stored(long.kernel.home, KEY, control="ROW 1")

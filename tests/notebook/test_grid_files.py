@@ -4,8 +4,9 @@ import ast
 
 import pytest
 from support.projects import project
+from support.stored_texts import assert_not_stored
 from support.sweeping import check_collected, check_leftovers
-from support.waiting import wait_until
+from support.waiting import disappearing, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -220,11 +221,11 @@ def test_jobs_read_credentials_of_which_the_store_gets_no_copy(kernel, here):
     names = [".env", ".env.local", "openai_key.txt", "kaggle.json"]
     for name in names:
         (here / name).write_text("sk-private")
+    (here / "notes.txt").write_text("an ordinary file")
     sweep(kernel, f"result = [len(open(name).read()) for name in {names}]\nassert n == 1", wait=False)
     assert results(kernel) == [[10] * 4] * 2
     assert list(kernel.home.glob("sweeps/*/baselines/*"))
-    files = [path for path in (kernel.home / "sweeps").rglob("*") if path.is_file()]
-    assert [path for path in files if b"sk-private" in path.read_bytes()] == []
+    assert_not_stored(kernel.home, "sk-private", control="an ordinary file")
 
 
 @pytest.mark.long
@@ -307,6 +308,6 @@ def test_an_extended_sweep_starts_alike_and_pruning_frees_the_space(kernel, here
     assert "x changed" in sweep(kernel, cell, wait=False)
     kernel.run("%lakeshore wait ids")
 
-    kernel.ok("%lakeshore prune --older-than 0s --yes")
-    assert list(kernel.home.glob("sweeps/*/*/*")) == []
+    with disappearing(lambda: kernel.home.glob("sweeps/*/*/*"), timeout=0):
+        kernel.ok("%lakeshore prune --older-than 0s --yes")
     assert (here / "out/best").read_text() == "2"

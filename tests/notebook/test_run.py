@@ -9,6 +9,7 @@ import warnings
 import pytest
 from support.cells import COUNT, HOLD, RUN
 from support.projects import project
+from support.stored_texts import assert_not_stored
 
 from lakeshore import Dispatch, SyncQueue
 
@@ -231,7 +232,7 @@ def test_a_credential_reaches_the_job_and_is_not_stored(k):
     k.ok("import os; os.environ['HF_TOKEN'] = 'hush' * 2; os.environ['DB'] = 'pg://me:' + 'hush' * 2 + '@db'")
     assert k.ok(RUN + "len(os.environ['HF_TOKEN']), len(os.environ['DB'])") == "(8, 19)"
     k.ok("del os.environ['HF_TOKEN'], os.environ['DB']")
-    assert not [file for file in k.home.rglob("*") if file.is_file() and b"hushhush" in file.read_bytes()]
+    assert_not_stored(k.home, "hushhush", control="HF_TOKEN")
 
 
 def test_the_keys_in_variables_reach_the_job_and_are_not_stored(k):
@@ -244,7 +245,7 @@ def test_the_keys_in_variables_reach_the_job_and_are_not_stored(k):
         RUN + "assert headers['Authorization'].endswith(word)",
         "del os.environ['LAB_KEY'], word, api_key, headers, copy, both",
     )
-    assert not [file for file in k.home.rglob("*") if file.is_file() and b"hush1hush1" in file.read_bytes()]
+    assert_not_stored(k.home, "hush1hush1", control="X-Lab")
 
 
 @pytest.mark.long

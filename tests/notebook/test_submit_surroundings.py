@@ -8,6 +8,7 @@ import sys
 import pytest
 from integration.served import Process
 from support.projects import project
+from support.stored_texts import assert_not_stored
 
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, thunk, wire
 from lakeshore.base import posix
@@ -80,8 +81,7 @@ def test_a_job_has_the_notebooks_environment_variables(kernel):
     kernel.ok("%env DATASET=full", f"%env HUB_TOKEN={SECRET}")
     assert call(kernel, "[getenv(name) for name in ('dataset', 'hub_token')]", "") == ["full", SECRET]
     assert call(kernel, "x = getenv('hub_token')\nx", "--cell") == SECRET
-    assert b"DATASET" in envelope_of(kernel)
-    assert SECRET.encode() not in envelope_of(kernel)
+    assert_not_stored(envelope_of(kernel), SECRET, control="DATASET")
     kernel.ok("del os.environ['DATASET'], os.environ['HUB_TOKEN']")
     assert call(kernel, "[getenv(name) for name in ('dataset', 'hub_token')]", "") == [None, None]
 
@@ -249,8 +249,7 @@ def test_a_shared_plane_stores_only_what_is_named(start, tmp_path):
         id = kernel.literal("str(job)")
         with contextlib.closing(HttpDispatch(server.url)) as plane:
             stored = bytes(plane.envelope(id))
-        assert SECRET.encode() in stored
-        assert b"tulip7" not in stored
+        assert_not_stored(stored, "tulip7", control=SECRET)
         name = wire.Envelope.from_bytes(stored).fn["project"]["surroundings"]["file"]
         (posix.private_folder("calls") / name).unlink()  # as on another machine
 

@@ -19,6 +19,14 @@ def wait_until(condition, timeout=60.0):
 
 
 @contextmanager
+def disappearing(search, timeout=60.0):
+    """Fail unless `search()` yields something before the block, and nothing soon after it."""
+    assert list(search()), "the search finds nothing, so it cannot show that anything disappears"
+    yield
+    wait_until(lambda: not list(search()), timeout)
+
+
+@contextmanager
 def within(seconds):
     """Fail when the block takes longer."""
     started = time.monotonic()

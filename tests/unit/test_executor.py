@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.waiting import wait_until
+from support.waiting import disappearing, wait_until
 from unit.planes_http.legacy_server import LegacyServer
 from unit.planes_http.real_server import RealServer
 from unit.planes_http.scripted_server import TOKEN
@@ -238,8 +238,8 @@ def test_a_cancel_logs_nothing(q: SyncQueue, caplog: pytest.LogCaptureFixture) -
     before = set(threading.enumerate())
     future = Executor(q).submit(double, 1)
     watchers = [it for it in set(threading.enumerate()) - before if it.name == "lakeshore-futures"]
-    assert future.cancel()
-    wait_until(lambda: not any(it.is_alive() for it in watchers))
+    with disappearing(lambda: [it for it in watchers if it.is_alive()]):
+        assert future.cancel()
     assert [it.message for it in caplog.records if it.name == "concurrent.futures"] == []
 
 
@@ -317,4 +317,5 @@ def test_futures_end_in_a_forked_process(tmp_path: Path) -> None:
         with q.worker():
             assert os.waitpid(pid, 0)[1] == 0
             assert inherited.result(60) == 2
+    wait_until((tmp_path / f"callback-{os.getpid()}").exists)
     assert not (tmp_path / f"callback-{pid}").exists()

@@ -14,7 +14,8 @@ from contextlib import closing
 import psutil
 import pytest
 from support.lab_machine import SYSTEM_PYTHON
-from support.waiting import wait_until
+from support.stored_texts import assert_not_stored
+from support.waiting import disappearing, wait_until
 
 import lakeshore
 from lakeshore import PlaneUnavailable, Queue, SshDispatch, SyncQueue, thunk
@@ -113,6 +114,7 @@ def test_no_port_is_open_and_other_users_cannot_reach_the_sockets(lab, connect):
     plane = connect()
     (agent,) = lab.agents()
     pids = {process.pid for process in lab.processes()}
+    assert agent.pid in pids & {each.pid for each in psutil.net_connections("unix")}
     assert [each for each in psutil.net_connections("inet") if each.pid in pids] == []
     far = {each.laddr for each in agent.net_connections("unix") if each.laddr}
     assert far
@@ -154,7 +156,7 @@ def test_a_terminal_asks_once_for_a_host_key_and_a_second_factor(lab, connect, h
         for _ in range(3):
             with pytest.raises(PlaneUnavailable, match="log in again"):
                 plane.get("nothing")
-    assert "Failed password" not in (lab.folder / "guarded" / "log").read_text()
+    assert_not_stored(lab.folder / "guarded" / "log", "Failed password", control="Accepted password")
 
 
 def converse(command, answers):
@@ -319,9 +321,9 @@ def test_disconnect_leaves_jobs_running_stops_them_or_removes_everything(lab, co
     assert isinstance(SyncQueue("gpu").plane, lakeshore.Dispatch)
     assert connect().get(id)["state"] == "running"
 
-    lab.agents()[0].kill()
-    lakeshore.disconnect(stop=True)
-    wait_until(lambda: not lab.processes("-m"))
+    with disappearing(lambda: lab.processes("-m")):
+        lab.agents()[0].kill()
+        lakeshore.disconnect(stop=True)
     go.touch()
     plane = connect()
     assert SyncQueue("gpu").result(id, timeout=120) != first and plane.get(id)["losses"] == 0

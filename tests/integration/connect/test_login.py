@@ -5,6 +5,7 @@ import subprocess
 
 import psutil
 import pytest
+from support.stored_texts import assert_not_stored
 from support.waiting import wait_until
 
 from lakeshore import DispatchError, SyncQueue, thunk
@@ -53,8 +54,8 @@ def test_connect_picks_up_a_changed_login_and_keeps_the_workers_otherwise(lab, c
     assert run(q, subprocess.getoutput, command) == "new gone"
     (lab.home / "login").touch()
     assert q.result(running, timeout=120) == "old" and q.plane.get(running)["fence"] == 1
-    files = [*lab.agent.glob("*.json"), *lab.agent.glob("logs/*"), *lab.agent.glob("stores/**/*")]
-    assert not [path for path in files if path.is_file() and b"login-c1a5e7" in path.read_bytes()]
+    files = [*lab.agent.glob("*.json"), lab.agent / "logs", lab.agent / "owners", lab.agent / "stores"]
+    assert_not_stored(files, "login-c1a5e7", control="new gone")
 
 
 @pytest.mark.long

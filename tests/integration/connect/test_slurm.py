@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from support.lab_machine import ROOT, SYSTEM_PYTHON
 from support.slurm_cluster import Cluster, needs_slurm
+from support.stored_texts import assert_not_stored
 from support.waiting import wait_until
 
 import lakeshore
@@ -327,7 +328,7 @@ def test_the_port_needs_tls_and_the_token(lab, queue):
     answers = subprocess.check_output([*lab.inside("n1"), sys.executable, "-c", PROBE, file], text=True)
     assert answers.split() == ["True", "False", "False", "False", "False", "True"]
     token = json.loads(file.read_text())["token"]
-    assert not [path for path in (lab.agent / "logs").iterdir() if token in path.read_text()]
+    assert_not_stored(lab.agent / "logs", token, control="is serving the store")
 
 
 @pytest.mark.long

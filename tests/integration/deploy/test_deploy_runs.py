@@ -29,6 +29,7 @@ from integration.deploy.deployed import (
     until,
 )
 from support import postgres_server
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, thunk
 from lakeshore.server import create_app
@@ -83,6 +84,7 @@ def test_the_example_runs_jobs_stops_and_prunes(example: Example, tmp_path: Path
     assert answers(f"{example.url}/healthz")[0] == 200
     assert answers(f"{example.url}/metrics", example.token("admin"))[0] == 200
     assert answers(f"{example.url}/metrics", example.token("worker"))[0] == 403
+    wait_until(lambda: "/metrics" in machine.said("server"))
     said = machine.said("server")
     assert not any(example.token(role) in said for role in example.tokens), "a secret is in the log"
     worker = machine.start("worker", example.worker, **example.worker_env)

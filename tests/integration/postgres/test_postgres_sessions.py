@@ -403,7 +403,8 @@ def test_the_password_is_in_no_log_and_no_error(server, monkeypatch):
         root.removeHandler(handler)
         root.setLevel(level)
     told = "".join(said) + stream.getvalue()
-    assert "psycopg.pool" not in told or stream.getvalue()
+    assert "no-such" in "".join(said)
+    assert str(server.port) in stream.getvalue()
     assert SECRET not in told
     assert "s3cr3t" not in told
 

@@ -18,6 +18,7 @@ import time
 import httpx
 import pytest
 from integration.served import Process
+from support.stored_texts import assert_not_stored
 from support.waiting import wait_until
 
 from lakeshore import DispatchError, HttpDispatch, SyncQueue, thunk
@@ -91,13 +92,13 @@ def test_tokens_are_created_listed_and_revoked(tmp_path, cli):
             assert rows[1]["last_used_at"] is not None
             assert rows[1]["expires_at"] > time.time() + 29 * 86400
             _, out, err = cli("token", "list")
+            assert rows[1]["id"] in out
             assert token not in out + err
             assert told["token"] not in out + err
             assert cli("token", "revoke", rows[1]["id"])[0] == 0
             with pytest.raises(DispatchError, match="401"):
                 wait_until(lambda: plane.queues() is None)  # succeeds until the server's cache expires
-    store = b"".join(path.read_bytes() for path in tmp_path.iterdir() if path.is_file())
-    assert token.encode() not in store
+    assert_not_stored(tmp_path, token, told["token"], control=rows[1]["id"])
     for argv in (
         ("create", "--role", "king"),
         ("create", "--namespace", "*"),

@@ -13,6 +13,7 @@ import pytest
 from integration import served
 from support import postgres_server
 from support.kernel import Kernel
+from support.stored_texts import assert_not_stored
 from support.waiting import wait_until
 
 from lakeshore import Dispatch, DispatchError, HttpDispatch, SyncQueue, thunk, wire
@@ -202,7 +203,7 @@ def test_the_worker_exits_when_its_store_is_gone(plane, what):
     detached_workers.ensure(plane, "q")
     wait_until(lambda: plane.get(job)["state"] == "running")
     pid = pid_of(plane)
-    children = psutil.Process(pid).children()
+    children = wait_until(psutil.Process(pid).children)
     if what == "folder":
         shutil.rmtree(plane.path.parent)
     else:
@@ -316,7 +317,7 @@ def test_a_detached_worker_of_a_control_plane_has_no_token_in_sight(home, tmp_pa
             started = kernel_workers.start(remote, "q", detach=True, allow_pickled=True, root=str(tmp_path))
             assert server.token not in " ".join(psutil.Process(started.pid).cmdline())
             assert SyncQueue("q", dispatch=remote).call(thunk(lambda: 3), timeout=60) == 3
-            assert not any(server.token in file.read_text() for file in (home / "workers").iterdir())
+            assert_not_stored(home / "workers", server.token, control=server.url)
             assert not detached_workers.ensure(remote, "other")
         finally:
             kernel_workers.stop()

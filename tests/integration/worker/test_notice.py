@@ -186,7 +186,7 @@ def test_an_address_is_shown_nowhere_also_when_it_fails(q, webhook, monkeypatch,
     assert run(["result", told["id"], *place]) == 1
     shown = "".join(capfd.readouterr())
     assert "notice of train" in shown
-    assert SECRET not in shown + caplog.text + repr(q.plane.envelope) + str(q.why(told["id"]))
+    assert SECRET not in shown + caplog.text + repr(q.invocations()) + str(q.why(told["id"]))
 
 
 def first_attempt(q, address, **options):

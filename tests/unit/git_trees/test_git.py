@@ -98,6 +98,8 @@ def test_a_dirty_tree_is_packed_without_changing_the_repository(repo, tmp_path):
     stamp, paths, _ = ship(repo, tmp_path / "out")
     assert everything(repo) == before
     assert not (tmp_path / "hook-ran").exists()
+    run(repo, "add", "new.py")
+    assert (tmp_path / "hook-ran").exists()
     assert paths == {"mod.py", ".gitignore", "new.py", "staged.py"}
     assert (tmp_path / "out/mod.py").read_text() == "x = 2\n"
     assert stamp["dirty"] is True

@@ -12,7 +12,7 @@ import pytest
 from IPython.core.completer import provisionalcompleter
 from IPython.core.error import UsageError
 from IPython.core.interactiveshell import InteractiveShell
-from support.waiting import wait_until
+from support.waiting import disappearing, wait_until
 
 from lakeshore import Dispatch, SyncQueue, thunk, wire
 from lakeshore.errors import InvocationFailed, PlaneUnavailable, UnknownInvocation, WaitTimeout
@@ -54,12 +54,15 @@ def test_reloading_hands_a_running_job_back_at_once(nb: Notebook, tmp_path) -> N
 
 
 def test_unloading_removes_all(nb: Notebook) -> None:
+    def worker_threads():
+        return [each for each in threading.enumerate() if each.name.startswith("lakeshore-worker")]
+
     nb("%lakeshore worker start gpu")
-    nb("%unload_ext lakeshore")
+    with disappearing(worker_threads, timeout=0):
+        nb("%unload_ext lakeshore")
     assert not nb.shell.Completer.custom_matchers
     assert nb.shell.find_line_magic("lakeshore") is None
     assert nb.shell.find_cell_magic("lakeshore") is None
-    assert not [t for t in threading.enumerate() if t.name.startswith("lakeshore-worker")]
     assert "not found" in nb.run("%lakeshore ls").err
     nb("%load_ext lakeshore")
     assert nb("%lakeshore ls") == []

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from support.waiting import wait_until
+from support.waiting import disappearing, wait_until
 
 from lakeshore import Dispatch, SyncQueue, wire
 from lakeshore.errors import Detached, PlaneUnavailable, UnknownInvocation, WaitTimeout
@@ -171,6 +171,12 @@ def test_clicks_are_handled_by_the_ui_thread(
     row = plane.get(job)
     assert row is not None and row["state"] == "cancelled"
     assert f"%lakeshore requeue {job[-8:]}" in recorder.records[-1]
+
+
+def test_a_shutdown_ends_the_thread_of_a_live_panel(plane: Dispatch, job: str) -> None:
+    Panel(GroupFeed(plane, [job]), Recorder()).show()
+    with disappearing(panel_threads):
+        UI_THREAD.shutdown(timeout=60)
 
 
 def test_cancel_asks_once_for_several_jobs(plane: Dispatch, monkeypatch: pytest.MonkeyPatch) -> None:

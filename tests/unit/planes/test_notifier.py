@@ -105,7 +105,9 @@ def test_closed_and_forgotten_subscriptions_leave_no_file_and_no_descriptor(tmp_
     notifier = FifoNotifier(tmp_path / "pipes")
     before = len(os.listdir("/proc/self/fd")) if Path("/proc/self/fd").exists() else 0
     for _ in range(20):
-        notifier.subscribe("topic").close()
+        subscription = notifier.subscribe("topic")
+        assert list((tmp_path / "pipes").iterdir())
+        subscription.close()
         notifier.subscribe("topic")  # dropped without close, as by an interrupt
         notifier.notify(["topic"])
     notifier.close()

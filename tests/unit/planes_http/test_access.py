@@ -180,6 +180,13 @@ def test_a_token_that_the_server_echoes_is_in_no_error_and_no_log(legacy, connec
     assert TOKEN.lower() not in caplog.text.lower()
 
 
+def test_the_search_of_an_error_reaches_the_attributes_of_its_cause():
+    error = ValueError()
+    error.__cause__ = OSError()
+    error.__cause__.headers = {"authorization": TOKEN}
+    assert [text for text in everything_of(error) if TOKEN in text]
+
+
 def test_a_token_in_a_job_s_error_is_hidden(legacy, connect):
     legacy.rows["a"] = {"state": "failed", "error": {"type": "E", "message": TOKEN, "traceback": TOKEN}}
     with pytest.raises(InvocationFailed) as caught:
@@ -573,6 +580,7 @@ def test_urls_hold_no_token_and_names_are_escaped(legacy, connect):
         SyncQueue("gpu", dispatch=plane).stream("../../v1/secrets?z=")
     with pytest.raises(TimeoutError):
         list(plane.journal_read("../../v1/secrets?z=", timeout=0.1))
+    assert any("secrets" in request.target for request in legacy.seen)
     for request in legacy.seen:
         assert TOKEN not in request.target
         assert "/../" not in request.target

@@ -6,6 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.stored_texts import assert_not_stored
+from support.waiting import wait_until
 from unit.planes_http.scripted_server import TOKEN
 
 from lakeshore import InvocationFailed, SyncQueue, thunk
@@ -94,12 +96,14 @@ def test_a_body_and_its_subprocesses_do_not_see_the_token(q, server, tmp_path, i
 
 def test_a_worker_s_child_process_starts_without_the_token(monkeypatch):
     monkeypatch.setenv("LAKESHORE_CLIENT_TOKEN", TOKEN)
+    monkeypatch.setenv("ORDINARY", "inherited-value")
     spawned = Spawned()
     try:
         started = Path(f"/proc/{spawned.process.pid}/environ")
         if not started.exists():
             pytest.skip("no /proc here")
-        assert TOKEN.encode() not in started.read_bytes()
+        environment = wait_until(started.read_bytes)  # it is empty while the program is being loaded
+        assert_not_stored(environment, TOKEN, control="inherited-value")
     finally:
         spawned.close()
     assert os.environ["LAKESHORE_CLIENT_TOKEN"] == TOKEN

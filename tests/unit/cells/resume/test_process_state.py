@@ -8,6 +8,7 @@ import time
 import types
 
 import pytest
+from support.stored_texts import assert_not_stored
 
 from lakeshore import wire
 from lakeshore.cells.parcel import Packer, unpack
@@ -154,7 +155,7 @@ def test_credentials_that_the_cell_sets_are_found_again_instead_of_being_stored(
     second = Surroundings(session)
     session.run()
     facts = first.facts()
-    assert not [value for value in names.values() if value.encode() in wire.pack(facts)]
+    assert_not_stored(wire.pack(facts), *names.values(), control="C_TOKEN")
     for name in names:
         del os.environ[name]
     second.prepare(facts)
