@@ -33,6 +33,7 @@ def lab_machine():
     if missing():
         pytest.skip(missing())
     machine = LabMachine()
+    machine.reuse_packages()
     machine.add_gpus(1)
     yield machine
     machine.close()

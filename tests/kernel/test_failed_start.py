@@ -4,6 +4,7 @@ import os
 from pathlib import Path
 
 import pytest
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore.kernel.host.last_output import redacted
@@ -73,7 +74,7 @@ def test_a_failed_start_shows_its_output_and_keeps_the_variables(notebook, like_
     like_a_user()
     nb = notebook()
     nb.ok("scores = [1, 2, 3]")
-    for fault, (name, code, expected) in FAULTS.items():
+    for fault, (name, code, expected) in list(FAULTS.items())[:: 1 if LONG else 3]:
         stop(nb)
         path = write(name, code)
         seen = nb.run("scores")

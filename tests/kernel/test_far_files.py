@@ -62,6 +62,7 @@ def test_cells_use_the_present_files(far_notebook, folder, far_folder):
     assert "model.bin" not in nb.run("1").text
 
 
+@pytest.mark.long
 def test_an_edit_does_not_replace_what_a_cell_is_writing(far_notebook, folder, far_folder):
     nb = far_notebook()
     nb.ok(

@@ -65,6 +65,7 @@ def test_a_notebook_reopened_on_another_network_finds_its_live_objects_and_its_p
     assert "reattached" in nb.wait(cell).text
 
 
+@pytest.mark.long
 def test_quitting_jupyter_lets_the_cells_finish_and_keeps_their_output(notebook, folder, home):
     nb = notebook()
     run_all(nb)

@@ -64,6 +64,7 @@ def test_everything_is_back_after_an_upgrade_and_a_downgrade(notebook, install):
     assert nb.ok(command, "model['table'] is table") == "True"
 
 
+@pytest.mark.long
 def test_a_variable_that_fails_to_load_returns_when_the_cause_has_passed(notebook, folder):
     nb = notebook()
     nb.ok(NEEDS_FILE)

@@ -228,6 +228,7 @@ HARMLESS = {
 }
 
 
+@pytest.mark.long
 def test_an_undo_is_refused_only_if_it_would_detach_a_variable_from_an_unsaved_owner(nb):
     nb.ok(OWNERS)
     for set_up, mistake in (HARMLESS | DETACHING).items():

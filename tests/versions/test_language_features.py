@@ -3,6 +3,7 @@
 import sys
 import textwrap
 
+import pytest
 from support.cells import RUN
 from support.language_cases import CASES, PRELUDE
 from support.pythons import since
@@ -156,6 +157,7 @@ def write_package(folder, name):
         (folder / name / f"{member}.py").write_text(f"V = {value}\nL = []")
 
 
+@pytest.mark.long
 @since(15)
 def test_undo_reverses_the_first_use_of_a_lazy_import(notebook, folder):
     (folder / "fresh.py").write_text("L = []\nN = 1")
@@ -177,6 +179,7 @@ def test_undo_reverses_the_first_use_of_a_lazy_import(notebook, folder):
     assert nb.ok("L, L is lib.three.L") == "([], True)"
 
 
+@pytest.mark.long
 @since(15)
 def test_pending_submodules_reach_jobs(kernel, folder):
     write_package(folder, "lib")
@@ -194,6 +197,7 @@ def test_pending_submodules_reach_jobs(kernel, folder):
     assert k.ok("q.result(job, timeout=60)") == "(1, '&lt;')"
 
 
+@pytest.mark.long
 @since(15)
 def test_pending_submodules_survive_a_recovery(notebook, folder):
     write_package(folder, "lib")
@@ -204,6 +208,7 @@ def test_pending_submodules_survive_a_recovery(notebook, folder):
     assert nb.ok("lib.two.V, xml.dom.minidom.Node.TEXT_NODE") == "(2, 3)"
 
 
+@pytest.mark.long
 @since(15)
 def test_a_job_returns_a_lazily_imported_module_only_if_it_has_changed(kernel, folder):
     for name in ("read", "assigned", "called"):
@@ -246,6 +251,7 @@ lists = chain(lambda: np.zeros(1), lambda *parts: list(parts))
 """
 
 
+@pytest.mark.long
 def test_deep_values_cost_only_their_own_variables(notebook):
     nb = notebook()
     nb.ok(DEEP)

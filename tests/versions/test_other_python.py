@@ -66,6 +66,7 @@ def refused(seen, saved, running):
     return re.findall(r"%lakeshore kernel restore kept-\d+", seen.text)
 
 
+@pytest.mark.long
 @on_the_newest
 def test_the_variables_of_each_python_outlast_work_with_the_other(open_with):
     nb = open_with(HERE)

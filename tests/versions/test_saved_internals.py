@@ -1,5 +1,6 @@
 """Iterators and sets behave alike on every Python. With the fallbacks, they are right or named."""
 
+import pytest
 from support.cells import RUN
 from support.resuming import ALWAYS, CRASH, RETRIED, forget_steps, same_as_plain, times_run
 
@@ -89,6 +90,7 @@ def test_iterators_reach_jobs_and_come_back(kernel):
     assert (times_run(k, 0), times_run(k, 3)) == (1, 1)
 
 
+@pytest.mark.long
 def test_a_kernel_recovers_iterators_and_sets(notebook):
     nb = notebook()
     step = "seen.append(take())"
@@ -118,6 +120,7 @@ def test_jobs_are_right_with_the_fallbacks(kernel):
     assert "LAKESHORE_NO_INTERNALS" in seen.text
 
 
+@pytest.mark.long
 def test_the_setting_of_a_kernel_reaches_its_running_worker(kernel):
     k = kernel(**ALWAYS)
     k.ok(CRASH, RUN + "started = True", "%env LAKESHORE_NO_INTERNALS=1")

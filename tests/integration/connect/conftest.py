@@ -12,6 +12,7 @@ def lab_machine():
     if missing():
         pytest.skip(missing())
     machine = LabMachine()
+    machine.reuse_packages()
     machine.add_gpus(2)
     yield machine
     machine.close()

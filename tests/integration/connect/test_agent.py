@@ -282,6 +282,7 @@ def test_a_damaged_list_of_environments_is_rebuilt(lab, connect):
     assert q.result(q.submit(thunk(pow, 2, 3)), timeout=120) == 8
 
 
+@pytest.mark.long
 def test_a_worker_on_this_machine_is_refused(connect):
     connect()
     with pytest.raises(lakeshore.NotSupported, match="ssh://gpubox"):
@@ -305,6 +306,7 @@ def test_a_package_that_an_existing_environment_lacks_is_reported_at_submit(conn
     plane.cancel(id)
 
 
+@pytest.mark.long
 def test_bad_options_name_what_is_missing_on_the_host(connect):
     with pytest.raises(lakeshore.DispatchError, match="/no/data"):
         connect(cd="/no/data")

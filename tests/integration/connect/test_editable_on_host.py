@@ -6,6 +6,7 @@ import pytest
 from support.call_situations import SITUATIONS
 from support.editable import AUTORELOAD, Editable
 from support.lab_machine import SYSTEM_PYTHON
+from support.long_form import LONG
 from support.submitting import Submitter
 
 
@@ -28,7 +29,7 @@ def test_a_cell_follows_an_edit(lab, home, tmp_path, tmp_path_factory):
 def test_submitted_calls_give_the_results_of_direct_calls(lab, tmp_path):
     with contextlib.closing(Submitter(tmp_path, "host")) as nb:
         nb.ok(f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")
-        for name, (files, cell, call, result, _) in SITUATIONS.items():
+        for name, (files, cell, call, result, _) in list(SITUATIONS.items())[:: 1 if LONG else 5]:
             if "joblib" not in cell:  # the host lacks it
                 nb.enter(files, cell)
                 assert nb.call(call) == result, name

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from support.lab_machine import ROOT, SYSTEM_PYTHON
+from support.long_form import LONG
 from support.slurm_cluster import Cluster, needs_slurm
 from support.stored_texts import assert_not_stored
 from support.waiting import wait_until
@@ -26,6 +27,8 @@ SECONDS = 300
 @pytest.fixture(scope="module")
 def cluster(lab_machine):
     with contextlib.closing(Cluster()) as machines:
+        if not LONG:  # the long form also installs on a cluster without internet access
+            machines.reuse_packages()
         yield machines
 
 
