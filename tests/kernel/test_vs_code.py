@@ -45,6 +45,8 @@ class Editor(Kernel):
     def _connect(self):
         session = self.manager.session.clone()
         session.session = self._session or uuid.uuid4().hex
+        # The ids of messages consist of the session and this count. They must not repeat after a restart.
+        session.message_count = time.monotonic_ns()
         super()._connect(session=session)
 
     def ask(self, code):

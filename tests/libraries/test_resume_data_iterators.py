@@ -2,7 +2,7 @@
 
 import pytest
 from support.projects import project
-from support.resuming import ALWAYS, same_as_plain, times_run
+from support.resuming import ALWAYS, EVERY_STEP, same_as_plain, times_run
 
 pytest.importorskip("accelerate")
 pytest.importorskip("datasets")
@@ -39,5 +39,5 @@ for epoch in range(2):
 def test_a_cell_continues_within_a_data_set_and_within_the_last_batch_of_a_prepared_loader(tmp_path):
     with project(tmp_path) as start:
         notebook = start(**ALWAYS)
-        shown = same_as_plain(notebook, START, CELL, "seen")
+        shown = same_as_plain(notebook, START, EVERY_STEP + CELL, "seen")
         assert [times_run(notebook, step) for step in (10, (0, 2, 0))] == [1, 1], shown.text

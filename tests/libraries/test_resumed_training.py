@@ -8,7 +8,7 @@ import sys
 import pytest
 from support.cells import RUN
 from support.projects import project
-from support.resuming import ALWAYS, CRASH, forget_steps, n_crashes, times_run
+from support.resuming import ALWAYS, CRASH, EVERY_STEP, forget_steps, n_crashes, times_run
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -244,7 +244,6 @@ def trainer_for(n_rows, batch, accumulated, *crash_at, **options):
     args = arguments(**{"num_train_epochs": 6} | options)
     return Trainer(Net(), args, train_dataset=rows[:n_rows], callbacks=[Watch(*crash_at)])
 """
-EVERY_STEP = "from lakeshore.cells.resume import pace\npace._INNER_SECONDS = 600\n"
 
 
 @pytest.mark.parametrize(

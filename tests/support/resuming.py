@@ -22,6 +22,8 @@ RETRIED = RUN.replace("\n", " --retries 5 --fresh\n")
 """The header for a cell that calls `reached`."""
 ALWAYS = {"LAKESHORE_SNAPSHOT_EVERY": "0"}
 """The environment of a kernel whose cells are saved at every iteration."""
+EVERY_STEP = "from lakeshore.cells.resume import pace\npace._INNER_SECONDS = 600\n"
+"""Lines for a cell with costly snapshots in an inner loop, which a busy machine would otherwise skip."""
 
 
 def times_run(kernel, step):
