@@ -73,12 +73,13 @@ PLAN = (  # the longest come first, so that the short ones fill the gaps at the 
     Run("libraries", OLDEST),
     Run("browser", "3.13"),
     Run("queue", NEWEST, processes=HALF),
-    Run("hub", WITH_HUB, ALL),
+    Run("versions", NEWEST),
+    Run("tables", WITH_OLD_LIBRARIES, ALL),
+    Run("language", NEWEST, "quick"),
     Run("windows", wine.VERSION, ALL),
     Run("macos", "3.14", ALL),
-    Run("tables", WITH_OLD_LIBRARIES, ALL),
-    *(Run("versions", version) for version in (NEWEST, WITH_OLD_LIBRARIES)),
-    *(Run("language", version, "quick") for version in reversed(VERSIONS[1:])),
+    Run("hub", WITH_HUB, ALL),
+    *(Run("bytecode", version, "quick") for version in VERSIONS[1:-1]),
     *(Run("smoke", version, ALL) for version in reversed(VERSIONS)),
     Run("timing", OLDEST, "timing", PROCESSES, tuple(tasks.timing_files())),  # it has the machine to itself
 )

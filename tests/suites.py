@@ -51,9 +51,18 @@ SELECTIONS = {
     ),
     # What runs on every Python.
     "smoke": ("tests/versions/test_main_paths.py",),
-    # The tests of the code that reads bytecode, syntax and frames. Their quick ones run on every Python.
+    # The code that reads bytecode, syntax and frames. Its quick tests also run on the newest Python.
     "language": tuple(
         f"tests/unit/{name}/" for name in ("analysis", "cells", "functions", "kernel", "reuse", "tracking")
+    ),
+    # The part of `language` that also runs on the Pythons in between.
+    "bytecode": (
+        "tests/unit/analysis/",
+        "tests/unit/cells/resume/test_flow.py",
+        "tests/unit/cells/resume/test_saved_iterators.py",
+        "tests/unit/functions/test_language.py",
+        "tests/unit/functions/test_self_checks.py",
+        "tests/unit/tracking/",
     ),
     # What runs with the libraries of tests/oldest.txt.
     "tables": (
@@ -65,6 +74,8 @@ SELECTIONS = {
         "tests/unit/cells/test_table_views.py",
         "tests/unit/kernel/test_saved_tables.py",
         "tests/unit/wire/test_tables.py",
+        "tests/versions/test_tables.py",
+        "tests/versions/test_versions.py",
     ),
 }
 """Files from several suites, which CI runs for a purpose of their own."""

@@ -139,8 +139,9 @@ class Session:
                 assert file in str(notes), f"{word} of {file} is doubled without a note"
 
 
+@mainly_on(14)
 @pytest.mark.variants(first=1)
-@mainly_on(14)  # the other test of this file also runs with old table libraries, which this one does not use
+@mainly_on(14)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_is_lost_or_silently_doubled(notebook, folder, home, seed):
     rng = random.Random(seed)

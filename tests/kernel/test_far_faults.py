@@ -46,7 +46,7 @@ def victims(fault, nb, lab):
     return by_fault.get(fault, [])
 
 
-@pytest.mark.variants(first=1)
+@pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_value_is_that_of_a_plain_kernel_or_was_reported_lost(seed, far_notebook, lab):

@@ -41,6 +41,7 @@ def test_jobs_start_without_what_the_repeated_statements_left(far_notebook, fold
     check_leftovers(nb, folder, "gpu")
 
 
+@pytest.mark.long
 def test_the_results_of_all_jobs_come_back(far_notebook, folder):
     nb = far_notebook(kernel="python3")
     nb.ok("%load_ext lakeshore", f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")

@@ -73,7 +73,7 @@ def light(tmp_path_factory):
         yield long
 
 
-@pytest.mark.variants("OpenAI", "sqlite3")
+@pytest.mark.variants("OpenAI")
 @pytest.mark.parametrize("client", CLIENTS)
 def test_a_cell_resumes_with_the_client_of_an_earlier_cell(long, client):
     make, use = CLIENTS[client]
@@ -111,6 +111,7 @@ def test_the_notebooks_clients_are_updated_in_place(long):
     )
 
 
+@pytest.mark.long
 def test_rows_that_were_not_committed_are_inserted_once(light):
     light(TABLE, LOOP + "db.execute('insert into t values (?)', [n])\ndb.commit()", check=ROWS, resumes=False)
 
@@ -164,7 +165,7 @@ def test_a_transaction_that_a_job_leaves_open_is_named_and_can_be_committed(ligh
     assert light.kernel.ok("cursor.connection is db") == "True"
 
 
-@pytest.mark.variants("delete")
+@pytest.mark.long
 @pytest.mark.parametrize("mode", ["delete", "wal"])
 def test_a_job_is_reused_until_its_database_changes(light, mode):
     light.prepare(TABLE, f"db.execute('pragma journal_mode = {mode}').fetchall(); db.close()")

@@ -31,6 +31,7 @@ model.generate(prompt, max_new_tokens=3, do_sample=False, pad_token_id=0).tolist
 WEIGHT_BYTES = 50257 * 32 * 4
 
 
+@pytest.mark.long
 def test_the_weights_cross_the_link_only_for_a_local_cell(tmp_path):
     pytest.importorskip("transformers")
     pytest.importorskip("accelerate")

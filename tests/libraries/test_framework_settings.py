@@ -33,6 +33,7 @@ def test_jax_keeps_double_precision(k):
     k.ok("jax.config.update('jax_enable_x64', False)")
 
 
+@pytest.mark.long
 def test_keras_has_the_same_policy_and_names(k):
     k.ok("import keras\nkeras.mixed_precision.set_global_policy('mixed_float16')\nkeras.layers.Dense(1)")
     cell = "layer = keras.layers.Dense(1)\nkeras.config.set_epsilon(0.5)\nlayer.compute_dtype, layer.name"

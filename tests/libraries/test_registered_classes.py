@@ -80,6 +80,7 @@ def k(tmp_path_factory):
         yield kernel
 
 
+@pytest.mark.variants("a field", "register_dataclass")
 @pytest.mark.parametrize("case", CASES)
 def test_a_class_has_its_fields_on_both_sides(k, case):
     cells = [*CASES[case], STEP]

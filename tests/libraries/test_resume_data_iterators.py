@@ -36,6 +36,7 @@ for epoch in range(2):
 """
 
 
+@pytest.mark.long
 def test_a_cell_continues_within_a_data_set_and_within_the_last_batch_of_a_prepared_loader(tmp_path):
     with project(tmp_path) as start:
         notebook = start(**ALWAYS)

@@ -98,6 +98,7 @@ def test_pandas_still_recognizes_what_it_is_given(long):
     long(FRAME, cell, crash=False)
 
 
+@pytest.mark.long
 def test_datasets(long):
     long.keeps_all(
         ROWS + "rows.save_to_disk('rows')\nstored = load_from_disk('rows')",
@@ -114,6 +115,7 @@ def test_datasets_in_processes(long):
     long(ROWS, "result = rows.filter(lambda row: work(row['a']) % 2, num_proc=2)[:], work(0)", crash=[-1])
 
 
+@pytest.mark.long
 def test_searches_and_cross_validation(long):
     forest = "RandomForestRegressor(2), {'max_depth': range(1, 30)}"
     long.keeps_all(

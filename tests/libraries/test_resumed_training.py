@@ -118,6 +118,7 @@ def test_a_trainer_continues_after_its_process_is_killed(kernel):
     assert times_run(kernel, 3) == 1
 
 
+@pytest.mark.long
 def test_a_trainer_is_exact_within_an_epoch_and_keeps_its_best_checkpoint(kernel):
     start = (
         TRANSFORMERS

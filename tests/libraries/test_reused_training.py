@@ -26,6 +26,7 @@ token = os.urandom(8).hex()
 """
 
 
+@pytest.mark.long
 def test_a_cached_data_set_and_rotated_checkpoints_start_no_new_job(tmp_path):
     pytest.importorskip("datasets")
     with project(tmp_path) as start:

@@ -96,6 +96,7 @@ def training_with(line):
     return "import time\n" + TRAINING[-1].replace("# end of the epoch", line)
 
 
+@pytest.mark.long
 def test_jobs_that_run_together_read_their_own_files(start, plain, tmp_path):
     kernel = start()
     expected = run_all(plain, kernel.folder, TRAINING, [2, 3])

@@ -351,7 +351,7 @@ def test_a_graph_lasts_from_one_cell_to_the_next(k):
 PEEKS = [(True, False), (False, True), *([(False, False)] if os.environ.get("LONG_TESTS") else [])]
 
 
-@pytest.mark.variants("True-False")
+@pytest.mark.long
 @pytest.mark.parametrize(("peeks_before", "peeks_after"), PEEKS)
 def test_a_new_kernel_reuses_jobs_whether_or_not_it_has_fetched_their_inputs(
     k, start, far, peeks_before, peeks_after

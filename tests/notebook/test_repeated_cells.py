@@ -39,6 +39,7 @@ def test_training_is_reused_below_a_cell_that_leaves_a_generator(start, magic):
     assert results[1:] == results[:-1]
 
 
+@pytest.mark.long
 def test_training_runs_again_if_the_repeated_cell_has_other_data(start):
     data = "X = np.full(500_000, int(open('size').read()))\nw = np.random.rand() + X[0]" + GENERATOR
     for size in ("1", "2"):

@@ -179,6 +179,7 @@ def test_what_counts_as_a_changed_input(start):
     assert reused == {name: case[3] for name, case in cases.items()}
 
 
+@pytest.mark.long
 def test_kernels_that_share_a_worker_keep_their_own_environments(start):
     cell = RUN + "import os\n[os.getenv('ONLY_' + name) for name in 'AB']"
     assert start(ONLY_A="a").ok(cell) == "['a', None]"

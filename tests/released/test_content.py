@@ -116,6 +116,7 @@ def is_untouched(q, job):
     return (row["state"], row["attempt"], row["error"]) == ("queued", 0, None)
 
 
+@pytest.mark.variants("http-sqlite")
 @pytest.mark.parametrize("kind", ["http-sqlite", "http-postgres"])
 def test_a_released_worker_of_a_control_plane_passes_over_content(kind, start, stack, tmp_path):
     address = address_of(kind, tmp_path, stack)
@@ -128,6 +129,7 @@ def test_a_released_worker_of_a_control_plane_passes_over_content(kind, start, s
     assert q.result(jobs[0], timeout=0) == DATA.sum()
 
 
+@pytest.mark.variants("postgres")
 @pytest.mark.parametrize("kind", ["sqlite", "postgres"])
 def test_a_released_worker_of_a_store_is_refused_with_the_reason(kind, start, stack, tmp_path):
     address = address_of(kind, tmp_path, stack)
@@ -143,6 +145,7 @@ def test_a_released_worker_of_a_store_is_refused_with_the_reason(kind, start, st
     assert q.result(large, timeout=0) == DATA.sum()
 
 
+@pytest.mark.variants("sqlite")
 @pytest.mark.parametrize("kind", ["sqlite", "postgres"])
 def test_a_released_worker_does_not_run_a_job_whose_checkpoint_has_content(kind, start, stack, tmp_path):
     address, runs = address_of(kind, tmp_path, stack), tmp_path / "runs"
@@ -168,6 +171,7 @@ def test_a_released_worker_does_not_run_a_job_whose_checkpoint_has_content(kind,
     assert (q.result(large, timeout=0), q.result(small)) == (None, 1)
 
 
+@pytest.mark.variants("sqlite")
 @pytest.mark.parametrize("kind", ["sqlite", "postgres"])
 def test_a_released_worker_does_not_fail_a_job_of_its_own_scheduler(kind, start, stack, tmp_path):
     address = address_of(kind, tmp_path, stack)
@@ -182,6 +186,7 @@ def test_a_released_worker_does_not_fail_a_job_of_its_own_scheduler(kind, start,
     assert q.result(job, timeout=0) == DATA.sum()
 
 
+@pytest.mark.variants("http-sqlite")
 @pytest.mark.parametrize("kind", ["sqlite", "postgres", "http-sqlite"])
 def test_a_released_client_gets_its_large_result(kind, start, stack, tmp_path):
     address = address_of(kind, tmp_path, stack)

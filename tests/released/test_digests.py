@@ -103,6 +103,7 @@ print(">", len({{envelope.cfg["fingerprint"] for envelope in envelopes}}))
 """
 
 
+@pytest.mark.variants("cell", "schedule", "fingerprint")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "expected"),

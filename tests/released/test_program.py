@@ -82,6 +82,7 @@ def notebook_folder(release):
         yield
 
 
+@pytest.mark.variants("6d95d64-sqlite", "49769ae-postgres", "29303f6c-sqlite")
 @pytest.mark.slow
 @runs_stored_functions
 @pytest.mark.parametrize("restore", KINDS)
@@ -91,6 +92,7 @@ def test_released_workflows_are_finished(release, restore, tmp_path, notebook_fo
     assert [line for line in today if line.startswith("> ")] == recorded(release / "workflows.txt")
 
 
+@pytest.mark.variants("49769ae-postgres", "fa3eebf8-sqlite", "43802ecd-sqlite", "29303f6c-sqlite")
 @pytest.mark.slow
 @runs_stored_functions
 @pytest.mark.parametrize("restore", KINDS)
@@ -100,6 +102,7 @@ def test_released_cells_are_loaded_and_finished(release, restore, tmp_path):
     assert [line for line in today if line.startswith("> ")] == recorded(release / "cells.txt")
 
 
+@pytest.mark.variants("fa3eebf8", "29303f6c")
 @pytest.mark.slow
 @runs_stored_functions
 @pytest.mark.parametrize("release", [FOURTH, FIFTH, SIXTH, SEVENTH], ids=lambda folder: folder.name)

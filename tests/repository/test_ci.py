@@ -119,6 +119,7 @@ def test_a_run_that_leaves_no_record_has_failed(spread, tmp_path):
     assert spread.problems_of([spread.read_outcome(tmp_path, "hosts", "3.14")])
 
 
+@pytest.mark.variants("options1")
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["-n", "1"]])
 def test_pytest_records_the_outcomes_of_the_listed_tests(spread, tmp_path, monkeypatch, options):

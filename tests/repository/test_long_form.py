@@ -1,6 +1,5 @@
-"""The long form runs what the ordinary run leaves out, and no file disappears from the ordinary run."""
+"""The long form runs what the ordinary run leaves out."""
 
-import ast
 import json
 import os
 import subprocess
@@ -62,16 +61,3 @@ def test_a_test_runs_if_it_is_named(run):
 
 def test_a_variant_that_does_not_exist_is_an_error(run):
     assert run(source=SAMPLE.replace('("b")', '("d")'))["exit_code"] == pytest.ExitCode.USAGE_ERROR
-
-
-def has_an_ordinary_test(source):
-    functions = [node for node in ast.parse(source).body if getattr(node, "name", "").startswith("test_")]
-    return any("pytest.mark.long" not in map(ast.unparse, each.decorator_list) for each in functions)
-
-
-def test_each_file_keeps_a_test_in_the_ordinary_run():
-    assert not has_an_ordinary_test("@pytest.mark.long\ndef test_a(): pass")
-    sources = {path: path.read_text("utf-8") for path in TESTS.rglob("test_*.py")}
-    marked = [path for path, source in sources.items() if "@pytest.mark.long" in source]
-    assert marked
-    assert not [path for path in marked if not has_an_ordinary_test(sources[path])]

@@ -68,6 +68,7 @@ def test_ctrl_c_leaves_the_job_running(start, home):
         wait_until(lambda: is_gone(worker))
 
 
+@pytest.mark.long
 def test_a_notebook_gets_a_worker_while_that_of_another_run_works(home, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     write("import os, time\nwhile not os.path.exists('go'): time.sleep(0.1)")
@@ -83,6 +84,7 @@ def test_a_notebook_gets_a_worker_while_that_of_another_run_works(home, tmp_path
         wait_until(lambda: all(is_gone(worker) for worker in q.workers()))
 
 
+@pytest.mark.long
 def test_a_notebook_waits_for_a_paused_queue_without_many_workers(start, home):
     with contextlib.closing(Dispatch(home / "dispatch.sqlite")) as plane:
         q = SyncQueue("notebooks", dispatch=plane)

@@ -51,6 +51,7 @@ def submit_waiting_job(q, folder):
     return q.submit(thunk(work, str(folder)))
 
 
+@pytest.mark.variants("start")
 @pytest.mark.parametrize("words", [["start"], ["once", "--isolation", "inline"]], ids=["start", "once"])
 def test_one_signal_to_all_processes_keeps_the_grace_period(q, start, tmp_path, words):
     job = submit_waiting_job(q, tmp_path)
@@ -90,6 +91,7 @@ def test_a_signal_that_reaches_another_thread_stops_the_workers(q, start):
     assert supervisor.wait(60) == 0
 
 
+@pytest.mark.variants(first=1)
 @pytest.mark.parametrize("flag", ["--workers", "--concurrency"])
 def test_workers_share_the_cores(q, start, flag):
     job = q.submit(thunk(os.getenv, "OPENBLAS_NUM_THREADS"))

@@ -1,5 +1,6 @@
 """The notebook's clients in jobs on a host."""
 
+import pytest
 from support.cells import RUN
 from support.kernel import Kernel
 from support.lab_machine import SYSTEM_PYTHON
@@ -24,6 +25,7 @@ literal = httpx.Client(auth=('me', 'hunter2'))
 """
 
 
+@pytest.mark.long
 def test_a_database_goes_there_and_back_and_credentials_need_the_environment(lab, home, tmp_path):
     folder = tmp_path / "project"
     folder.mkdir()

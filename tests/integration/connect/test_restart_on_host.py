@@ -1,5 +1,6 @@
 """Restart and Run All, with every cell on the host."""
 
+import pytest
 from support.kernel import Kernel
 from support.lab_machine import SYSTEM_PYTHON
 
@@ -16,6 +17,7 @@ CELLS = [
 ]
 
 
+@pytest.mark.long
 def test_training_is_reused_and_the_other_cells_show_the_present(lab, home, tmp_path, monkeypatch):
     monkeypatch.setenv("LAKESHORE_LARGE_VARIABLE", "1M")
     folder = tmp_path / "project"

@@ -77,6 +77,7 @@ def is_running(q, *ids):
     return all(q.status(id)["state"] == "running" for id in ids)
 
 
+@pytest.mark.long
 def test_allocations_follow_the_jobs_up_to_the_limit_and_end_when_idle(lab, queue):
     q = queue("--gres=gpu:2", allocations=1, idle=1, setup="export FROM_SETUP='a b'")
     assert lab.jobs() == {}

@@ -56,6 +56,7 @@ def submit_as_released(q, call):
     return q.submit(envelope=replace(call.__envelope__(id=id), accepts=1).to_bytes(), id=id)
 
 
+@pytest.mark.variants("http")
 def test_a_large_result_comes_back_and_is_pruned_with_its_job(plane):
     q = SyncQueue("gpu", dispatch=plane)
     job = submit_as_released(q, thunk(np.arange, float(SIZE)))

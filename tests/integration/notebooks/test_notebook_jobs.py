@@ -319,7 +319,7 @@ def kernel_of(q, job):
     return int(wait_until(find, timeout=60).split()[1])
 
 
-@pytest.mark.variants("process")
+@pytest.mark.long
 @pytest.mark.parametrize("isolation", ["process", "inline"])
 def test_no_kernel_outlives_its_job(isolation, make, home):
     make(*SLOW)

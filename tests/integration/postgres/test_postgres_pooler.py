@@ -134,6 +134,7 @@ def test_nothing_is_prepared_in_a_session_that_is_handed_on(bouncer, database, s
             )
 
 
+@pytest.mark.variants("transaction")
 def test_a_wait_ends_by_what_another_process_does(bouncer, database, monkeypatch):
     monkeypatch.setattr("lakeshore.planes.notifier.SAFETY", 600.0)
     with PostgresDispatch(bouncer.dsn(database)) as dp:
@@ -163,6 +164,7 @@ def test_a_wait_ends_by_what_another_process_does(bouncer, database, monkeypatch
                 other.kill()
 
 
+@pytest.mark.variants("transaction")
 def test_many_threads_of_two_processes_mix_no_statements(bouncer, database):
     """A session knows another client's prepared statement by the name of one's own: it would run that one."""
     code = """

@@ -238,6 +238,7 @@ def test_a_directory_with_a_symlink_fails_its_job(q: SyncQueue, tmp_path: Path) 
         q.result(inv)
 
 
+@pytest.mark.variants("returned-inline", "yielded-process")
 @pytest.mark.parametrize("isolation", ["inline", "process"])
 @pytest.mark.parametrize("yields", [False, True], ids=["returned", "yielded"])
 def test_only_regular_files_within_the_root_are_stored(

@@ -164,6 +164,7 @@ def test_it_is_served_over_tls(tmp_path, cli):
         assert cli("queues", **env)[:2] == (0, "no queues\n")
 
 
+@pytest.mark.variants(first=1)
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_waiting_clients_survive_a_restart(tmp_path, number):
     with (

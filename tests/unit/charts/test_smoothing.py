@@ -55,6 +55,7 @@ def reports_of(recorder, steps, batch):
     return reports
 
 
+@pytest.mark.variants(first=1)
 @pytest.mark.parametrize(("n_steps", "batch"), [(10_000, 300), (160_000, 300), (160_000, 10**9)])
 def test_spikes_do_not_lift_the_level_for_any_reader(n_steps, batch):
     recorder = Recorder()

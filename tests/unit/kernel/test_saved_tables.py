@@ -140,6 +140,7 @@ VIEWS = (
 )
 
 
+@pytest.mark.variants(first=6)
 @pytest.mark.parametrize("n_rows", [5, N])
 @pytest.mark.parametrize("seed", range(10))
 def test_arrays_and_views_follow_writes_exactly_as_without_saves(saves, seed, n_rows):

@@ -31,6 +31,7 @@ def served() -> Iterator[str]:
         yield url
 
 
+@pytest.mark.variants(every=3)
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES)
 def test_rule(rule: str, served: str) -> None:

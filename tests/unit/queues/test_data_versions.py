@@ -99,6 +99,7 @@ KINDS = {
 }
 
 
+@pytest.mark.variants(every=2)
 @pytest.mark.parametrize("kind", KINDS)
 def test_data_beside_or_within_an_object_is_stored_once(kind, q):
     data = KINDS[kind]()

@@ -80,6 +80,7 @@ def fail_with(code):
     return fail
 
 
+@pytest.mark.variants(first=4)
 @pytest.mark.slow
 @pytest.mark.parametrize("has_hard_links", [True, False])
 @pytest.mark.parametrize("seed", range(100 if os.getenv("LONG_TESTS") else 10))

@@ -37,6 +37,7 @@ def check(seed):
     assert eval(RESULT, attempt.names) == expected, f"{definitions}\n{cell}"
 
 
+@pytest.mark.variants(first=10)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(25))
 def test_a_generated_cell_resumes_anywhere(seed):

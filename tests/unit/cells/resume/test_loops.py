@@ -115,6 +115,7 @@ def expression(choices, depth):
     ])  # fmt: skip
 
 
+@pytest.mark.variants(first=10)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_a_generated_statement_resumes_anywhere(seed, monkeypatch):
