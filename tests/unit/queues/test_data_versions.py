@@ -11,8 +11,6 @@ from types import SimpleNamespace
 import joblib
 import numpy as np
 import pandas as pd
-import polars as pl
-import pyarrow as pa
 import pytest
 
 from lakeshore import Dispatch, Executor, SyncQueue, result_of, run_worker, thunk
@@ -22,6 +20,8 @@ from lakeshore.wire import values
 from lakeshore.wire.content import size_of
 from lakeshore.wire.envelope import content_in
 
+pl = pytest.importorskip("polars")
+pa = pytest.importorskip("pyarrow")
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("home")]
 
 MB = 1_000_000

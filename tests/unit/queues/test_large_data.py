@@ -98,6 +98,7 @@ def test_tables_and_sparse_matrices_are_stored_once(q):
 
 @pytest.mark.parametrize("shape", ["numbers", "mixed", "labels", "alternating"])
 def test_a_large_frame_comes_back_the_same_and_can_be_changed(q, shape):
+    pytest.importorskip("pyarrow")
     pd, n = pytest.importorskip("pandas"), 100_001
     frame = pd.DataFrame(np.arange(3.0 * n).reshape(n, 3), columns=list("abc"))
     if shape == "mixed":
