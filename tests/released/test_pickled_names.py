@@ -137,11 +137,12 @@ PICKLED = {
     "worker.patches": "OutputStream OutputStream.write _clear",
 }
 LOOKED_UP = {
+    "base.processes.identity": "exists",  # by a job function of the tests
     "cells.generators": "GENERATORS",  # by the code of a seeded `submit --cell`
     "context": "run",
     "joblib": "_shared_value",
     "notebook_jobs.relay": "attach",  # by the start-up file of a notebook job's kernel
-    "planes.workers": "exists",  # by a job function of the tests
+    "planes.workers": "exists",  # the earlier name of `identity.exists`
 }
 
 
