@@ -78,7 +78,7 @@ def create(folder: Path, version: str) -> None:
 
 
 def add_cpythons_tests(python: Path, version: str) -> None:
-    """Install the tests of Debian's Python, since lakeshore's executor must pass those of its model."""
+    """Install the tests of Debian's Python. lakeshore's executor must pass those of `concurrent.futures`."""
     is_debians = python.resolve().parent == Path("/usr/bin")
     has_tests = any(Path(f"/usr/lib/python{version}/test").glob("test_concurrent_futures*"))
     if is_debians and tasks.as_root() and not has_tests:
