@@ -102,7 +102,7 @@ def read_outcome(folder: Path, suite: str, python: str) -> Outcome:
 def arguments_of(run: Run, folder: Path) -> list[str]:
     """Return the arguments of pytest for a run."""
     arguments = ["-q", "-rfE", "-p", "no:cacheprovider", *tasks.NBVAL, "-m", run.markers]
-    arguments += ["--durations=0", "--durations-min=8"]
+    arguments += ["--durations=0", "--durations-min=8", "--long-only"]
     if run.processes > 1 and run.markers != "timing":
         arguments += ["-n", str(run.processes), *tasks.BY_FILE]
     if not run.tests:

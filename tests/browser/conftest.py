@@ -25,7 +25,6 @@ from typing import Any
 
 import pytest
 
-LONG = os.environ.get("LONG_TESTS") == "1"
 both_fronts = pytest.mark.parametrize("shared_front", ["lab", "notebook"], indirect=True)
 """Also runs a test in Notebook 7. With LONG_TESTS=1, all tests that use `front` run there."""
 CHROMIUM_ARGS = [
@@ -269,7 +268,7 @@ def lab(lab_server: tuple[str, Path], browser: Any) -> Iterator[Front]:
 _SETUP = (Path(__file__).parent / "setup_cell.py").read_text()
 
 
-@pytest.fixture(scope="package", params=["lab", "notebook"] if LONG else ["lab"])
+@pytest.fixture(scope="package", params=["lab", pytest.param("notebook", marks=pytest.mark.long)])
 def shared_front(
     request: pytest.FixtureRequest, lab_server: tuple[str, Path], browser: Any
 ) -> Iterator[Front]:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+from support.long_form import LONG
 
 from lakeshore import Dispatch, SyncQueue, WorkerThread, run, run_worker, thunk, wire
 from lakeshore.operations.rewinds import rewind_item
@@ -168,7 +168,7 @@ def test_a_table_shows_the_newest_value_of_each_job(plane: Dispatch, page: Any) 
 
 @pytest.mark.long
 def test_only_the_end_of_a_flood_is_rendered(plane: Dispatch, page: Any) -> None:
-    count = 20_000 if os.environ.get("LONG_TESTS") else 5000
+    count = 20_000 if LONG else 5000
     page.add_init_script(
         "window.items = 0; const create = document.createElement.bind(document); "
         "document.createElement = (tag) => { window.items += tag === 'li'; return create(tag); }"

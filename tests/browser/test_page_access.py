@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from support.long_form import LONG
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk
 from lakeshore.server import Options, create_app
@@ -47,7 +47,7 @@ def served() -> Iterator[tuple[str, str, list[str]]]:
 
 
 LAYOUTS = [("light", 1400), ("dark", 400)]
-if os.environ.get("LONG_TESTS"):
+if LONG:
     LAYOUTS += [("light", 400), ("dark", 1400)]
 
 

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any
 import psutil
 import pytest
 from playwright.sync_api import expect
+from support.long_form import LONG
 from support.waiting import wait_until
 
-from tests.browser.conftest import LONG, both_fronts, under_load
+from tests.browser.conftest import both_fronts, under_load
 
 if TYPE_CHECKING:
     from conftest import Front

@@ -8,11 +8,11 @@ import nbformat
 import pytest
 from playwright.sync_api import expect
 from support.lab_machine import SYSTEM_PYTHON
+from support.long_form import LONG
 from support.stored_texts import assert_not_stored
 from support.waiting import wait_until
 
 from lakeshore.kernel.client.specs import Spec
-from tests.browser.conftest import LONG
 from tests.browser.reopening import PANEL, Jupyter, comparable, gate
 from tests.kernel.conftest import lab_machine  # noqa: F401
 

@@ -4,13 +4,13 @@ All jobs of a case wait until its last edit, so each must bring the code and the
 """
 
 import contextlib
-import os
 import random
 
 import pytest
+from support.long_form import LONG
 from support.submitting import Submitter
 
-N_CASES = 60 if os.environ.get("LONG_TESTS") else 6
+N_CASES = 60 if LONG else 6
 N_MODULES = 4
 N_CALLS = 3
 MODULE = """

@@ -6,7 +6,6 @@ named. A word may only appear twice if the cell's output names its file.
 
 import contextlib
 import gzip
-import os
 import random
 import sqlite3
 import zipfile
@@ -14,13 +13,14 @@ from collections import Counter
 
 import pytest
 from support.kernel import SECONDS
+from support.long_form import LONG
 from support.pythons import mainly_on
 from support.waiting import wait_until
 from support.writer_kinds import UNSAVABLE
 
 from lakeshore.kernel.client.specs import Spec
 
-SEEDS = range(20 if os.environ.get("LONG_TESTS") else 2)
+SEEDS = range(20 if LONG else 2)
 SET_UP = """
 import dbm.dumb, gzip, os, shelve, socket, sqlite3, zipfile, pyarrow as pa
 from pathlib import Path
@@ -141,7 +141,6 @@ class Session:
 
 @mainly_on(14)
 @pytest.mark.variants(first=1)
-@mainly_on(14)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_is_lost_or_silently_doubled(notebook, folder, home, seed):
     rng = random.Random(seed)

@@ -1,11 +1,11 @@
 """A kernel in the host's copy of the laptop's environment, which has no pip."""
 
-import os
 import subprocess
 
 import pytest
 from support.kernel_uses import wheel_cell
 from support.lab_machine import ROOT, install, make_laptop
+from support.long_form import LONG
 from support.notebook import notebooks
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -13,7 +13,7 @@ ADD = "from lakeshore.kernel.client.specs import Spec; Spec('lakeshore-copy', 'g
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("kind", ["wheel", "editable"] if os.environ.get("LONG_TESTS") else ["wheel"])
+@pytest.mark.parametrize("kind", ["wheel", "editable"] if LONG else ["wheel"])
 def test_figures_widgets_and_pip_work_in_a_copied_environment(lab, folder, home, tmp_path, kind):
     python = make_laptop(tmp_path / "laptop", "matplotlib")
     if kind == "wheel":

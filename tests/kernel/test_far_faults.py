@@ -5,7 +5,6 @@ reported as lost, and must end up with the same values.
 """
 
 import contextlib
-import os
 import random
 import re
 import signal
@@ -13,8 +12,9 @@ import time
 
 import psutil
 import pytest
+from support.long_form import LONG
 
-SEEDS = range(12 if os.environ.get("LONG_TESTS") else 2)
+SEEDS = range(12 if LONG else 2)
 FIRST = """import random, time
 random.seed(0)
 done, rows, total = [], [], 0

@@ -7,13 +7,13 @@ import sys
 import nbformat
 import pytest
 from support.kernel import SECONDS, Kernel
+from support.long_form import LONG
 from support.notebook import restore_command
 from support.processes import processes_of
 from support.waiting import disappearing, wait_until
 
 from lakeshore.kernel.client.records import all_records
 
-LONG = bool(os.environ.get("LONG_TESTS"))
 PROGRAMS = {
     "nbclient": '-c "from nbclient.cli import main; main()" report.ipynb',
     "nbconvert": "-m nbconvert --execute --to notebook report.ipynb",

@@ -11,6 +11,7 @@ import pytest
 from support.cells import GATE
 from support.kernel import SECONDS
 from support.lab_machine import SYSTEM_PYTHON
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore.cli import app
@@ -19,7 +20,7 @@ from lakeshore.kernel.client.specs import Spec
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.planes.ssh.command import Ssh
 
-N_NOTEBOOKS = 12 if os.environ.get("LONG_TESTS") else 4  # each has three scripts running
+N_NOTEBOOKS = 12 if LONG else 4  # each has three scripts running
 
 
 def n_logins(lab, host):

@@ -1,6 +1,5 @@
 """`%lakeshore undo`, and the history behind it."""
 
-import os
 import random
 import re
 import time
@@ -8,6 +7,7 @@ import time
 import ipykernel
 import pytest
 from support.cells import GATE
+from support.long_form import LONG
 from support.notebook import notebooks
 from support.small_disk import mounted
 from support.standins import STANDINS
@@ -436,7 +436,7 @@ CELLS = (
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(2 if os.environ.get("LONG_TESTS") else 1))
+@pytest.mark.parametrize("seed", range(2 if LONG else 1))
 def test_cells_undos_and_kills_give_the_results_of_a_plain_kernel_without_the_undone_cells(
     nb, notebook, seed
 ):

@@ -7,6 +7,7 @@ import sys
 
 import pytest
 from support.cells import RUN
+from support.long_form import LONG
 from support.projects import project
 from support.resuming import ALWAYS, CRASH, EVERY_STEP, forget_steps, n_crashes, times_run
 
@@ -16,7 +17,7 @@ LIBRARIES = ("torch", "transformers", "accelerate", "lightning", "keras", "jax")
 RETRIED = RUN.replace("\n", " --retries 5 --fresh\n")
 # Each new process takes many seconds to import the libraries, so most attempts end with an error instead.
 RAISE = CRASH.replace("os.kill(os.getpid(), signal.SIGKILL)", "raise ConnectionError")
-FAIL = CRASH if os.environ.get("LONG_TESTS") else RAISE
+FAIL = CRASH if LONG else RAISE
 
 COMMON = """
 import glob, random, shutil, torch, numpy as np

@@ -1,11 +1,10 @@
 """Variables stay with the worker: live objects, placeholders, and what remains when a worker dies."""
 
-import os
-
 import psutil
 import pytest
 from support.cells import COUNT, HOLD, RUN
 from support.far_plane import FAR, FarPlane
+from support.long_form import LONG
 from support.projects import project
 from support.waiting import wait_until
 
@@ -348,7 +347,7 @@ def test_a_graph_lasts_from_one_cell_to_the_next(k):
     assert k.ok("w.grad.tolist(), int(wide.grad.sum())") == "([3.0, 3.0], 400000)"
 
 
-PEEKS = [(True, False), (False, True), *([(False, False)] if os.environ.get("LONG_TESTS") else [])]
+PEEKS = [(True, False), (False, True), *([(False, False)] if LONG else [])]
 
 
 @pytest.mark.long

@@ -1,15 +1,14 @@
 """Random notebooks give what a plain kernel gives, wherever their cells run and whenever a worker dies."""
 
-import os
 import random
 import shutil
 
 import pytest
 from support.far_plane import FAR, FarPlane
+from support.long_form import LONG
 from support.projects import project
 from support.standins import STANDINS
 
-IS_LONG = bool(os.environ.get("LONG_TESTS"))
 NAMES = "abcdef"
 
 TOOLS = '''
@@ -160,7 +159,7 @@ def _compare(kernels, far, seed, setup, n_cells):
 
 
 def _seeds(count):
-    if IS_LONG:
+    if LONG:
         return [random.randrange(10**9) for _ in range(25 * count)]
     return range(count)
 

@@ -7,6 +7,7 @@ import sys
 
 import pytest
 from support.cells import COUNT, RUN
+from support.long_form import LONG
 from support.projects import project
 from support.waiting import wait_until
 
@@ -44,7 +45,7 @@ def command(root, variables, *arguments, cwd=None):
     return subprocess.run(words, env=env, cwd=cwd, check=True, capture_output=True, text=True).stdout
 
 
-@pytest.mark.parametrize("release", ["this", "earlier"] if os.environ.get("LONG_TESTS") else ["earlier"])
+@pytest.mark.parametrize("release", ["this", "earlier"] if LONG else ["earlier"])
 def test_a_new_container_continues_where_the_old_one_stopped(tmp_path, release):
     set_up = "%env LAKESHORE_SNAPSHOT_EVERY=0\nimport socket, time"
     with project(tmp_path) as start:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-import os
 import subprocess
 import sys
 import textwrap
@@ -17,6 +16,7 @@ from typing import Any
 import pytest
 from support.cell_result import CellResult, Message
 from support.kernel import Kernel
+from support.long_form import LONG
 
 from lakeshore.notebook.panels.surface import HTML_SECONDS
 from lakeshore.notebook.render.panel import BLANK
@@ -455,7 +455,7 @@ def test_after_many_submits_all_widgets_are_closed_and_the_ui_thread_is_gone(ker
         """
     )
     # Use several cells, since a slow machine would lose messages from one long cell.
-    for _ in range(10 if os.environ.get("LONG_TESTS") else 2):
+    for _ in range(10 if LONG else 2):
         kernel.ok(
             """
             for n in range(20):

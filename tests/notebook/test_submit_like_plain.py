@@ -1,17 +1,16 @@
 """A submitted call gives the result of the same call in the notebook, whichever worker runs it."""
 
 import contextlib
-import os
 import shutil
 
 import pytest
 from support.call_situations import MODES, NET, ONCE, ROUND_TRIP, SITUATIONS, TRAINER, TRIAL
 from support.editable import AUTORELOAD, write
 from support.far_plane import FarPlane
+from support.long_form import LONG
 from support.submitting import Submitter
 
-IS_LONG = bool(os.environ.get("LONG_TESTS"))
-WORKERS = ["thread", "detached", *(["process"] if IS_LONG else [])]
+WORKERS = ["thread", "detached", *(["process"] if LONG else [])]
 
 
 @pytest.fixture(scope="module", params=WORKERS)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
+from support.long_form import LONG
 
 from lakeshore.notebook.panels.surface import BYTES_PER_SECOND
 
@@ -17,6 +17,6 @@ def test_the_panel_of_many_busy_jobs_costs_little(monkeypatch: pytest.MonkeyPatc
     monkeypatch.syspath_prepend(str(BENCHMARKS))
     import sweep_panel
 
-    cost = sweep_panel.measure(300, 10, 8 if os.environ.get("LONG_TESTS") else 3)
+    cost = sweep_panel.measure(300, 10, 8 if LONG else 3)
     # Below its limit, the rate depends on how many jobs end between two updates, which varies.
     assert cost.n_bytes < 300_000 + BYTES_PER_SECOND * cost.seconds, cost

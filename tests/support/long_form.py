@@ -1,16 +1,19 @@
 """Decides which tests run only in the long form, which ``LONG_TESTS=1`` and ``.ci/run long`` select.
 
-``@pytest.mark.long`` moves a whole test there. ``@pytest.mark.variants`` names the parameters that the
-ordinary run keeps, and moves the others::
+``@pytest.mark.long`` moves a whole test there, and ``long(condition)`` does so if the condition is true.
+``@pytest.mark.variants`` names the parameters that the ordinary run keeps, and moves the others::
 
     @pytest.mark.variants("sqlite", "http")  # by their ids
     @pytest.mark.variants(first=2)
     @pytest.mark.variants(every=5)
+
+A file that imports ``LONG`` chooses its own sizes and seeds, so both forms run its tests.
 """
 
 import os
 from collections import defaultdict
 
+import hypothesis
 import pytest
 
 LONG = bool(os.environ.get("LONG_TESTS"))
@@ -20,17 +23,40 @@ REASON = "part of the long form: set LONG_TESTS=1"
 def skip_long_tests(items, arguments):
     """Skip the tests of the long form, except those that pytest's arguments name, as in ``FILE::TEST``."""
     named = {each.partition("::")[2].partition("[")[0] for each in arguments}
+    for item in _marked(items):
+        if _function_name(item) not in named:
+            # pytest reports the first `skipif`. With another reason, CI would try another Python.
+            item.add_marker(pytest.mark.skipif(True, reason=REASON), append=False)
+
+
+def beyond_ordinary(items):
+    """Return the tests that the ordinary run skips, or runs with other inputs."""
+    marked = set(_marked(items))
+    return [item for item in items if item in marked or _has_other_inputs(item)]
+
+
+def _has_other_inputs(item):
+    if not isinstance(item, pytest.Function):
+        return False  # a cell of a notebook
+    return hasattr(item.module, "LONG") or hypothesis.is_hypothesis_test(item.obj)
+
+
+def _function_name(item):
+    return item.name.partition("[")[0]
+
+
+def _marked(items):
+    """Yield the tests that a marker moves to the long form."""
     functions = defaultdict(list)
     for item in items:
-        functions[item.path, item.name.partition("[")[0]].append(item)
-    for (_, name), variants in functions.items():
-        if name in named:
-            continue
+        functions[item.path, _function_name(item)].append(item)
+    for variants in functions.values():
         ordinary = set(_ordinary(variants))
-        for item in variants:
-            if item not in ordinary or item.get_closest_marker("long"):
-                # pytest reports the first `skipif`. With another reason, CI would try another Python.
-                item.add_marker(pytest.mark.skipif(True, reason=REASON), append=False)
+        yield from (item for item in variants if item not in ordinary or _is_long(item))
+
+
+def _is_long(item):
+    return any(all(marker.args) for marker in item.iter_markers("long"))
 
 
 def _ordinary(variants):

@@ -13,8 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from support import long_form
-
 MINORS = (11, 12, 13, 14, 15)
 OTHERS = tuple(minor for minor in MINORS if minor != sys.version_info.minor)
 
@@ -25,9 +23,9 @@ def since(minor):
 
 
 def mainly_on(*minors):
-    """Skip a test that is the same on every Python, except on the oldest, on these, and in the long form."""
-    is_repeated = sys.version_info.minor not in (MINORS[0], *minors) and not long_form.LONG
-    return pytest.mark.skipif(is_repeated, reason=long_form.REASON)
+    """Move a test that is the same on every Python to the long form, except on the oldest and on these."""
+    is_repeated = sys.version_info.minor not in (MINORS[0], *minors)
+    return pytest.mark.long(is_repeated)
 
 
 def _candidates(minor):

@@ -14,6 +14,7 @@ from contextlib import closing
 import psutil
 import pytest
 from support.lab_machine import SYSTEM_PYTHON
+from support.long_form import LONG
 from support.stored_texts import assert_not_stored
 from support.waiting import disappearing, wait_until
 
@@ -22,7 +23,6 @@ from lakeshore import PlaneUnavailable, Queue, SshDispatch, SyncQueue, thunk
 from lakeshore.planes.ssh.packages import Environment
 
 pytestmark = pytest.mark.slow
-LONG = os.environ.get("LONG_TESTS") == "1"
 CLI = [sys.executable, "-m", "lakeshore.cli"]
 
 

@@ -1,6 +1,5 @@
 """One store in a home directory that several hosts mount, with file locks that are local to each mount."""
 
-import os
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -9,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from support.lab_machine import LabMachine
+from support.long_form import LONG
 from support.waiting import wait_until
 
 import lakeshore
@@ -123,7 +123,7 @@ def test_simultaneous_connects_start_one_agent(lab, connect):
                 return False
             return True
 
-    for _ in range(10 if os.environ.get("LONG_TESTS") else 1):
+    for _ in range(10 if LONG else 1):
         (lab.agent / "stopped").unlink()  # as each connect does first
         with ThreadPoolExecutor(4) as threads:
             outcomes = list(threads.map(reaches, HOSTS * 2))

@@ -17,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 import pytest
 from support import postgres_server
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore import (
@@ -51,7 +52,7 @@ with_cache = pytest.mark.parametrize("site", ["postgres", "http"], indirect=True
 over_http = pytest.mark.parametrize("site", ["http"], indirect=True)
 isolations = pytest.mark.parametrize("isolation", ["inline", pytest.param("process", marks=pytest.mark.slow)])
 # A child process reads from the cache with both PostgreSQL and HTTP, so the short form tests only one.
-CHILD_SITES = ["sqlite", "postgres", "http"] if os.environ.get("LONG_TESTS") else ["sqlite", "http"]
+CHILD_SITES = ["sqlite", "postgres", "http"] if LONG else ["sqlite", "http"]
 everywhere_and_in_a_child = pytest.mark.parametrize(
     ("site", "isolation"),
     [
@@ -812,7 +813,7 @@ def test_a_killed_prune_leaves_each_job_its_data(site, step):
 @everywhere
 def test_prunes_race_with_submitters_of_the_same_content(site):
     data, done = array(0, 1_100_000), threading.Event()
-    rounds = 300 if os.environ.get("LONG_TESTS") else 10
+    rounds = 300 if LONG else 10
 
     def prune():
         while not done.is_set():

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import json
-import os
 import re
 import shutil
 import tracemalloc
@@ -12,6 +11,7 @@ import tracemalloc
 import numpy as np
 import pytest
 from support import postgres_server
+from support.long_form import LONG
 
 from lakeshore import Dispatch, DispatchError, PlaneUnavailable, SyncQueue, run_worker, thunk
 from lakeshore.cli.app import run
@@ -226,7 +226,7 @@ def test_a_copy_needs_less_memory_than_its_content(path, tmp_path, cli, command)
 # -- migrate
 
 KINDS = ["sqlite", "postgres"]
-MOVES = list(itertools.product(KINDS, KINDS)) if os.environ.get("LONG_TESTS") else [KINDS, KINDS[::-1]]
+MOVES = list(itertools.product(KINDS, KINDS)) if LONG else [KINDS, KINDS[::-1]]
 
 
 @pytest.mark.parametrize(("source_kind", "target_kind"), MOVES)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import os
 import random
 import shutil
 import tempfile
@@ -23,6 +22,7 @@ from hypothesis.stateful import (
     rule,
     run_state_machine_as_test,
 )
+from support.long_form import LONG
 from support.small_disk import SmallDisk, mounted
 
 from lakeshore import Dispatch, DispatchError
@@ -259,6 +259,6 @@ class Life(RuleBasedStateMachine):
 
 
 def test_a_store_keeps_exactly_what_is_needed(tmp_path, home):
-    options = settings(max_examples=500 if os.environ.get("LONG_TESTS") else 12, stateful_step_count=25)
+    options = settings(max_examples=500 if LONG else 12, stateful_step_count=25)
     with mounted(tmp_path / "disk", 12) as disk:
         run_state_machine_as_test(lambda: Life(disk.path), settings=options)

@@ -29,6 +29,7 @@ from integration.deploy.deployed import (
     until,
 )
 from support import postgres_server
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, thunk
@@ -37,7 +38,6 @@ from lakeshore.server.run import background
 from lakeshore.server.tokens import Tokens
 
 pytestmark = pytest.mark.slow
-LONG = os.environ.get("LONG_TESTS") == "1"
 
 SOURCE = """
 import pathlib, time

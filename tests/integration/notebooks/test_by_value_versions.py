@@ -6,13 +6,14 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.long_form import LONG
 from support.pythons import OTHERS, interpreter
 
 from lakeshore import Dispatch, InvocationFailed, SyncQueue
 
 ROOT = Path(__file__).parents[3]
 HERE = sys.version_info.minor
-SOME_OTHERS = OTHERS if os.environ.get("LONG_TESTS") else OTHERS[:1]
+SOME_OTHERS = OTHERS if LONG else OTHERS[:1]
 
 SUBMIT = """
 import pathlib, sys

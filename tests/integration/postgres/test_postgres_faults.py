@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from integration.served import Process
 from support import postgres_server
+from support.long_form import LONG
 from support.postgres_load import Load
 from support.waiting import wait_until
 
@@ -24,7 +25,6 @@ from lakeshore import ClaimLost, DispatchError, PlaneUnavailable
 psycopg = pytest.importorskip("psycopg", reason="needs the extra lakeshore[postgres]")
 from lakeshore.planes.postgres import PostgresDispatch, connection  # noqa: E402 - after the skip
 
-LONG = os.environ.get("LONG_TESTS") == "1"
 ROUNDS = 25 if LONG else 1
 
 

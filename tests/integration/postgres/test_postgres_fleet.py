@@ -16,6 +16,7 @@ import time
 import pytest
 from integration.served import Process
 from support import postgres_server
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore import HttpDispatch, Submission, SyncQueue, thunk
@@ -23,7 +24,6 @@ from lakeshore import HttpDispatch, Submission, SyncQueue, thunk
 psycopg = pytest.importorskip("psycopg", reason="needs the extra lakeshore[postgres]")
 from lakeshore.planes.postgres import PostgresDispatch  # noqa: E402 - after the skip
 
-LONG = os.environ.get("LONG_TESTS") == "1"
 WORKERS, SECONDS, EVERY = (8, float(os.environ.get("FLEET_SECONDS", "300")), 10.0) if LONG else (2, 0.0, 0.5)
 CLAIMERS, JOBS = (16, 10_000) if LONG else (3, 200)
 

@@ -14,12 +14,12 @@ import time
 
 import pytest
 from support import postgres_server
+from support.long_form import LONG
 from support.waiting import wait_until
 
 psycopg = pytest.importorskip("psycopg", reason="needs the extra lakeshore[postgres]")
 from lakeshore.planes.postgres import PostgresDispatch  # noqa: E402 - after the skip
 
-LONG = os.environ.get("LONG_TESTS") == "1"
 SECONDS = float(os.environ.get("HELD_SECONDS", "120" if LONG else "2"))
 RATE = 500 if LONG else 100
 WINDOW = 5.0 if LONG else 1.0

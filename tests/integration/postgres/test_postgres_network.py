@@ -11,12 +11,11 @@ import uuid
 
 import pytest
 from support import postgres_server, proxied
+from support.long_form import LONG
 from support.postgres_load import Load
 
 psycopg = pytest.importorskip("psycopg", reason="needs the extra lakeshore[postgres]")
 from lakeshore.planes.postgres import PostgresDispatch, connection  # noqa: E402 - after the skip
-
-LONG = os.environ.get("LONG_TESTS") == "1"
 
 
 @pytest.fixture(scope="module")

@@ -21,6 +21,7 @@ import uuid
 
 import pytest
 from support import postgres_server
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore import PlaneUnavailable, Submission
@@ -29,7 +30,6 @@ from lakeshore.conformance import check, rules
 psycopg = pytest.importorskip("psycopg", reason="needs the extra lakeshore[postgres]")
 from lakeshore.planes.postgres import PostgresDispatch  # noqa: E402 - after the skip
 
-LONG = os.environ.get("LONG_TESTS") == "1"
 RULES = list(rules())[:: 1 if LONG else 10]
 """``LONG_TESTS=1`` runs the whole suite through it."""
 

@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support import postgres_server
+from support.long_form import LONG
 from support.proxied import Line
 from support.waiting import wait_until
 
@@ -26,7 +27,6 @@ from lakeshore import PlaneUnavailable, Submission
 psycopg = pytest.importorskip("psycopg", reason="needs the extra lakeshore[postgres]")
 from lakeshore.planes.postgres import PostgresDispatch, connection  # noqa: E402 - after the skip
 
-LONG = os.environ.get("LONG_TESTS") == "1"
 WAITERS = 500 if LONG else 90
 SECRET = "s3cr3t/of mine"
 ODD_NAMES = ("naïve 用户 🌊", "a\\b'c\"d", "NULL", "{NULL,x}")

@@ -4,7 +4,6 @@
 """
 
 import contextlib
-import os
 import random
 import secrets
 from datetime import UTC, datetime
@@ -12,6 +11,7 @@ from datetime import UTC, datetime
 import pytest
 from integration.queues.features_model import ENDED, RETRIES, Model, Plan
 from support import postgres_server
+from support.long_form import LONG
 
 from lakeshore import (
     Dispatch,
@@ -30,7 +30,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
 
-SEEDS, STEPS = (150, 300) if os.environ.get("LONG_TESTS") else (1, 150)
+SEEDS, STEPS = (150, 300) if LONG else (1, 150)
 NOW = datetime.now(UTC)
 MONTH = (NOW.month + 5) % 12 + 1
 """The schedule's month is half a year away, so only the test makes it due."""

@@ -9,6 +9,7 @@ import uuid
 
 import pytest
 from support import postgres_server
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore import ClaimLost, Dispatch, SyncQueue, thunk
@@ -40,7 +41,7 @@ def q(where):
 
 
 @pytest.mark.variants("sqlite-0", "postgres-0")
-@pytest.mark.parametrize("seed", range(20 if os.environ.get("LONG_TESTS") == "1" else 2))
+@pytest.mark.parametrize("seed", range(20 if LONG else 2))
 def test_each_claim_takes_the_first_job_that_may_start(q, seed):
     rng, jobs, limits = random.Random(seed), {}, {}
     verbs = {"submit": 5, "claim": 8, "ack": 3, "release": 1, "cancel": 1, "requeue": 1, "limit": 1}

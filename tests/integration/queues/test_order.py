@@ -4,19 +4,19 @@ Each job runs after all that it waits for, what waits for several starts once, a
 `LONG_TESTS=1` makes 1,000 graphs.
 """
 
-import os
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support import postgres_server
+from support.long_form import LONG
 
 from lakeshore import ClaimLost, Dispatch
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Submission
 
-GRAPHS = 1000 if os.environ.get("LONG_TESTS") else 10
+GRAPHS = 1000 if LONG else 10
 ENDED = {"succeeded", "failed", "cancelled"}
 LEASE = 0.05
 
@@ -107,7 +107,7 @@ def test_many_that_wait_for_one_start_at_once(plane):
     first = plane.submit(queue, b"e", id=f"{queue}-first")
     items = [
         Submission(envelope=b"e", id=f"{queue}-{index}", after=(first,))
-        for index in range(10_000 if os.environ.get("LONG_TESTS") else 2000)
+        for index in range(10_000 if LONG else 2000)
     ]
     plane.submit_many(queue, items)
     claimed = plane.claim(queue, "w", lease=600)

@@ -6,7 +6,6 @@ The long form (``LONG_TESTS=1``) kills it at 50 random points, and takes about 3
 from __future__ import annotations
 
 import contextlib
-import os
 import random
 import signal
 import threading
@@ -15,10 +14,10 @@ from collections.abc import Callable
 
 import pytest
 from integration.served import Process
+from support.long_form import LONG
 
 from lakeshore import ClaimLost, Dispatch, HttpDispatch, PlaneUnavailable, wire
 
-LONG = os.environ.get("LONG_TESTS") == "1"
 KILLS = 50 if LONG else 3
 PATIENCE = 240.0
 pytestmark = pytest.mark.timeout(1200 if LONG else 300)

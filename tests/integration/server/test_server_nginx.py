@@ -6,7 +6,6 @@ The long form (``LONG_TESTS=1``) uses nginx's default of 60 s, and takes about 7
 from __future__ import annotations
 
 import contextlib
-import os
 import shutil
 import socket
 import subprocess
@@ -15,13 +14,13 @@ import time
 from pathlib import Path
 
 import pytest
+from support.long_form import LONG
 
 from lakeshore import Dispatch, HttpDispatch
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
 
 NGINX = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
-LONG = os.environ.get("LONG_TESTS") == "1"
 CUT_SECONDS = 60 if LONG else 1
 ROUNDS = 3 if LONG else 2
 PATIENCE = 60 + 3 * CUT_SECONDS

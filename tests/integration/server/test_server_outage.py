@@ -16,11 +16,11 @@ from pathlib import Path
 
 import pytest
 from integration.served import Process
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore import HttpDispatch, SyncQueue, run, thunk, wire
 
-LONG = os.environ.get("LONG_TESTS") == "1"
 AWAY_SECONDS = 120.0 if LONG else 2.0
 LEASE = 5.0 if LONG else 2.0
 IMPATIENT = """

@@ -13,8 +13,8 @@ from pathlib import Path
 import httpx
 import pytest
 from integration.served import Process
+from support.long_form import LONG
 
-LONG = os.environ.get("LONG_TESTS") == "1"
 COMMANDS = [["doctor"]]
 ISOLATIONS = ["process"]
 if LONG:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import math
-import os
 import re
 import shutil
 import signal
@@ -18,6 +17,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from support import moved_store, postgres_server
+from support.long_form import LONG
 
 from lakeshore import Dispatch, DispatchError, LakeshoreError, PlaneUnavailable, SyncQueue, thunk
 from lakeshore.cli.app import run
@@ -31,8 +31,6 @@ from lakeshore.server.tokens import Tokens
 psycopg = pytest.importorskip("psycopg", reason="needs the extra lakeshore[postgres]")
 from lakeshore.planes.postgres import PostgresDispatch  # noqa: E402 - only where its driver is
 from lakeshore.planes.postgres.transfer import PostgresEndpoint  # noqa: E402 - as above
-
-LONG = os.environ.get("LONG_TESTS") == "1"
 
 
 @pytest.fixture(scope="module")

@@ -10,10 +10,10 @@ import textwrap
 from pathlib import Path
 
 import pytest
+from support.long_form import LONG
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk
 
-LONG = os.environ.get("LONG_TESTS") == "1"
 JOBS, KILLS = (10_000, 200) if LONG else (300, 6)
 
 WORKER = """

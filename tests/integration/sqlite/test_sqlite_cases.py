@@ -17,14 +17,12 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
+from support.long_form import LONG
 from support.waiting import wait_until, within
 
 from lakeshore import ClaimLost, Dispatch, DispatchError
 from lakeshore.planes.contract import Submission
 from lakeshore.planes.sqlite import locking
-
-LONG = os.environ.get("LONG_TESTS") == "1"
-"""``LONG_TESTS=1 pytest tests/integration -k sqlite`` repeats each fault many more times."""
 
 CLAIMER = """
     import sys

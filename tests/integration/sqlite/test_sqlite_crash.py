@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 import textwrap
 from pathlib import Path
 
 import pytest
-
-LONG = os.environ.get("LONG_TESTS") == "1"
+from support.long_form import LONG
 
 WORKLOAD = """
     import os, signal, sys

@@ -12,12 +12,11 @@ from pathlib import Path
 
 import apsw
 import pytest
+from support.long_form import LONG
 from support.waiting import wait_until, within
 
 from lakeshore import Dispatch, WaitTimeout
 from lakeshore.planes.notifier import FifoSubscription
-
-LONG = os.environ.get("LONG_TESTS") == "1"
 
 WRITER = """
     import sys, time

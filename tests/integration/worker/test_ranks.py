@@ -16,6 +16,7 @@ import pytest
 from released.releases import RELEASES, unpacked
 from support import simulated_macos
 from support.job_curves import curves_of
+from support.long_form import LONG
 from support.started_programs import is_running
 from support.waiting import wait_until
 
@@ -144,7 +145,7 @@ def test_the_job_shows_the_first_real_error_and_all_ranks_end(q, daemon, start):
             time.sleep(1.5 if fault == "late" else 0)
 
     start()
-    for fault in ("late", "kill", *(["deaf"] if os.environ.get("LONG_TESTS") else [])):
+    for fault in ("late", "kill", *(["deaf"] if LONG else [])):
         id = submit(q, train, fault, ranks=3)
         started = processes(daemon.folder, fault, 3)
         wait_until(lambda: sum(bool(f.read_text()) for f in daemon.folder.glob(f"{fault}-program-*")) == 3)  # noqa: B023
@@ -448,7 +449,7 @@ with q.worker():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(12 if os.environ.get("LONG_TESTS") else 1))
+@pytest.mark.parametrize("seed", range(12 if LONG else 1))
 def test_no_value_is_lost_or_repeated_whatever_is_killed(q, daemon, start, seed):
     def train(n_steps):
         import peers

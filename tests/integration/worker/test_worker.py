@@ -14,6 +14,7 @@ from pathlib import Path
 import apsw
 import psutil
 import pytest
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore import InvocationFailed, run, thunk
@@ -526,9 +527,6 @@ def test_a_child_that_cannot_start_fails_the_worker_and_not_the_job(daemon, plan
     assert "broken install" in out
     row = plane.get(inv)
     assert (row["state"], row["attempt"]) == ("queued", 0)
-
-
-LONG = os.environ.get("LONG_TESTS") == "1"
 
 
 @pytest.mark.variants("process")

@@ -1,8 +1,7 @@
 """Seeded notebooks share and change the parts of containers at random, and must end as in a plain kernel."""
 
-import os
-
 import pytest
+from support.long_form import LONG
 from support.round_trips import Trip, same_as_plain
 from support.tangles import notebook_for
 
@@ -10,7 +9,7 @@ from lakeshore.cells.bulks import reading
 from lakeshore.cells.pickling import picklers
 from lakeshore.cells.pickling.input_digests import input_digest
 
-SEEDS = range(3000 if os.environ.get("LONG_TESTS") else 30)
+SEEDS = range(3000 if LONG else 30)
 pytestmark = pytest.mark.slow
 
 

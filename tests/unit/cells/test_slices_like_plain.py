@@ -1,8 +1,7 @@
 """Groups whose containers are stored in slices keep their shared parts, and notice each change."""
 
-import os
-
 import pytest
+from support.long_form import LONG
 from support.round_trips import carried
 from support.tangles import notebook_for
 
@@ -14,7 +13,7 @@ from lakeshore.cells.resident.footprints import Surveyor
 from lakeshore.cells.resident.group_parcels import table_of
 from lakeshore.cells.resident.live_groups import LiveGroup, pack_group
 
-SEEDS = range(3000 if os.environ.get("LONG_TESTS") else 30)
+SEEDS = range(3000 if LONG else 30)
 GROUP = {
     "variables": {name: {"why_not_stored": None} for name in "abc"},
     "code": {"own_modules": []},

@@ -11,6 +11,7 @@ from contextvars import ContextVar, copy_context
 from multiprocessing.pool import ThreadPool
 
 import pytest
+from support.long_form import LONG
 
 from lakeshore import run, udf
 from lakeshore.context import job_context
@@ -217,7 +218,7 @@ def test_a_stop_at_any_moment_leaves_no_patch():
     thread = threading.Thread(target=bodies, daemon=True)
     thread.start()
     try:
-        for _ in range(200 if os.environ.get("LONG_TESTS") else 50):
+        for _ in range(200 if LONG else 50):
             assert going.acquire(timeout=60)
             assert stop()
     finally:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import datetime as dt
-import os
 import random
 from collections.abc import Iterator
 from decimal import Decimal
@@ -14,6 +13,7 @@ import numpy as np
 import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
+from support.long_form import LONG
 
 from lakeshore import Dispatch, SyncQueue, wire
 from lakeshore.notebook.panels import job_feeds as notebook_feed
@@ -115,7 +115,7 @@ def check(feed: JobFeed) -> None:
 
 @pytest.mark.slow
 @settings(
-    max_examples=150 if os.environ.get("LONG_TESTS") else 60,
+    max_examples=150 if LONG else 60,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
     deadline=None,
 )

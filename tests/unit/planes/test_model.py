@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from dataclasses import dataclass, field
 from typing import Any
@@ -11,13 +10,11 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, multiple, rule
+from support.long_form import LONG
 
 from lakeshore import ClaimLost, Dispatch, wire
 from lakeshore.planes.contract import Claimed, ClaimSpec
 from lakeshore.states import TERMINAL, State
-
-LONG = os.environ.get("LONG_TESTS") == "1"
-"""``LONG_TESTS=1 pytest tests/unit/planes/test_model.py``: 2,000 runs of 50 steps."""
 
 QUEUES = ("one", "two")
 WORKERS = ("w1", "w2")

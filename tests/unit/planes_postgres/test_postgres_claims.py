@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import re
 import threading
 import uuid
 
 import pytest
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore import ClaimLost, Submission
 from lakeshore.planes.contract import ClaimSpec
 from lakeshore.planes.postgres import PostgresDispatch, statements
-
-LONG = bool(os.environ.get("LONG_TESTS"))
 
 
 def test_sixteen_claimers_take_each_job_once(dsn):

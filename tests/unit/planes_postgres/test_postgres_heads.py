@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import time
 import uuid
 
 import pytest
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore import Submission
@@ -18,7 +18,7 @@ from lakeshore.planes.postgres.queue_heads import QueueHeads
 RULES = [
     rule
     for n, rule in enumerate(rules())
-    if os.environ.get("LONG_TESTS") == "1"
+    if LONG
     or (n % 4 == 0 and not rule.startswith("boltzmann"))  # a draw does not scan from a position
     or any(word in rule for word in ("order", "oldest", "priority", "newest", "lapsed", "delayed", "place"))
 ]

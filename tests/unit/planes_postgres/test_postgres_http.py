@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 
 import pytest
 from support import postgres_server
+from support.long_form import LONG
 
 from lakeshore import HttpDispatch
 from lakeshore.conformance import check, rules
@@ -17,9 +17,7 @@ from lakeshore.server.run import background
 TIGHTER = "an_append_may_be_guarded"
 # These also run on PostgreSQL directly, and on SQLite through a control plane.
 SLOW = ("boltzmann_draws_by_weight", "journal_read_times_out_on_silence")
-RULES = (
-    list(rules()) if os.environ.get("LONG_TESTS") == "1" else [rule for rule in rules() if rule not in SLOW]
-)
+RULES = list(rules()) if LONG else [rule for rule in rules() if rule not in SLOW]
 
 
 @pytest.fixture(scope="module")

@@ -14,6 +14,7 @@ import uuid
 
 import psycopg
 import pytest
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore import Queue, Submission
@@ -21,7 +22,7 @@ from lakeshore.planes.postgres import PostgresDispatch
 from lakeshore.planes.postgres import notifier as module
 from lakeshore.planes.postgres.notifier import PostgresNotifier
 
-WAITERS = 500 if os.environ.get("LONG_TESTS") == "1" else 100
+WAITERS = 500 if LONG else 100
 
 
 def expect_notification(subscription):

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
 import tracemalloc
 
 import msgpack
 import pytest
+from support.long_form import LONG
 
 from lakeshore.planes import protocol
 from lakeshore.planes.protocol import SMALL_LIMIT
@@ -28,7 +28,7 @@ def _nested(n: int) -> bytes:
 
 @pytest.mark.parametrize("bomb", [_maps(MANY), _nested(2 * MANY)], ids=["long", "nested"])
 def test_a_body_of_too_many_values_is_refused(bomb, monkeypatch):
-    scale = 1 if os.environ.get("LONG_TESTS") else 20
+    scale = 1 if LONG else 20
     monkeypatch.setattr(protocol, "MOST_VALUES", protocol.MOST_VALUES // scale)
     tracemalloc.start()
     try:

@@ -10,6 +10,7 @@ import shutil
 from pathlib import Path
 
 import pytest
+from support.long_form import LONG
 
 from lakeshore.errors import TransportError
 from lakeshore.operations.members import Members
@@ -83,7 +84,7 @@ def fail_with(code):
 @pytest.mark.variants(first=4)
 @pytest.mark.slow
 @pytest.mark.parametrize("has_hard_links", [True, False])
-@pytest.mark.parametrize("seed", range(100 if os.getenv("LONG_TESTS") else 10))
+@pytest.mark.parametrize("seed", range(100 if LONG else 10))
 def test_each_job_equals_a_run_in_a_copy_and_can_be_loaded(here, monkeypatch, seed, has_hard_links):
     if not has_hard_links:
         monkeypatch.setattr(os, "link", fail_with(errno.EXDEV))

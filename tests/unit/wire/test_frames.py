@@ -1,6 +1,5 @@
 """Frames, their reader and the assembler: cut, chunked and damaged."""
 
-import os
 import random
 import tracemalloc
 
@@ -9,6 +8,7 @@ import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from support.long_form import LONG
 from unit.wire.same import nested, round_trip
 
 from lakeshore.errors import PackError, UnpackError
@@ -285,7 +285,7 @@ def test_after_a_gap_the_rest_of_a_value_is_skipped():
 def test_damaged_frames_raise_only_unpack_error():
     dice = random.Random(1)
     frames = [*STREAM, value_frames(BIG)[0], error_frame(1, type="E", message="m", traceback="t")]
-    for _ in range(3000 if os.environ.get("LONG_TESTS") else 1000):
+    for _ in range(3000 if LONG else 1000):
         data = bytearray(dice.choice(frames))
         data[dice.randrange(min(len(data), 40))] = dice.randrange(256)
         for decode in (Assembler().feed, FrameReader().feed):

@@ -2,7 +2,6 @@
 
 import datetime as dt
 import io
-import os
 import pickle
 import random
 import zoneinfo
@@ -15,6 +14,7 @@ import pandas as pd
 import pyarrow as pa
 import pytest
 from PIL import Image, PngImagePlugin
+from support.long_form import LONG
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk, wire
 from lakeshore.errors import PackError
@@ -25,7 +25,7 @@ from lakeshore.wire.content import Split
 pl = pytest.importorskip("polars")
 pytestmark = pytest.mark.slow
 
-ROUNDS = 1000 if os.environ.get("LONG_TESTS") else 60
+ROUNDS = 1000 if LONG else 60
 DTYPES = ["f8", "f4", "f2", "i8", "u1", "?", "c16", "M8[s]", "m8[ms]", "U3", "S2", [("a", "i4"), ("b", "f8")]]
 
 

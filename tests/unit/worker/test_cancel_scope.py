@@ -1,12 +1,12 @@
 """`CancelScope` stops a body from another thread: never after its end, never in a shield."""
 
-import os
 import subprocess
 import sys
 import threading
 import time
 
 import pytest
+from support.long_form import LONG
 
 from lakeshore.errors import JobCancelled
 from lakeshore.worker.cancel import CancelScope
@@ -102,7 +102,7 @@ def test_a_stop_at_any_moment_ends_the_body_once():
     before = sys.getswitchinterval()
     sys.setswitchinterval(1e-6)
     try:
-        for n in range(600 if os.environ.get("LONG_TESTS") else 180):
+        for n in range(600 if LONG else 180):
             _race(n % 60)
     finally:
         sys.setswitchinterval(before)

@@ -11,6 +11,7 @@ import threading
 import time
 
 import pytest
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore import WorkerThread, run, run_worker, thunk
@@ -382,7 +383,7 @@ def test_two_signals_at_once_block_no_worker():
     """
     with subprocess.Popen([sys.executable, "-c", textwrap.dedent(code)], stdout=subprocess.PIPE) as process:
         try:
-            for n in range(1000 if os.environ.get("LONG_TESTS") else 400):
+            for n in range(1000 if LONG else 400):
                 assert select.select([process.stdout], [], [], 60)[0], f"blocked after {n} times"
                 os.read(process.stdout.fileno(), 1)
                 process.send_signal(signal.SIGTERM)

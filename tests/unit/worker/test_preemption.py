@@ -13,13 +13,13 @@ import time
 from pathlib import Path
 
 import pytest
+from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore import Dispatch, WorkerThread, run, thunk
 from lakeshore.planes.workers import id_prefix
 from lakeshore.worker.reporting.checkpoints import last_attempt
 
-LONG = os.environ.get("LONG_TESTS") == "1"
 JOBS, KILLS, EPOCHS, WORKERS = (50, 200, 700, 3) if LONG else (2, 2, 40, 1)
 
 
