@@ -45,7 +45,7 @@ class Rules:
     job_folders : bool
         Whether a job submitted from a notebook runs in the notebook's directory.
     known : dict
-        The cache of by-reference functions that `execute._resolved` uses.
+        The cache of by-reference functions that `running.loading.function` uses.
     remote : RemoteFiles or None
         Transfers the code and files of jobs. It is None unless the plane is a control plane.
     store : str

@@ -1,0 +1,146 @@
+"""Give a job its code and its working directory: locally, in a sweep, or on a host."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
+
+from lakeshore import settings
+from lakeshore.errors import (
+    TransportError,
+)
+from lakeshore.worker import job_folder, os_process
+from lakeshore.worker.outcome import Done, Failed, failed
+from lakeshore.worker.running.state import RunState
+from lakeshore.worker.running.uploads import Uploads
+
+if TYPE_CHECKING:
+    from lakeshore.operations.stored import WorkspaceReport
+    from lakeshore.shipping.git_trees.mount import Mount
+    from lakeshore.shipping.manifest import FileOptions
+    from lakeshore.shipping.moved_values import MoveCall
+    from lakeshore.shipping.own_folders.running import SweptJob
+    from lakeshore.worker.remote import RemoteFiles
+
+
+class Folders:
+    """Prepares the place where a function runs.
+
+    `call` runs the function there. It gets the job's mounted code, and on a host a way to move its paths.
+    """
+
+    def __init__(
+        self,
+        state: RunState,
+        uploads: Uploads,
+        call: Callable[[Mount | None, MoveCall | None], Done | Failed],
+    ) -> None:
+        self._state = state
+        self._uploads = uploads
+        self._call = call
+
+    def call_inside(self) -> Done | Failed:
+        """Call the function in its place."""
+        remote = self._state.rules.remote
+        return self._call_here(None) if remote is None else self._call_mounted(remote)
+
+    def _call_mounted(self, remote: RemoteFiles) -> Done | Failed:
+        """Call the function with the job's own code first on the import path."""
+        try:
+            with remote.mounted(self._state.envelope.cfg) as mount:
+                origin = self._state.envelope.cfg.get("origin")
+                # A thread of a kernel must not change that kernel's directory or modules.
+                is_in_kernel = settings.kernel_host() and not os_process.owns_the_process()
+                is_hosted = settings.client_environment() and not is_in_kernel
+                if isinstance(origin, dict) and "directory" in origin and is_hosted:
+                    return self._call_hosted(mount, origin, remote)
+                return self._call_here(mount)
+        except TransportError as exc:
+            if exc.code == "archive_refused":
+                return failed(exc, refused=True)
+            raise
+
+    def _call_here(self, mount: Mount | None) -> Done | Failed:
+        """Call the function in the working directory, of which a job of a sweep gets its own version."""
+        if self._state.rules.job_folders and (note := job_folder.why_elsewhere(self._state.envelope)):
+            self._state.note(note)
+        swept = self._swept()
+        if swept is None:
+            return self._call(mount, None)
+        from lakeshore.shipping.own_folders.running import own_folder, tree_for
+
+        with own_folder(swept, tree_for(swept, settings.read().home)):
+            return self._call(mount, None)
+
+    def _call_hosted(self, mount: Mount | None, origin: dict[str, Any], remote: RemoteFiles) -> Done | Failed:
+        """Call the function in its directory on the host of an agent, with the files that were sent."""
+        from lakeshore.shipping.job_imports import unload_kept_modules  # only a host needs shipping
+
+        cfg = self._state.envelope.cfg
+        root = self._state.rules.root
+        claimed = self._state.claimed
+        try:
+            os_process.enter_hosted_folder(origin, root)
+        except OSError as exc:
+            return Failed(
+                type(exc).__name__,
+                f"the job cannot run in the directory {exc.filename!r} on the host ({exc.strerror}). Create "
+                "the directory, or connect again and pass another directory to --cd",
+                refused=True,
+            )
+
+        if "files" not in cfg:
+            unload_kept_modules()
+            return self._call(mount, None)
+        from lakeshore.shipping.workspace import HostedJob, workspace
+
+        job = HostedJob(
+            options=cast("FileOptions", cfg),
+            submitted_from=origin["folder"],
+            is_in_users_folder=origin["directory"] is not None,
+            root=root,
+            notebook_folders=root / os_process.NOTEBOOK_FOLDERS,
+            mount=mount,
+            open_content=self._state.open,
+            note=self._state.note,
+            report=self._report,
+            store=partial(self._uploads.attach, remote),
+            is_forked=self._state.is_forked,
+            remember=self._state.sink.remember,
+            remembered=self._state.sink.remembered if claimed.fence > 1 else list,
+            swept=self._swept(),
+            id=claimed.id,
+            rank=self._state.rules.rank,
+        )
+        with workspace(job) as relocate:
+            return self._call(mount, relocate)
+
+    def _swept(self) -> SweptJob | None:
+        cfg = self._state.envelope.cfg
+        if "own_folder" not in cfg or not self._state.rules.allow_pickled:
+            return None
+        if sys.platform == "win32" or not Path.cwd().name:
+            self._state.note(
+                f"the jobs of this sweep share the files in {Path.cwd()}, so give those different names"
+            )
+            return None
+        from lakeshore.operations.members import Members
+        from lakeshore.shipping.own_folders.running import SweptJob
+
+        return SweptJob(
+            id=self._state.claimed.id,
+            option=cfg["own_folder"],
+            members=Members.of(self._state.envelope),
+            is_beside_kernel=job_folder.folder_of(cfg) == str(Path.cwd()),
+            note=self._state.note,
+            report=self._report,
+            is_forked=self._state.is_forked,
+        )
+
+    def _report(self, facts: WorkspaceReport) -> None:
+        from lakeshore.operations.stored import workspace_frames
+
+        self._state.sink.variables(workspace_frames(facts))

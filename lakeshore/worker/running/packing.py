@@ -1,0 +1,117 @@
+"""Serialize the values of a job, and store their large parts as content."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from lakeshore.base.integrations.registry import package_of
+from lakeshore.base.patching import Assigned
+from lakeshore.errors import (
+    ClaimLost,
+    DispatchError,
+    PackError,
+)
+from lakeshore.planes.content.store import StorageError
+from lakeshore.wire import readers
+from lakeshore.wire.content import Split
+from lakeshore.worker import display
+from lakeshore.worker.running.state import RunState
+
+if TYPE_CHECKING:
+    pass
+
+T = TypeVar("T")
+
+_ITEMS_CHECKED: Final = 20
+"""The number of items of an unserializable result that are checked for figures."""
+
+
+class Packer:
+    """Packs results, yielded values and checkpoints, and uses pickle only if the worker allows it."""
+
+    def __init__(self, state: RunState) -> None:
+        self._state = state
+        self.is_shrinking = False  # whether the small parts of a value that is too large are being stored
+
+    def pack(self, pack: Callable[..., T], value: Any, *args: Any) -> T:
+        """Pack a result or a yielded value, and store its large parts."""
+        split = Split(self.splits)
+        with Assigned(readers.accepts, self._state.envelope.accepts):
+            packed = self.pack_into(split, pack, value, *args)
+        if split.parts:
+            self.put(split)
+        return packed
+
+    def pack_into(self, split: Split, pack: Callable[..., T], value: Any, *args: Any) -> T:
+        """Call `pack` with the value, or with its pickle if the wire format cannot represent it exactly."""
+        limit = self._state.rules.max_payload
+        try:
+            try:
+                return pack(value, *args, limit=limit, split=split)
+            except PackError as exc:
+                if not self._takes_pickle(exc):
+                    raise
+            from lakeshore.functions.results import pickled  # few jobs need it, and it loads cloudpickle
+
+            split.take()
+            return pack(pickled(value, self.splits), *args, limit=limit, split=split)
+        except PackError as exc:
+            raise self._refused_value(exc, value) from None
+
+    def splits(self) -> bool:
+        """Return whether the large parts of the job's values are stored as content."""
+        return self._state.envelope.accepts > 1 and self._state.sink.content.is_possible()
+
+    def put(self, split: Split) -> None:
+        """Store the large parts of a value that was just packed."""
+        try:
+            with self._state.claim:
+                self._state.sink.content.put("job", split, waits=not self.is_shrinking)
+        except DispatchError as exc:
+            if not isinstance(exc, (ClaimLost, StorageError)):  # a retry would produce the same value
+                self._state.refused = exc
+            raise
+
+    def serializable_part(self, value: Any, error: PackError) -> Any:
+        """Return `value` without its unserializable parts, or raise `error` if nothing is left."""
+        if not self._takes_pickle(error):
+            raise error
+        from lakeshore.functions.results import storable
+
+        try:
+            rest = storable(value)
+        except Exception:  # noqa: BLE001 - the user's classes may not load without the part that is missing
+            raise error from None
+        if type(rest) is str:
+            raise error
+        return rest
+
+    def _takes_pickle(self, exc: PackError) -> bool:
+        return self._state.rules.allow_pickled and not exc.too_large
+
+    def _refused_value(self, exc: PackError, value: Any) -> PackError:
+        """Display an unserializable value in the log, and return an error that prevents a pointless retry."""
+        hint = _hint(value) if exc.no_codec else ""
+        refused = self._state.refused = PackError(f"{exc}{hint}")
+        refused.too_large = exc.too_large
+        if not self._state.is_forked():
+            try:
+                self._state.sink.display(display.abridged(value))
+            except Exception as error:  # noqa: BLE001 - user code raised, but the PackError matters more
+                print(f"[lakeshore: displaying the value raised {type(error).__name__}]", file=sys.stderr)  # noqa: T201 - output for the user
+        return refused
+
+
+def _hint(value: Any) -> str:
+    """Return advice on saving an object that cannot be serialized, such as a figure or a fitted model."""
+    parts = [value, *value[:_ITEMS_CHECKED]] if isinstance(value, (list, tuple)) else [value]
+    if isinstance(value, dict):
+        parts += list(value.values())[:_ITEMS_CHECKED]
+    plotting = display.PLOTTING.declared(package_of(type(part).__module__) for part in parts)
+    if plotting:
+        return f". {plotting[0].advice}"
+    if type(value).__module__ in ("builtins", "collections"):
+        return ""
+    return ". To save the object, pickle it to run.write('it.pkl') and return 'it.pkl'"

@@ -1,0 +1,186 @@
+"""Store what a job function yields and returns."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+from lakeshore import wire
+from lakeshore.context import current
+from lakeshore.errors import (
+    ClaimLost,
+    DispatchError,
+    KeyContractError,
+    PackError,
+)
+from lakeshore.functions.yields import Yields, is_key_manifest
+from lakeshore.keys import strings
+from lakeshore.metrics.numbers import numbers_in
+from lakeshore.planes.contract import RESULT_SUFFIX
+from lakeshore.wire.content import Split
+from lakeshore.wire.large import BYTES, Packed, cut
+from lakeshore.worker import result_table
+from lakeshore.worker.outcome import Document, Done
+from lakeshore.worker.output import COMMIT_BYTES
+from lakeshore.worker.reporting import checkpoints
+from lakeshore.worker.running.packing import Packer
+from lakeshore.worker.running.state import RunState
+from lakeshore.worker.running.uploads import Uploads
+
+if TYPE_CHECKING:
+    pass
+
+RESULT_BYTES: Final = 60 * 1024 * 1024
+"""A result above this size does not fit into one request to a control plane. If it cannot be stored as
+content, because the client or the plane is from an earlier release, it is stored in pieces."""
+
+
+class Results:
+    """The stream and the result of one attempt."""
+
+    def __init__(self, state: RunState, packer: Packer, uploads: Uploads) -> None:
+        self._state = state
+        self._packer = packer
+        self._uploads = uploads
+        self.frames = 0
+        self.keys: list[Any] | None = []  # see `checkpoints.Saved`
+        self._has_earlier_values = False
+
+    def continue_from(self, saved: checkpoints.Saved) -> None:
+        """Continue the stream where it was when a checkpoint was saved."""
+        self.frames = saved.frames
+        self.keys = saved.keys
+        self._has_earlier_values = saved.frames > 0
+
+    def emit(self, value: Any) -> None:
+        """Write one yielded value."""
+        self._state.check_process("yield")
+        self._state.stop_if_affected()
+        if self._state.rules.remote is not None:
+            self._uploads.publish(
+                current(), strings(value)
+            )  # a reader of the stream may open the file immediately
+        try:
+            frames = self._frames_of(value)
+        except (DispatchError, PackError) as exc:
+            raise self._after_storing_small_parts(value, "value", exc) from None
+        with self._state.claim:
+            self._state.sink.values(frames)
+        self.frames += len(frames)
+        if self.keys is not None:
+            is_kept = self.frames <= checkpoints.KEYS_KEPT and is_key_manifest(value)
+            self.keys = [*self.keys, value] if is_kept else None
+
+    def _frames_of(self, value: Any) -> list[bytes]:
+        try:
+            return self._packer.pack(wire.value_frames, value, self.frames)
+        except PackError as exc:
+            frames = self._packer.pack(
+                wire.value_frames, self._packer.serializable_part(value, exc), self.frames
+            )
+            self._state.refused = None
+            print(f"lakeshore: part of a yielded value was stored as text: {exc}", file=sys.stderr)  # noqa: T201 - output for the user
+            return frames
+
+    def manifest(self, yields: Yields) -> Any:
+        """Return the result of a generator that returned None: the keys yielded by all of its attempts."""
+        if not self._has_earlier_values or not yields.are_keys:
+            return yields.manifest()
+        packed = self._state.sink.yielded_keys(self.frames)
+        return None if packed is None else wire.unpack(packed)
+
+    def check(self, result: Any, yielded: list[str]) -> None:
+        """Check that the written keys were returned. A job that fails this check is not retried.
+
+        The result of such a job is saved as the last value of its stream.
+        """
+        try:
+            current().check_keys(result, frozenset(yielded))
+        except KeyContractError as exc:
+            if result is not None:
+                with suppress(PackError):
+                    self.emit(result)
+                    note = "lakeshore: the result was saved as the last value of the job's stream"
+                    print(note, file=sys.stderr)  # noqa: T201 - output for the user
+            self._state.refused = exc
+            raise
+
+    def finish(self, value: Any) -> Done:
+        """Store the result of the function."""
+        try:
+            packed = self._packed_result(value)
+        except (DispatchError, PackError) as exc:
+            raise self._after_storing_small_parts(value, "result", exc) from None
+        result_table.show(self._state.envelope, value, packed, self._state.sink.display)
+        return Done(packed, self.frames)
+
+    def _packed_result(self, value: Any) -> bytes:
+        """Serialize the result. If only a part of it is serializable, save that part in the job's stream."""
+        try:
+            if type(value) is Document:
+                return self._store_document(value)
+            packed = self._packer.pack(wire.pack_apart, value)
+            if len(packed) <= RESULT_BYTES:
+                return b"".join(packed.whole())
+            from lakeshore.functions.results import described
+
+            return self._store(packed, *described(value), numbers_in(value))
+        except PackError as exc:
+            error = exc
+        self.emit(self._packer.serializable_part(value, error))
+        self._state.refused = PackError(
+            f"{error}. The rest of the result was saved as the last value of the job's stream"
+        )
+        raise self._state.refused
+
+    def _store_document(self, document: Document) -> bytes:
+        if not self._packer.splits():
+            return self._store(wire.pack_apart(document.data), document.type, document.text, {})
+        split = Split(self._packer.splits)
+        stored = replace(split.leaf(document, BYTES, document.data), type=document.type, text=document.text)
+        self._packer.put(split)
+        return wire.pack(stored)
+
+    def _store(self, packed: Packed, kind: str, text: str, numbers: dict[str, float]) -> bytes:
+        """Write a large result to its journal, and return the placeholder for the job's row."""
+        for piece in cut(packed.apart(), COMMIT_BYTES):
+            try:
+                with self._state.claim:
+                    self._state.sink.result(wire.value_frames(piece))
+            except DispatchError as exc:
+                if not isinstance(exc, ClaimLost):  # a retry would produce the same result
+                    self._state.refused = exc
+                raise
+        journal = self._state.claimed.id + RESULT_SUFFIX
+        return wire.pack(wire.LargeResult(journal, kind, text, packed.sizes(), numbers))
+
+    def _after_storing_small_parts(
+        self, value: Any, name: str, error: DispatchError | PackError
+    ) -> Exception:
+        """If `error` says that a value is too large, yield what fits. Return the error that fails the job."""
+        # An executor would take the yielded value for the results of a batch.
+        if not self._is_too_large(error) or self._packer.is_shrinking or "pooled" in self._state.envelope.fn:
+            return error
+        from lakeshore.worker.reporting.small_parts import smaller_versions  # it loads cloudpickle
+
+        self._packer.is_shrinking = True
+        for rest in smaller_versions(value, name):
+            try:
+                self.emit(rest.value)
+            except (DispatchError, PackError) as again:
+                if self._is_too_large(again):
+                    continue
+                raise
+            error = type(error)(
+                f"{rest.named()} could not be stored: {str(error).rstrip('.')}. The rest of the {name} was "
+                "saved as the last value of the job's stream"
+            )
+            break
+        self._state.refused = error
+        return error
+
+    def _is_too_large(self, error: DispatchError | PackError) -> bool:
+        """Return whether an error says that the store, or LAKESHORE_MAX_PAYLOAD, has refused a value."""
+        return error.too_large if isinstance(error, PackError) else error is self._state.refused
