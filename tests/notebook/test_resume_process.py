@@ -3,8 +3,9 @@
 import shutil
 
 import pytest
+from support.cells import RUN
 from support.projects import project
-from support.resuming import ALWAYS, same_as_plain, times_run
+from support.resuming import ALWAYS, CRASH, RETRIED, same_as_plain, times_run
 from support.standins import STANDINS
 
 
@@ -70,6 +71,28 @@ builtins.ascii = plain_ascii
 textwrap.dedent = original
 del os.environ["SERVICE_TOKEN"], original, dedent
 """
+
+
+def test_the_package_of_an_earlier_cell_does_not_prevent_resuming(notebook):
+    (notebook.folder / "first/earlier").mkdir(parents=True)
+    (notebook.folder / "first/earlier/__init__.py").write_text("N = 3")
+    (notebook.folder / "first/earlier/own.py").write_text(OWN_MODULE)
+    notebook.ok("%cd first", "from earlier import own", RUN + "own.tick()", "%cd ..")
+    cell = "for step in range(4):\n    seen.append(step)\n    reached(step, 2)"
+    seen = same_as_plain(notebook, "seen = []", cell, "seen")
+    assert times_run(notebook, 0) == 1, seen.text
+
+
+@pytest.mark.long
+def test_a_kept_module_keeps_its_data_if_the_cell_finds_it_again(notebook):
+    (notebook.folder / "lib").mkdir()
+    (notebook.folder / "lib/counting.py").write_text("steps = []")
+    find = "import sys\nsys.path.append('lib')\n"
+    steps = "__import__('COUNTING'.lower()).steps"
+    notebook.ok(f"{RUN}{find}{steps}\nsys.path.pop()")
+    loop = f"for step in range(4):\n    {steps}.append(step)\n    reached(step, 2)"
+    assert notebook.literal(CRASH, f"{RETRIED}{find}{loop}\nlist({steps})") == [0, 1, 2, 3]
+    assert times_run(notebook, 2) == 2
 
 
 def test_patches_own_modules_and_figures_and_set_up_calls_are_restored(notebook):

@@ -19,6 +19,7 @@ from lakeshore.base.integrations.imports import patched
 from lakeshore.base.patching import Patches, RunCode
 from lakeshore.base.text import some
 from lakeshore.cells.module_state import left_behind
+from lakeshore.cells.own_modules.left_over import left_over
 from lakeshore.cells.pickling.picklers import can_pickle, digest_of
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.remembered_reads import RememberedReads
@@ -57,6 +58,7 @@ class ModuleUse:
         watched = [module for module in modules if type(module) is ModuleType]
         for module in watched:
             module.__class__ = self._watched_class
+        left_over.intersection_update(namespace_of(module).get("__name__") for module in watched)
         for name in self._known:
             self._remembered.recall(name)
         with Patches() as patches, _recording_lazy_imports(self._pending):
@@ -90,6 +92,7 @@ class ModuleUse:
         if name in self._found or name in self._known or not is_own(sys.modules.get(name)):
             return
         self._found.add(name)
+        left_over.discard(name)
         self._remembered.recall(name)
         origin = origin_of(name)
         if name in self._others:

@@ -15,6 +15,7 @@ from blake3 import blake3
 
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_own_source, spec_of
+from lakeshore.cells.own_modules.left_over import left_over
 from lakeshore.functions.project import module_origins
 
 
@@ -34,6 +35,7 @@ class OwnModules:
     def clear(self) -> None:
         """Make the next cell import the modules again."""
         self._kept.clear()
+        left_over.clear()
         module_origins.forget()
 
     @contextlib.contextmanager
@@ -52,6 +54,7 @@ class OwnModules:
         try:
             yield is_current
         finally:
+            left_over.clear()
             for name in sys.modules.keys() - before:
                 module = sys.modules[name]
                 is_new = name not in self._kept or self._kept[name].module is not module
@@ -78,6 +81,8 @@ class OwnModules:
             # A job that does not use a module is sent without its source.
             if spec is not None and _digest(spec) != kept.digest:
                 return False
+            if spec is None or name.rpartition(".")[0] in left_over:
+                left_over.add(name)
             sys.modules[name] = kept.module
         return True
 

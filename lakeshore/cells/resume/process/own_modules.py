@@ -14,6 +14,7 @@ from lakeshore.analysis.modules import is_users_module, loaded_own_modules, name
 from lakeshore.analysis.parts import closure_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations import libraries
+from lakeshore.cells.own_modules.left_over import left_over
 from lakeshore.cells.resume.process.addresses import Address
 from lakeshore.cells.resume.process.user_code import UserCode, home_of, layers_of
 
@@ -35,6 +36,8 @@ def data(code: UserCode) -> Iterator[Datum]:
     for module in loaded_own_modules():
         names = namespace_of(sys.modules.get(module))
         codes = [each.code for each in code.codes if each.names is names]
+        if module in left_over and not codes:
+            continue
         rebound = {name for each in codes for name in bytecode.globals_assigned(each)}
         for name, value in dict(names).items():
             address = Address(module, (name,))
