@@ -419,13 +419,14 @@ def test_a_shell_without_a_front_end_reads_text(home: Path) -> None:
         """,
         """
         import threading
+        before = threading.enumerate()
         display(q.stream(inv))
-        OUT = [inv, [t.name for t in threading.enumerate()]]
+        OUT = [inv, [t.name for t in threading.enumerate() if t not in before]]
         """,
     )
     inv, threads = answer["OUT"]
     assert inv in answer["text"] and "gamma-3" in answer["text"] and "succeeded" in answer["text"]
-    assert "lakeshore-panels" not in threads
+    assert threads == []
 
 
 @pytest.mark.long
@@ -463,6 +464,8 @@ def test_after_many_submits_all_widgets_are_closed_and_the_ui_thread_is_gone(ker
                 plane.cancel(panel.id)
             """
         )
-    kernel.ok("print(panel.wait(60)); UI_THREAD.shutdown(60); shutdown()")
+    kernel.ok("panel = show_jobs(plane, q.submit(0))")
+    assert "lakeshore-panels" in kernel.ok("print([t.name for t in threading.enumerate()])")
+    kernel.ok("plane.cancel(panel.id); print(panel.wait(60)); UI_THREAD.shutdown(60); shutdown()")
     said = kernel.ok("print(len(registry) - base, [t.name for t in threading.enumerate()])")
     assert said.startswith("0 ") and "lakeshore-panels" not in said, said

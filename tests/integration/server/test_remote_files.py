@@ -83,7 +83,11 @@ def test_a_key_written_by_one_worker_is_read_by_another(q: SyncQueue, tmp_path: 
     work(q, tmp_path / "two", isolation=isolation)
     assert q.result(reads) == (7000, "notes", "leaf", True)
     assert (tmp_path / "two/scene/7/out/notes.txt").read_text() == "notes"
-    assert not list(tmp_path.rglob(".fetching-*"))
+    written, fetched = (
+        {path.relative_to(root) for path in root.rglob("*")} for root in (tmp_path / "one", tmp_path / "two")
+    )
+    assert Path("scene/7/out/notes.txt") in fetched
+    assert fetched <= written, "a download has left temporary files"
     keys = q.result(wrote)
     assert q.fetch(wrote, keys["model"], tmp_path / "here.bin") == tmp_path / "here.bin"
     assert (tmp_path / "here.bin").read_bytes() == b"weights" * 1000

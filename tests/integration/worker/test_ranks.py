@@ -242,8 +242,13 @@ def test_cancel_and_a_timeout_reach_all_ranks(q, daemon, start, isolation):
     q.cancel(id)
     wait_until(lambda: not any(map(is_running, started)))
     assert len(list(daemon.folder.glob("cancel-*.cleaned"))) == 2
-    assert failure_of(q, submit(q, train, "timeout", timeout=0.5)).type == "TimeoutError"
-    assert not any(psutil.pid_exists(int(file.read_text())) for file in daemon.folder.glob("timeout-*.pid"))
+    for seconds in (0.5, 4, 32):  # the limit may expire before a rank has announced itself
+        assert failure_of(q, submit(q, train, "timeout", timeout=seconds)).type == "TimeoutError"
+        pids = [int(file.read_text()) for file in daemon.folder.glob("timeout-*.pid")]
+        assert not any(map(psutil.pid_exists, pids))
+        if len(pids) == 2:
+            break
+    assert len(pids) == 2
 
 
 def test_a_signal_to_all_processes_lets_rank_0_save_and_costs_no_attempt(q, daemon, start):

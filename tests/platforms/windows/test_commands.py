@@ -12,6 +12,7 @@ pytestmark = needs_windows
 TEXT = "é → 数 🙂"
 SCRIPT = """
 import os, sys
+from pathlib import Path
 from lakeshore import SyncQueue, thunk
 from lakeshore.cli.app import run
 
@@ -28,7 +29,8 @@ with q.worker():
 for line in {lines!r}:
     print("<<<", flush=True)
     code = run(line.replace("JOB", job).replace("LARGE", large).split())
-    print(">>>", code, len(q.invocations()), flush=True)
+    sizes = [path.stat().st_size for path in Path(os.environ["LAKESHORE_HOME"]).rglob("*")]
+    print(">>>", code, len(q.invocations()), sizes.count(2**21), flush=True)
 """
 WORKING = [
     *("doctor", "doctor --json", "status", "ls", "ls --json", "queues", "workers", "schedules", "--help"),
@@ -48,19 +50,19 @@ def folder(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def outcomes(folder):
-    """For each command: its output, its exit code, and the number of jobs afterwards."""
+    """For each command: its output, its exit code, and the numbers of jobs and large files afterwards."""
     lines = WORKING + REFUSED + PRUNING
     (folder / "empty.ipynb").write_text('{"cells": [], "nbformat": 4, "nbformat_minor": 5}')
     (folder / "script.py").write_text(SCRIPT.format(text=TEXT, lines=lines), "utf-8")
     code, output = run_python(folder, "script.py")
     assert code == 0, output
     parts = [part.split(">>>") for part in output.split("<<<")[1:]]
-    return {line: (text, *map(int, end.split()[:2])) for line, (text, end) in zip(lines, parts, strict=True)}
+    return {line: (text, *map(int, end.split()[:3])) for line, (text, end) in zip(lines, parts, strict=True)}
 
 
 @pytest.mark.parametrize("line", WORKING)
 def test_a_command_finishes(outcomes, line):
-    text, code, _ = outcomes[line]
+    text, code, *_ = outcomes[line]
     assert code == 0, text
 
 
@@ -70,17 +72,16 @@ def test_json_keeps_all_characters(outcomes):
 
 @pytest.mark.parametrize("line", REFUSED)
 def test_what_needs_posix_is_refused_without_a_job(outcomes, line):
-    text, code, n_jobs = outcomes[line]
+    text, code, n_jobs, _ = outcomes[line]
     assert "WSL" in text
     assert (code, n_jobs) == (2, 2)
 
 
-def test_pruning_deletes_large_values(outcomes, folder):
-    text, code, n_jobs = outcomes[PRUNING[0]]
-    assert (code, n_jobs) == (0, 0), text
-    assert not [
-        path for path in (folder.parent / "lakeshore_home").rglob("*") if path.stat().st_size == 2**21
-    ]
+def test_pruning_deletes_large_values(outcomes):
+    *_, n_files = outcomes[REFUSED[-1]]
+    assert n_files == 1
+    text, code, n_jobs, n_files = outcomes[PRUNING[0]]
+    assert (code, n_jobs, n_files) == (0, 0, 0), text
 
 
 def test_the_tasks_keep_the_environment_of_another_system(tmp_path):

@@ -172,6 +172,6 @@ def test_a_worker_shown_without_a_kernel_is_text_once(sent: list[tuple[str, bool
     with queue.worker() as worker:
         panel = show_worker(worker)
         assert not panel.over
-        assert not [t for t in threading.enumerate() if t.name == "lakeshore-lag"]
+        assert panel._lag_thread is None
     queue.plane.close()
     assert len(sent) == 1
