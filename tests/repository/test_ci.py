@@ -121,7 +121,7 @@ def test_a_run_that_leaves_no_record_has_failed(spread, tmp_path):
 
 @pytest.mark.variants("options1")
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [[], ["-n", "1"]])
+@pytest.mark.parametrize("options", [[], ["-p", "xdist", "-n", "1"]])
 def test_pytest_records_the_outcomes_of_the_listed_tests(spread, tmp_path, monkeypatch, options):
     (tmp_path / "test_a.py").write_text(SAMPLE)
     (tmp_path / "test_b.py").write_text("import pytest\npytest.importorskip('absent', reason='no library')")
@@ -130,6 +130,7 @@ def test_pytest_records_the_outcomes_of_the_listed_tests(spread, tmp_path, monke
     )
     monkeypatch.setenv("TEST_OUTCOMES", str(tmp_path / "hosts-3.14.json"))
     monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests"))
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     command = [sys.executable, "-m", "pytest", "-p", "conftest", "--only=listed", *options]
     subprocess.run(command, cwd=tmp_path, capture_output=True)
     recorded = spread.read_outcome(tmp_path, "hosts", "3.14")

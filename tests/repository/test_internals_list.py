@@ -5,9 +5,9 @@ import re
 from pathlib import Path
 
 import pytest
+from support.sources import PACKAGE, files_mentioning
 
 ROOT = Path(__file__).parents[2]
-PACKAGE = ROOT / "lakeshore"
 MEMORY = {"pythonapi", "py_object", "PYFUNCTYPE", "PyDLL", "from_address", "string_at", "getrefcount"}
 BYTECODE = {"dis", "opcode", "co_code", "co_positions", "co_linetable", "co_exceptiontable", "opname"}
 FRAMES = {"f_lasti", "f_locals", "f_trace", "gi_frame", "cr_frame", "ag_frame", "_current_frames"}
@@ -33,11 +33,12 @@ def test_each_module_that_depends_on_the_interpreter_is_listed():
     guide = (ROOT / "docs" / "patches.md").read_text("utf-8")
     section = guide.partition("## CPython's memory\n")[2].partition("## Processes of a sweep\n")[0]
     listed = set(re.findall(r"`([\w/]+\.py)`", section))
-    files = PACKAGE.rglob("*.py")
+    files = files_mentioning({"ctypes", *MEMORY, *BYTECODE, *FRAMES})
     found = {file.relative_to(PACKAGE).as_posix(): internals_in(file.read_bytes()) for file in files}
     unlisted = {file: names for file, names in found.items() if names and file not in listed}
     assert unlisted == {}, "give the purpose, the check and the fallback in docs/patches.md"
-    assert listed <= found.keys()
+    assert any(found.values())
+    assert [file for file in listed if not (PACKAGE / file).exists()] == []
 
 
 @pytest.mark.parametrize(

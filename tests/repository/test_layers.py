@@ -173,7 +173,6 @@ def cycles(graph: Mapping[str, set[str]]) -> list[set[str]]:
     return [set(group) for group in sorted(groups, key=sorted)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("product", "unread"),
     [
@@ -192,7 +191,6 @@ def test_a_product_can_be_read_without_those_above_it(product: str, unread: str)
     assert reachable(graph, *modules_of(product)) & modules_of(unread) == set()
 
 
-@pytest.mark.slow
 def test_no_modules_import_each_other() -> None:
     assert cycles(import_graph(LIBRARY)) == [], (
         "move what these modules share into a module below them, or describe it with a Protocol"
@@ -300,7 +298,10 @@ def test_mypy_checks_the_function_that_each_hook_calls() -> None:
 
 def libraries_named_in(path: Path) -> set[str]:
     """Return the libraries in a file's imports, identifiers and strings, other than docstrings."""
-    nodes = list(ast.walk(ast.parse(path.read_text("utf-8"))))
+    source = path.read_text("utf-8")
+    if not any(library in source for library in registry.packages()):
+        return set()
+    nodes = list(ast.walk(ast.parse(source)))
     docstrings = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
     words = set()
     for node in nodes:

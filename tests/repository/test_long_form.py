@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -52,6 +53,19 @@ def test_the_long_form_runs_what_the_ordinary_run_skips(run):
     assert names == ["every[a]", "every[c]", "first[a]", "named[b]"]
     assert list(ordinary["skipped"].values()) == [long_form.REASON] * 6
     assert run(long="1")["passed"] == sorted([*ordinary["passed"], *ordinary["skipped"]])
+
+
+def test_long_only_repeats_just_the_files_that_choose_their_inputs(run, tmp_path):
+    (tmp_path / "test_b.py").write_text("from support.long_form import LONG\ndef test_sized(): assert LONG")
+    names = [each.partition("::test_")[2] for each in run("--long-only", long="1")["passed"]]
+    assert names == ["every[b]", "first[b]", "first[c]", "long", "named[a]", "named[c]", "sized"]
+
+
+def test_only_one_module_reads_the_switch():
+    """`--long-only` would miss a file that read the variable itself."""
+    reads = re.compile(r"""(get\(|getenv\(|environ\[)["']LONG_TESTS""")
+    readers = [path.name for path in TESTS.rglob("*.py") if reads.search(path.read_text("utf-8"))]
+    assert readers == ["long_form.py"]
 
 
 def test_a_test_runs_if_it_is_named(run):

@@ -1,12 +1,11 @@
 """Only `lakeshore.analysis` reads bytecode, so that a new version of Python needs changes in one place."""
 
 import ast
-from pathlib import Path
 from types import CodeType
 
 import pytest
+from support.sources import PACKAGE, files_mentioning
 
-PACKAGE = Path(__file__).parents[2] / "lakeshore"
 MODULES = {"dis", "opcode", "_opcode", "symtable", "modulefinder"}
 LABELS = {"co_filename", "co_firstlineno", "co_name", "co_qualname"}
 """The attributes of a code object that only say where it is from, as a traceback does."""
@@ -29,10 +28,11 @@ def bytecode_readers(source):
 
 @pytest.mark.slow
 def test_no_other_package_reads_bytecode():
-    files = [file for file in PACKAGE.rglob("*.py") if not file.is_relative_to(PACKAGE / "analysis")]
+    files = files_mentioning(MODULES | ATTRIBUTES | FUNCTIONS)
     found = {file.relative_to(PACKAGE).as_posix(): bytecode_readers(file.read_bytes()) for file in files}
-    assert len(found) > 100
-    assert {file: names for file, names in found.items() if names} == {}, "use or extend lakeshore.analysis"
+    assert found["analysis/bytecode.py"]
+    outside = {file: names for file, names in found.items() if names and not file.startswith("analysis/")}
+    assert outside == {}, "use or extend lakeshore.analysis"
 
 
 @pytest.mark.parametrize(

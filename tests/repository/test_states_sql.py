@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 
 import pytest
+from support.sources import files_mentioning
 
 from lakeshore.states import TRANSITIONS, State
 
@@ -134,4 +135,6 @@ def statements_in(path):
 
 @pytest.mark.slow
 def test_no_statement_hides_in_python():
-    assert not [statement for path in ROOT.rglob("*.py") for statement in statements_in(path)]
+    assert statements_in(Path(__file__)), "the search must find this DELETE FROM"
+    files = files_mentioning({"UPDATE", "INSERT", "DELETE", "SELECT"})
+    assert not [statement for path in files for statement in statements_in(path)]

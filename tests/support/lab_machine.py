@@ -145,6 +145,7 @@ class LabMachine:
             f"HostKey {self.folder}/host\nAuthorizedKeysFile {self.folder}/client.pub\n"
             "StrictModes no\nUsePAM no\nAllowUsers faruser\nDisableForwarding yes\nLoginGraceTime 0\n"
             f"AuthenticationMethods publickey{',password' if password else ''}\n"
+            "KexAlgorithms curve25519-sha256\n"  # the default takes 0.15 s of CPU time for each login
             "Subsystem sftp internal-sftp\n"
             f"SetEnv {' '.join(f'{name}={value}' for name, value in variables.items())}\n"
         )

@@ -23,10 +23,9 @@ REASON = "part of the long form: set LONG_TESTS=1"
 def skip_long_tests(items, arguments):
     """Skip the tests of the long form, except those that pytest's arguments name, as in ``FILE::TEST``."""
     named = {each.partition("::")[2].partition("[")[0] for each in arguments}
-    for item in _marked(items):
-        if _function_name(item) not in named:
-            # pytest reports the first `skipif`. With another reason, CI would try another Python.
-            item.add_marker(pytest.mark.skipif(True, reason=REASON), append=False)
+    for item in _marked(item for item in items if _function_name(item) not in named):
+        # pytest reports the first `skipif`. With another reason, CI would try another Python.
+        item.add_marker(pytest.mark.skipif(True, reason=REASON), append=False)
 
 
 def beyond_ordinary(items):

@@ -6,16 +6,17 @@ from contextlib import contextmanager
 
 def wait_until(condition, timeout=60.0):
     """Return the first true value of `condition()`; fail after `timeout` seconds."""
-    deadline = time.monotonic() + timeout
+    started = time.monotonic()
     while True:
         began = time.monotonic()
         value = condition()
         if value:
             return value
         now = time.monotonic()
-        assert now < deadline, f"not true within {timeout} s"
-        # An expensive condition is checked less often, so that it leaves the cores to what it waits for.
-        time.sleep(min(max(0.005, 4 * (now - began)), 0.1))
+        assert now < started + timeout, f"not true within {timeout} s"
+        # A long wait or an expensive condition polls less often, and leaves the cores to what it waits for.
+        pause = max(0.005, (now - started) / 50, 8 * (now - began))
+        time.sleep(min(pause, 0.1))
 
 
 @contextmanager
