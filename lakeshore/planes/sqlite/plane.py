@@ -250,6 +250,8 @@ class Dispatch(Store, HostedPlane):
 
     def close(self) -> None:
         """Close all connections. Later calls raise `DispatchError`, but closing again does nothing."""
+        if self._reserve is not None and not self._closed:
+            self._reserve.recover()
         try:
             with self._write_lock.mutex:
                 self._closed = self._closed or "it was closed"
@@ -343,9 +345,11 @@ class Dispatch(Store, HostedPlane):
         # unless it is overdue.
         if tx.wal.pages >= tx.wal.checkpoint_at + (0 if topics else OVERDUE_PAGES):
             self._checkpoint(tx)
-        if tx.wal.pages > self._refill_at and self._reserve is not None and not self._freeing:
-            self._refill_at = tx.wal.pages + _RESERVE_PAGES
-            self._reserve.refill()
+        if self._reserve is not None and not self._freeing:
+            self._reserve.recover()
+            if tx.wal.pages > self._refill_at:
+                self._refill_at = tx.wal.pages + _RESERVE_PAGES
+                self._reserve.refill()
         return result
 
     def _make_room(self, tx: Connection, error: PlaneUnavailable) -> bool:

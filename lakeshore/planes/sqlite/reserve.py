@@ -29,6 +29,7 @@ class Reserve:
     def __init__(self, database: Path) -> None:
         self._database = database.resolve()
         self._path = Path(f"{self._database}-reserve")
+        self._unmet_bytes = 0  # the size that the last refill could not reach, or else 0
 
     def refill(self) -> None:
         """Match the size of the database and its WAL, but take no more than half of the available space."""
@@ -39,6 +40,14 @@ class Reserve:
             wanted = min(_MOST_BYTES, _LEAST_BYTES + sum(file.stat().st_size for file in files))
             half = (present + free_bytes(self._path.parent)) // 2
             self._resize(min(wanted, max(present, half)))
+            self._unmet_bytes = wanted if max(present, half) < wanted else 0
+
+    def recover(self) -> None:
+        """Complete a refill that lacked space, if there is enough now. The disk may soon be full again."""
+        if self._unmet_bytes:
+            with contextlib.suppress(OSError):
+                if free_bytes(self._path.parent) >= 2 * self._unmet_bytes:
+                    self.refill()
 
     def is_exhausted(self) -> bool:
         """Return whether the reserve and the free space together may be too small for a prune."""

@@ -134,12 +134,12 @@ class Life(RuleBasedStateMachine):
 
     @contextlib.contextmanager
     def maybe_full(self, is_full):
-        if is_full:
-            self.plane.close()
-            SmallDisk(self.disk).fill(0)
-            self.plane = Dispatch(self.path)
-            SmallDisk(self.disk).fill(0)
         try:
+            if is_full:
+                self.plane.close()
+                SmallDisk(self.disk).fill(0)
+                self.plane = Dispatch(self.path)
+                SmallDisk(self.disk).fill(0)
             yield
         finally:
             (self.disk / "filler").unlink(missing_ok=True)

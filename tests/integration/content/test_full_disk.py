@@ -225,3 +225,17 @@ def test_parts_are_left_out_of_all_kinds_of_containers():
     assert rests[1].value[1].blob == "<not stored: bytes, 1.0 MiB>"
     assert len(value[0].texts) == 50_000
     assert list(smaller_versions(bytes(MB), "result")) == []
+
+
+def test_a_store_can_be_pruned_however_often_its_disk_has_filled(disk):
+    disk.fill(4 * MB)
+    (disk.path / "filler").rename(disk.path / "other files")
+    Dispatch(disk.path / "store.sqlite").close()
+    for _ in range(20):
+        disk.fill(0)
+        with Dispatch(disk.path / "store.sqlite") as plane:
+            disk.fill(0)
+            plane.prune(older_than=0)
+            disk.free()
+            assert plane.count("q", "cancelled") == 0
+            plane.cancel(SyncQueue("q", dispatch=plane).submit(thunk(pow, 2, 3)))
