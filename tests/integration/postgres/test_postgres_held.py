@@ -23,6 +23,7 @@ from lakeshore.planes.postgres import PostgresDispatch  # noqa: E402 - after the
 SECONDS = float(os.environ.get("HELD_SECONDS", "120" if LONG else "2"))
 RATE = 500 if LONG else 100
 WINDOW = 5.0 if LONG else 1.0
+pytestmark = [pytest.mark.timing] if LONG else []
 
 FLOW = """
     import json, sys, threading, time
