@@ -5,15 +5,14 @@ import subprocess
 import pytest
 from support.kernel_uses import wheel_cell
 from support.lab_machine import ROOT, install, make_laptop
-from support.long_form import LONG
 from support.notebook import notebooks
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 ADD = "from lakeshore.kernel.client.specs import Spec; Spec('lakeshore-copy', 'gpubox').install()"
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("kind", ["wheel", "editable"] if LONG else ["wheel"])
+@pytest.mark.variants("wheel")
+@pytest.mark.parametrize("kind", ["wheel", "editable"])
 def test_figures_widgets_and_pip_work_in_a_copied_environment(lab, folder, home, tmp_path, kind):
     python = make_laptop(tmp_path / "laptop", "matplotlib")
     if kind == "wheel":

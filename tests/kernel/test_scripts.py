@@ -23,6 +23,18 @@ get_ipython().kernel._saver._budget.allowance = lambda *args, **options: 0
 get_ipython().kernel._saver._budget.may_wait = lambda **options: False
 while not os.path.exists('queued'): pass
 """
+ENDS_THE_SCRIPT = """
+import psutil, time
+class Slow:
+    def __reduce__(self):
+        for script in psutil.Process().children():
+            if script.status() != 'zombie' and 'accuracy' in str(script.cmdline()):
+                os.mkdir('saving')
+                while script.status() != 'zombie': time.sleep(0.1)
+        return int, ()
+slow = Slow()
+"""
+"""Defines a variable whose save lets a script end, and waits for that."""
 TRAIN = """\
 import os, signal, sys, time
 def save(*_):
@@ -58,6 +70,15 @@ def test_the_cells_before_a_long_script_are_saved_and_a_crash_does_not_repeat_it
     assert nb.wait(script).error == "KernelDied"
     assert nb.ok("data") == "[1, 2]"
     assert (folder / "started").read_text() == "x\n"
+
+
+def test_a_script_that_ends_during_a_save_keeps_its_output(notebook, folder):
+    nb = notebook()
+    nb.ok(SOON)
+    nb.send(UNSAVED + ENDS_THE_SCRIPT)
+    script = nb.send("!until [ -e saving ]; do sleep 0.05; done; echo accuracy 0.9")
+    (folder / "queued").touch()
+    assert "accuracy 0.9" in nb.wait(script).stdout
 
 
 @pytest.mark.long

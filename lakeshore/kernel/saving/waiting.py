@@ -28,6 +28,7 @@ from lakeshore.base.posix import handling_signals
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.flow import Flow, Point
 from lakeshore.kernel.process.termination import terminate_at_time_limit
+from lakeshore.kernel.saving.last_output import reading_to_the_end
 from lakeshore.kernel.saving.repeating import AWAITED, FINISHED
 from lakeshore.tracking import accesses
 from lakeshore.tracking.outside import RUNS_PROGRAM, Outside
@@ -81,6 +82,7 @@ class Waiting:
         with (
             handling_signals(self._on_signal, signal.SIGURG),  # by default, this signal is ignored
             accesses.watching_events(self._on_event, {*accesses.COMMANDS, accesses.COMMAND_ENDED}),
+            reading_to_the_end(),
         ):
             yield
 
