@@ -428,9 +428,9 @@ def rows_of(where, tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("rows", [200_000 if LONG else 3_000])
-def test_killed_at_any_moment_it_goes_on(tmp_path, rows):
+def test_killed_at_any_moment_it_goes_on(tmp_path):
     """The command itself is killed after ever longer times, until one run finishes the move."""
+    rows = 200_000
     source = tmp_path / "source.sqlite"
     with Dispatch(source, durable=False) as plane:
         plane.submit_many("q", [Submission(envelope=b"e" * 50, id=f"j{n}") for n in range(rows)])
@@ -448,7 +448,7 @@ def test_killed_at_any_moment_it_goes_on(tmp_path, rows):
         except subprocess.TimeoutExpired:
             running.kill()
             running.communicate()
-            pause += 0.12 if LONG else 0.1 + 3 * pause
+            pause += 0.1 + 0.3 * pause
     assert running.returncode == 0, err
     with PostgresDispatch(dsn) as plane:
         assert plane.count("q") == rows
