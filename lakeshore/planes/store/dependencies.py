@@ -7,7 +7,7 @@ dependencies. Everything here runs in the transaction of the submit or the compl
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Container, Collection, Iterable
 from typing import Any, Final, NamedTuple
 
 from lakeshore.errors import DispatchError, UnknownInvocation
@@ -65,18 +65,24 @@ def add(
             )
         states[needs] = State(found[0].state)
     tx.run_many("add_dependency", edges)
-    return end(tx, ns, [(id, state) for id, state in states.items() if state in TERMINAL], now)
+    ended = {id: state for id, state in states.items() if state in TERMINAL}
+    return end(tx, ns, ended.items(), now, earlier=ended)
 
 
-def end(tx: Transaction, ns: str, ended: Iterable[tuple[str, State]], now: float) -> Affected:
-    """Start the dependents whose last dependency is in `ended`, and fail those whose dependency failed."""
+def end(
+    tx: Transaction, ns: str, ended: Iterable[tuple[str, State]], now: float, *, earlier: Container[str] = ()
+) -> Affected:
+    """Start the dependents whose last dependency is in `ended`, and fail those whose dependency failed.
+
+    The jobs in `earlier` ended before this transaction, and have already passed on their turn in a schedule.
+    """
     affected = Affected(set(), [])
     todo = deque(ended)
     closed: list[dict[str, Any]] = []
     while todo:
         id, state = todo.popleft()
         succeeded, failing = state is State.SUCCEEDED, []
-        if not succeeded:
+        if not succeeded and id not in earlier:
             _pass_turn(tx, ns, id)
         for dependent in tx.rows("dependents", {"ns": ns, "id": id}):
             if succeeded or dependent.any_ending:

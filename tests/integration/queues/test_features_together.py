@@ -56,7 +56,7 @@ def planes(request, tmp_path):
     """The plane that the test uses, and the store behind it."""
     with contextlib.ExitStack() as stack:
         if request.param == "postgres":
-            dsn = postgres_server.shared_dsn()
+            dsn = postgres_server.shared().fresh()  # the workers of earlier seeds would slow a shared one
             from lakeshore.planes.postgres import PostgresDispatch
 
             store = plane = stack.enter_context(PostgresDispatch(dsn, ns=secrets.token_hex(6)))
@@ -279,3 +279,18 @@ def test_a_plane_follows_the_model(planes, seed, tmp_path, request):
     for epoch in range(STEPS):
         steps.step(epoch)
     assert any(seen for _, seen in steps.readers.values())
+
+
+@pytest.mark.parametrize("planes", ["sqlite"], indirect=True)
+def test_waiting_for_a_cancelled_turn_gives_the_next_turn_no_dependency(planes, tmp_path):
+    steps = Steps(random.Random(5), *planes, tmp_path / "told")
+    q = steps.q
+    first, second, third = steps.miss_times()
+    q.cancel(first)
+    q.cancel(second)
+    q.requeue(first)
+    waiter = q.submit(steps.call("a"), after_any=[second])
+    assert [q.plane.claim("q", "w").id for _ in range(3)] == [first, third, waiter]
+    q.cancel(first)
+    q.plane.prune(older_than=0)
+    assert first not in steps.rows()
