@@ -80,7 +80,8 @@ EXECUTE = """async code => {
     const kernel = window.jupyterapp.shell.currentWidget.sessionContext.session.kernel;
     const printed = [], future = kernel.requestExecute({code, store_history: false});
     future.onIOPub = message => printed.push(message.content.text ?? message.content.evalue ?? '');
-    const reply = await future.done;
+    const silence = new Promise((_, fail) => setTimeout(fail, 240_000, Error('the kernel did not reply')));
+    const reply = await Promise.race([future.done, silence]);
     return [reply.content.status, printed.join('')] }"""
 
 

@@ -186,9 +186,7 @@ WATCH_TASKS = """() => {
 
 
 def check_long_tasks(front: Front) -> None:
-    """Check that no task blocked the page for long. Only LONG_TESTS=1 applies the target of 200 ms."""
-    if not LONG:
-        return
+    """Check that no task blocked the page for long."""
     limit = under_load(200)
     long = front.page.evaluate("() => window.long")
     print(f"long tasks: {long}, limit {limit:.0f} ms")
@@ -196,8 +194,9 @@ def check_long_tasks(front: Front) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timing
 def test_a_flood_leaves_the_page_and_the_next_cell_alone(front: Front) -> None:
-    total = 100_000 if LONG else 10_000
+    total = 100_000
     output = front.cell(f"id = flood({total}, 5_000)")
     front.page.evaluate(WATCH_TASKS)
     lines = total // 2500
@@ -211,8 +210,9 @@ def test_a_flood_leaves_the_page_and_the_next_cell_alone(front: Front) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timing
 def test_twenty_panels_at_once_end_right_and_leave_the_page_responsive(front: Front) -> None:
-    frames = 150 if LONG else 30
+    frames = 150
     output = front.cell(f"ids = [train({frames}, 0.1) for _ in range(20)]")
     front.page.evaluate(WATCH_TASKS)
     records = output.locator(f"{VISIBLE_RECORD}[data-state=succeeded]")
