@@ -7,7 +7,7 @@ dependencies. Everything here runs in the transaction of the submit or the compl
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container, Collection, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 from typing import Any, Final, NamedTuple
 
 from lakeshore.errors import DispatchError, UnknownInvocation
