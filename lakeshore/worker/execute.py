@@ -186,10 +186,8 @@ class _Run:
                 parts = [fn, args, kwargs]
                 move_back = relocate(parts) if project is None else project.moved(relocate, parts)
         except (*_REFUSALS, OutdatedProcess) as exc:
-            if (
-                isinstance(exc, ContentError) and self._state.cancel.reason is not None
-            ):  # an interrupted download
-                raise
+            if isinstance(exc, ContentError) and self._state.cancel.reason is not None:
+                raise  # the download was interrupted
             return failed(exc, refused=True)
         finally:
             wire.fetch_result.reset(fetching)

@@ -9,9 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from lakeshore import settings
-from lakeshore.errors import (
-    TransportError,
-)
+from lakeshore.errors import TransportError
 from lakeshore.worker import job_folder, os_process
 from lakeshore.worker.outcome import Done, Failed, failed
 from lakeshore.worker.running.state import RunState

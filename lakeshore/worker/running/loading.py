@@ -11,11 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from lakeshore import wire
 from lakeshore.base.caching import remember
 from lakeshore.base.patching import Assigned
-from lakeshore.errors import (
-    PickleRefused,
-    UnknownInvocation,
-    UnpackError,
-)
+from lakeshore.errors import PickleRefused, UnknownInvocation, UnpackError
 from lakeshore.functions import transport
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.queues.stream import STREAMED

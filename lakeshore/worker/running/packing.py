@@ -4,23 +4,16 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.patching import Assigned
-from lakeshore.errors import (
-    ClaimLost,
-    DispatchError,
-    PackError,
-)
+from lakeshore.errors import ClaimLost, DispatchError, PackError
 from lakeshore.planes.content.store import StorageError
 from lakeshore.wire import readers
 from lakeshore.wire.content import Split
 from lakeshore.worker import display
 from lakeshore.worker.running.state import RunState
-
-if TYPE_CHECKING:
-    pass
 
 T = TypeVar("T")
 

@@ -5,16 +5,11 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from lakeshore import wire
 from lakeshore.context import current
-from lakeshore.errors import (
-    ClaimLost,
-    DispatchError,
-    KeyContractError,
-    PackError,
-)
+from lakeshore.errors import ClaimLost, DispatchError, KeyContractError, PackError
 from lakeshore.functions.yields import Yields, is_key_manifest
 from lakeshore.keys import strings
 from lakeshore.metrics.numbers import numbers_in
@@ -28,9 +23,6 @@ from lakeshore.worker.reporting import checkpoints
 from lakeshore.worker.running.packing import Packer
 from lakeshore.worker.running.state import RunState
 from lakeshore.worker.running.uploads import Uploads
-
-if TYPE_CHECKING:
-    pass
 
 RESULT_BYTES: Final = 60 * 1024 * 1024
 """A result above this size does not fit into one request to a control plane. If it cannot be stored as

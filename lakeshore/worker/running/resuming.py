@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from lakeshore import wire
 from lakeshore.base.locks import Lock
 from lakeshore.context import current
-from lakeshore.errors import (
-    ClaimLost,
-    DispatchError,
-)
+from lakeshore.errors import ClaimLost, DispatchError
 from lakeshore.wire.content import Split
 from lakeshore.wire.owned import FillingOpener
 from lakeshore.worker.output import COMMIT_BYTES
@@ -21,9 +18,6 @@ from lakeshore.worker.running.packing import Packer
 from lakeshore.worker.running.results import Results
 from lakeshore.worker.running.state import RunState
 from lakeshore.worker.running.uploads import Uploads
-
-if TYPE_CHECKING:
-    pass
 
 
 class Checkpointer:

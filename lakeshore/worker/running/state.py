@@ -4,23 +4,16 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from lakeshore import wire
-from lakeshore.errors import (
-    ClaimLost,
-    DispatchError,
-    LakeshoreError,
-)
+from lakeshore.errors import ClaimLost, DispatchError, LakeshoreError
 from lakeshore.planes.contract import Claimed
 from lakeshore.worker import os_process
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.options import Rules
 from lakeshore.worker.output import Sink
 from lakeshore.worker.sigterm_effects import watch
-
-if TYPE_CHECKING:
-    pass
 
 
 class _OwnClaim(AbstractContextManager["_OwnClaim", None]):

@@ -9,9 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from lakeshore.context import RunContext, stamp_of
-from lakeshore.errors import (
-    LakeshoreError,
-)
+from lakeshore.errors import LakeshoreError
 from lakeshore.keys import join
 from lakeshore.worker.full_disk import NoSpace
 from lakeshore.worker.running.state import RunState
