@@ -317,7 +317,7 @@ def python(code: str, *arguments: object) -> str:
         [sys.executable, "-c", textwrap.dedent(code), *map(str, arguments)],
         capture_output=True,
         text=True,
-        timeout=280,
+        timeout=3000 if LONG else 280,
         check=False,
     )
     assert done.returncode == 0, done.stderr[-3000:]
