@@ -64,6 +64,12 @@ class Outcome:
     seconds: float
     exit_code: int
 
+    @property
+    def covered(self) -> list[str]:
+        """The tests that have run, and those that the long form has left to the ordinary run."""
+        unchanged = [test for test, reason in self.skipped.items() if reason == skips.UNCHANGED]
+        return [*self.passed, *self.failed, *unchanged]
+
 
 PLAN = (  # the longest come first, so that the short ones fill the gaps at the end
     Run("hosts", "3.14", processes=HALF),
@@ -150,7 +156,7 @@ def execute_all(runs: list[Run], folder: Path) -> list[Outcome]:
 
 def runs_of_skipped(outcomes: list[Outcome]) -> list[Run]:
     """Return the runs that try the skipped tests and files on another Python."""
-    ran = {test for outcome in outcomes for test in (*outcome.passed, *outcome.failed)}
+    ran = {test for outcome in outcomes for test in outcome.covered}
     skipped = {
         test
         for outcome in outcomes
@@ -167,7 +173,7 @@ def runs_of_skipped(outcomes: list[Outcome]) -> list[Run]:
 
 def never_run(outcomes: list[Outcome]) -> dict[str, str]:
     """Return the tests and files that were skipped and ran nowhere else, with the reasons."""
-    ran = {test for outcome in outcomes for test in (*outcome.passed, *outcome.failed)}
+    ran = {test for outcome in outcomes for test in outcome.covered}
     ran |= {file_of(test) for test in ran}
     skipped = [item for outcome in outcomes for item in outcome.skipped.items()]
     skipped.sort(key=lambda item: item[1] not in skips.ACCEPTED)  # an accepted reason must not hide another
@@ -182,7 +188,7 @@ def problems_of(outcomes: list[Outcome], *, allows_skips: bool = False) -> list[
         problems += [f"{run}: {test} failed" for test in outcome.failed]
         if outcome.exit_code not in (0, tasks.NO_TESTS) and not outcome.failed:
             problems.append(f"{run}: pytest ended with the status {outcome.exit_code}")
-        elif not (outcome.passed or outcome.failed or outcome.suite == "skipped"):
+        elif not (outcome.covered or outcome.suite == "skipped"):
             problems.append(f"{run}: the whole suite was skipped")
     for test, reason in never_run(outcomes).items():
         if reason not in skips.ACCEPTED and not allows_skips:

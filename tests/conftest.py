@@ -123,7 +123,7 @@ def chromium() -> str | None:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", choices=suites.NAMES, help="run only the files of this suite")
     parser.addoption("--only", type=Path, help="run only the tests and files whose ids this file lists")
-    parser.addoption("--long-only", action="store_true", help="with LONG_TESTS=1, repeat no ordinary test")
+    parser.addoption("--long-only", action="store_true", help="with LONG_TESTS=1, skip unchanged tests")
 
 
 def _is_in_suite(path: str, config: pytest.Config) -> bool:
@@ -185,7 +185,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if not long_form.LONG:
         long_form.skip_long_tests(items, config.args)
     elif config.getoption("long_only"):
-        items[:] = long_form.beyond_ordinary(items)
+        long_form.skip_unchanged_tests(items)
     if listing := config.getoption("only"):
         listed = set(listing.read_text("utf-8").splitlines())
         items[:] = [item for item in items if item.nodeid in listed or _path(item) in listed]

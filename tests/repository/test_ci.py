@@ -99,6 +99,7 @@ def test_a_skipped_test_runs_on_another_python(spread, outcome):
         ({"passed": ["a"], "skipped": {"b": "no sshd"}}, True, None),
         ({"passed": ["a"], "skipped": {"b": "any new reason"}}, False, "any new reason"),
         ({"passed": ["a"], "skipped": {"b": long_form.REASON}}, False, None),
+        ({"skipped": {"a.py": "no torch", "a.py::b": long_form.UNCHANGED}}, False, None),
         ({"skipped": {"b": "no Chromium"}}, True, "the whole suite was skipped"),
         ({"exit_code": pytest.ExitCode.NO_TESTS_COLLECTED}, False, "the whole suite was skipped"),
         ({"passed": ["a"], "failed": ["b"], "exit_code": 1}, False, "b failed"),

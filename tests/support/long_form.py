@@ -18,20 +18,27 @@ import pytest
 
 LONG = bool(os.environ.get("LONG_TESTS"))
 REASON = "part of the long form: set LONG_TESTS=1"
+UNCHANGED = "the same as in the ordinary run"
 
 
 def skip_long_tests(items, arguments):
     """Skip the tests of the long form, except those that pytest's arguments name, as in ``FILE::TEST``."""
     named = {each.partition("::")[2].partition("[")[0] for each in arguments}
     for item in _marked(item for item in items if _function_name(item) not in named):
-        # pytest reports the first `skipif`. With another reason, CI would try another Python.
-        item.add_marker(pytest.mark.skipif(True, reason=REASON), append=False)
+        _skip(item, REASON)
 
 
-def beyond_ordinary(items):
-    """Return the tests that the ordinary run skips, or runs with other inputs."""
+def skip_unchanged_tests(items):
+    """Skip the tests that the ordinary run has with the same inputs."""
     marked = set(_marked(items))
-    return [item for item in items if item in marked or _has_other_inputs(item)]
+    for item in items:
+        if item not in marked and not _has_other_inputs(item):
+            _skip(item, UNCHANGED)
+
+
+def _skip(item, reason):
+    # pytest reports the first `skipif`. With another reason, CI would try another Python.
+    item.add_marker(pytest.mark.skipif(True, reason=reason), append=False)
 
 
 def _has_other_inputs(item):
