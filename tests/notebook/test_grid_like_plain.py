@@ -2,13 +2,12 @@
 
 import contextlib
 import os
-import random
 import subprocess
 import sys
 
 import pytest
 from support.generated_notebooks import generate
-from support.long_form import LONG
+from support.long_form import LONG, new_seeds
 from support.projects import project
 from support.resuming import ALWAYS
 from support.sweeping import TRAINING, WithIds, check_jobs, run_all, start_sweep, typed, write_inputs
@@ -16,7 +15,7 @@ from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-SEEDS = [random.randrange(10**9) for _ in range(100)] if LONG else range(3)
+SEEDS = new_seeds(100) if LONG else range(3)
 
 
 @pytest.fixture(scope="module")

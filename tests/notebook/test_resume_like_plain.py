@@ -11,11 +11,11 @@ import time
 import pytest
 from support.cells import RUN
 from support.generated_loops import RESULT, START, generate
-from support.long_form import LONG
+from support.long_form import LONG, new_seeds
 from support.projects import project
 from support.resuming import ALWAYS
 
-SEEDS = [random.randrange(10**9) for _ in range(60)] if LONG else range(3)
+SEEDS = new_seeds(60) if LONG else range(3)
 EFFECTS = (
     "print('{name}', {value}, total)",
     "print({value}, end=' ')",

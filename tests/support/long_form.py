@@ -11,6 +11,7 @@ A file that imports ``LONG`` chooses its own sizes and seeds, so both forms run 
 """
 
 import os
+import random
 from collections import defaultdict
 
 import hypothesis
@@ -19,6 +20,11 @@ import pytest
 LONG = bool(os.environ.get("LONG_TESTS"))
 REASON = "part of the long form: set LONG_TESTS=1"
 UNCHANGED = "the same as in the ordinary run"
+
+
+def new_seeds(count):
+    """Return other seeds in each run, but the same in all its processes, as pytest-xdist requires."""
+    return random.Random(os.environ.get("PYTEST_XDIST_TESTRUNUID")).sample(range(10**9), count)
 
 
 def skip_long_tests(items, arguments):
