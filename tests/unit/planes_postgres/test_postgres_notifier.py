@@ -21,6 +21,7 @@ from lakeshore import Queue, Submission
 from lakeshore.planes.postgres import PostgresDispatch
 from lakeshore.planes.postgres import notifier as module
 from lakeshore.planes.postgres.notifier import PostgresNotifier
+from lakeshore.queues import aio
 
 WAITERS = 500 if LONG else 100
 
@@ -169,6 +170,7 @@ def test_many_waiters_of_an_event_loop_share_the_connections(fresh, monkeypatch)
     # each cancel would queue behind all of them.
     monkeypatch.setattr("lakeshore.planes.notifier.SAFETY", 600.0)
     monkeypatch.setattr("lakeshore.queues.aio.SLICE", 600.0)
+    n_blocked = min(WAITERS, aio._threads()._max_workers)  # the others wait for a thread
     with PostgresDispatch(f"{fresh}&application_name=many") as dp:
 
         async def waited():
@@ -176,7 +178,7 @@ def test_many_waiters_of_an_event_loop_share_the_connections(fresh, monkeypatch)
             jobs = dp.submit_many("q", [Submission(envelope=b"", id=f"j{n}") for n in range(WAITERS)])
             waits = [asyncio.ensure_future(queue.result(job, timeout=600)) for job in jobs]
             try:
-                await asyncio.to_thread(wait_until, lambda: len(dp._notifier._subscriptions) == WAITERS)
+                await asyncio.to_thread(wait_until, lambda: len(dp._notifier._subscriptions) == n_blocked)
                 taken = await asyncio.to_thread(connections)
             finally:
                 await asyncio.to_thread(cancel, jobs)
