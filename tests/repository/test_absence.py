@@ -1,9 +1,11 @@
 """The shared checks that something is absent can fail."""
 
+import contextlib
 import gzip
+import sqlite3
 
 import pytest
-from support.stored_texts import assert_not_stored
+from support.stored_texts import assert_not_stored, found_in
 from support.waiting import disappearing
 
 from lakeshore.kernel.saving import head
@@ -16,6 +18,15 @@ def test_a_stored_secret_is_found(tmp_path, encode):
     assert_not_stored(tmp_path, "sesame", control="public")
     with pytest.raises(AssertionError, match="hunter2"):
         assert_not_stored(tmp_path, "sesame", "hunter2", control="public")
+
+
+def test_a_secret_across_two_pages_of_a_database_is_found(tmp_path):
+    secrets = [f"secret-{number:06}" for number in range(2000)]
+    path = tmp_path / "dispatch.sqlite"
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        database.execute("CREATE TABLE payload AS SELECT ? AS data", ["".join(secrets)])
+    assert found_in(path.read_bytes(), *secrets) != secrets
+    assert found_in(tmp_path, *secrets) == secrets
 
 
 def test_a_search_in_the_wrong_place_fails(tmp_path):

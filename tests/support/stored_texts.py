@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import sqlite3
 import zlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -18,6 +19,7 @@ SET_CONTROL = "import os; os.environ['SHOWN'] = 'VISIBLE-VALUE'.lower()"
 _HEADER = re.compile(rb"\x78[\x01\x5e\x9c\xda]|\x1f\x8b\x08")
 _ZLIB_OR_GZIP = zlib.MAX_WBITS | 32
 _STEP_BYTES = 256
+_SQLITE_HEADER = b"SQLite format 3\0"
 
 
 def assert_not_stored(place: Place, *secrets: str, control: str) -> None:
@@ -26,7 +28,7 @@ def assert_not_stored(place: Place, *secrets: str, control: str) -> None:
     Choose a control that is stored in the same way as a leaked secret would be.
     """
     found = found_in(place, control, *secrets)
-    if not found:  # a new save or a checkpoint of the database may have moved the control during the search
+    if not found:  # a new save may have moved the control during the search
         found = found_in(place, control, *secrets)
     assert control in found, f"the search does not find its control, {control!r}"
     assert found == [control], f"these secrets are stored: {found[1:]}"
@@ -50,9 +52,22 @@ def _contents(place: Place) -> Iterator[bytes]:
     else:
         with contextlib.suppress(FileNotFoundError):  # a worker has just removed it
             if place.is_file():
-                yield place.read_bytes()
+                content = place.read_bytes()
+                yield content
+                if place.suffix in (".sqlite", ".db") and content.startswith(_SQLITE_HEADER):
+                    yield from _values_in_database(place)
             elif place.is_dir() and not place.is_symlink():
                 yield from _contents(place.iterdir())
+
+
+def _values_in_database(path: Path) -> Iterator[bytes]:
+    """Yield the texts and blobs of all rows. In the file, the end of a page may interrupt a value."""
+    with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)) as database:
+        tables = database.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
+        database.text_factory = bytes
+        for (table,) in tables:
+            for row in database.execute(f'SELECT * FROM "{table}"'):
+                yield from (value for value in row if isinstance(value, bytes))
 
 
 def _decompressed(content: bytes) -> Iterator[bytes]:
