@@ -43,6 +43,8 @@ from lakeshore.states import TERMINAL
 
 REDRAW_SECONDS = 1.0
 """Maximum interval between redraws, since a panel shows the elapsed time, until it becomes `Quiet`."""
+LONGEST_PAUSE_SECONDS = 10.0
+"""Limit for the pause after a costly update, which may have included a garbage collection of the kernel."""
 LOOK_SECONDS = 0.1
 """Polling interval of `Panel.wait`."""
 CATCH_UP_SECONDS = 0.3
@@ -376,12 +378,14 @@ class Panel:
         finally:
             self._polled_at = now
         n_waiting = 0 if self._thread is None else self._thread.n_waiting
-        factor = self._feed.pause * (1 + n_waiting)
+        n_panels = 1 + n_waiting
         seconds = time.monotonic() - now
-        interval = factor * seconds
-        if self._thread is not None:  # most of the time may be round trips, which burden nobody
-            interval = min(interval, seconds + REDRAW_SECONDS + factor * (time.thread_time() - used))
-        self._next_poll = now + interval
+        # Most of the time may go to round trips, or to waiting for a lock or the GIL, which burdens nobody.
+        longest = seconds + REDRAW_SECONDS + n_panels * self._pause_after(time.thread_time() - used)
+        self._next_poll = now + min(n_panels * self._feed.pause * seconds, longest)
+
+    def _pause_after(self, cpu_seconds: float) -> float:
+        return min(self._feed.pause * cpu_seconds, cpu_seconds + LONGEST_PAUSE_SECONDS)
 
     def _draw(self, now: float) -> int:
         if not self._feed_lock.acquire(blocking=False):
@@ -403,7 +407,7 @@ class Panel:
                 self._feed.news, self._feed.panel.notes, clicks_wait(get_ipython())
             )
             n_messages = 0 if is_quiet else self._surface.update(self._feed)
-            self._next_draw = now + self._feed.pause * (time.thread_time() - used)
+            self._next_draw = now + self._pause_after(time.thread_time() - used)
             if n_messages or is_quiet or not self._changed:
                 self._changed = False
                 self._drawn_at = now

@@ -192,6 +192,22 @@ def test_cancel_asks_once_for_several_jobs(plane: Dispatch, monkeypatch: pytest.
     assert [(plane.get(id) or {})["state"] for id in ids] == ["cancelled"] * 3
 
 
+def test_one_delayed_read_does_not_freeze_the_panel_of_a_sweep(plane: Dispatch, job: str) -> None:
+    class Delayed(GroupFeed):
+        def poll(self) -> bool:
+            changed = super().poll()
+            if threading.current_thread() in panel_threads() and not self.ended:
+                time.sleep(0.5)  # as if a worker held the database
+                finish(plane, job, 1)
+                self.pause = 500.0
+            return changed
+
+    recorder = Recorder()
+    Panel(Delayed(plane, [job]), recorder).show()
+    wait_until(lambda: recorder.records)
+    assert "1 succeeded" in recorder.records[0]
+
+
 def test_a_failed_job_runs_again_in_its_panel(plane: Dispatch, job: str) -> None:
     panel, recorder = live(plane, job)
     for n in range(2):
