@@ -7,7 +7,9 @@ import importlib
 import re
 import sys
 import warnings
+import weakref
 from collections.abc import Callable, Iterator
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore.analysis.modules import namespace_of
@@ -25,6 +27,8 @@ _ADDITION: Final = re.compile(r"\.(register|add_)\w*`")
 _imported: Final[set[str]] = set()
 _called: Final[dict[str, list[Step]]] = {}
 """The calls that have run for each package, in the order of their last runs."""
+_set_up: Final[dict[str, weakref.ref[ModuleType]]] = {}
+"""The import of each editable package in which its calls have run. A later job may import it again."""
 
 
 def is_due(step: Step) -> bool:
@@ -84,7 +88,7 @@ class Replay:
 
     def _call(self, step: Step) -> None:
         wanted = [each for each in self._calls if each.package == step.package]
-        done = _called.setdefault(step.package, [])
+        done = _calls_done_in(step.package)
         if _is_outdated(step, wanted, done):
             with contextlib.suppress(*([Exception] if step in done else [])):  # it may work only once
                 _run(self._load(step.pickled))
@@ -113,6 +117,15 @@ class Replay:
                 address.write(before)
 
 
+def _calls_done_in(package: str) -> list[Step]:
+    """Return the list of the calls that have run in the present import of a package."""
+    earlier = _set_up.get(package)
+    if earlier is not None and (package not in sys.modules or earlier() is not sys.modules[package]):
+        del _set_up[package]
+        _called.pop(package, None)
+    return _called.setdefault(package, [])
+
+
 def _is_outdated(step: Step, wanted: list[Step], done: list[Step]) -> bool:
     """Return whether a call has not run, or a call that should not follow it has run since."""
     if step not in done:
@@ -131,6 +144,14 @@ def _is_class_of_job(value: object) -> bool:
 
 
 def _run(call: Call) -> None:
-    with _quietly():
+    with _quietly(), contextlib.ExitStack() as stack:
+        if call.has_state:
+            from lakeshore.cells.set_up.own_state import keeping_submitted_state  # few jobs need its imports
+
+            for address in call.libraries.values():
+                address.follow()  # it imports the module
+            package = registry.package_of(call.subject.module)
+            _set_up[package] = weakref.ref(sys.modules[package])
+            stack.enter_context(keeping_submitted_state(package))
         names = {name: address.follow() for name, address in call.libraries.items()}
         exec(call.source, names | call.values)  # noqa: S102 - the user's own statement

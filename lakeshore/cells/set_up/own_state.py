@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import importlib
 from collections import deque
-from collections.abc import Iterator
-from types import SimpleNamespace
+from collections.abc import Container, Iterator
+from types import ModuleType, SimpleNamespace
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_definition
@@ -17,9 +18,9 @@ from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.cells import module_state
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.table import Table
-from lakeshore.functions.project import module_origins
+from lakeshore.functions.project import module_origins, running
 from lakeshore.functions.project.module_origins import Origin, is_same
-from lakeshore.functions.project.module_places import ABSENT, is_data
+from lakeshore.functions.project.module_places import ABSENT, is_data, owners_in, places_of, put
 
 _MOST_LEVELS: Final = 4
 
@@ -63,6 +64,34 @@ def _with_copies(origin: Origin) -> Iterator[None]:
             if is_same(before[path], origin.imported(path)) and is_users_definition(type(value)):
                 _fill_in(before[path], value)
         module_state.put_back(origin.name, before | unsent)
+
+
+@contextlib.contextmanager
+def keeping_submitted_state(package: str) -> Iterator[None]:
+    """Like `keeping_state`, but in the job of a submitted call, whose modules have no `Origin`."""
+    job = running.current()
+    with contextlib.ExitStack() as stack:
+        if job is not None and "unsent" in job.project:
+            sent = {name for name, module in job.bundle.modules.items() if module.mark}
+            for name in sorted(sent & {*job.modules, *job.changes}):
+                if name.partition(".")[0] == package:
+                    _lend_copies(importlib.import_module(name), job.project["unsent"].get(name, ()), stack)
+        yield
+
+
+def _lend_copies(module: ModuleType, unsent: Container[str], undo: contextlib.ExitStack) -> None:
+    """Give a module copies of its data until `undo` is closed, which also reverts assignments."""
+    for start, owner in owners_in(module).items():
+        before = {name: value for name, value in places_of(owner).items() if start + name not in unsent}
+        undo.callback(_restore, owner, before)
+        _restore(owner, {name: _copy(value, _MOST_LEVELS) for name, value in before.items()})
+
+
+def _restore(owner: object, values: dict[str, Any]) -> None:
+    present = places_of(owner)
+    for name, value in values.items():
+        if present.get(name, ABSENT) is not value:
+            put(owner, name, value)
 
 
 def _fill_in(instance: object, changed: object) -> None:

@@ -50,6 +50,11 @@ class Call(NamedTuple):
     libraries: dict[str, Address]
     values: dict[str, Any]
 
+    @property
+    def has_state(self) -> bool:
+        """Whether its sender has also sent the state of the package, which includes the call's changes."""
+        return _HAS_STATE in self.values
+
 
 class Assignment(NamedTuple):
     """An attribute of a library, and its value. `digest` is None if it has its original value again."""
@@ -239,7 +244,7 @@ class Record:
         return []
 
     def _run(self, call: Call) -> None:
-        if _HAS_STATE not in call.values:
+        if not call.has_state:
             self._execute(call)
             return
         from lakeshore.cells.set_up.own_state import keeping_state  # it imports cloudpickle

@@ -32,6 +32,7 @@ from lakeshore.cells.set_up.effects import Probe
 from lakeshore.cells.set_up.record import current
 from lakeshore.cells.set_up.statements import Arguments, Part
 from lakeshore.cells.settings.base import RECORDERS, loaded_functions, used_names
+from lakeshore.functions.project.module_origins import recorded_origins
 from lakeshore.tracking import accesses
 
 _ACTION: Final = "record the set-up of libraries"
@@ -183,6 +184,11 @@ def _packages_used_by(codes: list[Code]) -> set[str]:
     return {package_of(str(name)) for name in modules}
 
 
+def _is_source_of_module(path: str) -> bool:
+    """Return whether a file is the source of a loaded module, which the analysis of a statement reads."""
+    return any(origin.file == path for origin in list(recorded_origins().values()))
+
+
 def _label_of(subject: Address) -> str:
     return f"{_EFFECT} `{subject}`"
 
@@ -279,7 +285,7 @@ class _Watch:
             if accesses.is_in_packages(arguments[0]):
                 return
             path = os.path.abspath(str(arguments[0]))  # noqa: PTH100 - without resolving links
-            if not accesses.is_users_file(path):
+            if not accesses.is_users_file(path) or _is_source_of_module(path):
                 return
         self._is_harmless = accesses.is_importing() or accesses.is_in_background()
         if not self._is_harmless:

@@ -274,6 +274,7 @@ class CallPickler(CopyingPickler):
             # A private global is typically a cache or a connection, which the job creates again.
             lost = [path for path in required.keys() - values.keys() if not path.startswith("_")]
             self.left_out.update(f"{name}.{path}" for path in lost if self._is_read(path))
+            self._note_unsent(name, required.keys() - values.keys())
             if values and name in self.sent:
                 self.add_globals(name, values)
             elif values:
@@ -318,6 +319,7 @@ class CallPickler(CopyingPickler):
             if required or optional:
                 found[name] = required, optional
             self._note_state(name, state)
+            self._note_unsent(name, state.unchecked | state.changed.keys() - required.keys())
         return found
 
     def _is_read(self, path: str) -> bool:
@@ -335,6 +337,13 @@ class CallPickler(CopyingPickler):
         may_write = self._mentions.assigned or self._mentions.changes_containers
         if may_write and changes.may_be_written(name, state, self._mentions, self._parts):
             fields["written"] = sorted({*fields.get("written", ()), name})
+
+    def _note_unsent(self, name: str, paths: set[str]) -> None:
+        """Record places of an editable module that the job does not get. The record exists even if empty."""
+        if self.needs.bundle.modules[name].is_editable:
+            unsent = self.needs.fields.setdefault("unsent", {})
+            if paths:
+                unsent[name] = sorted(paths.union(unsent.get(name, ())))
 
     def _finish(self) -> None:
         fields = self.needs.fields

@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import enum
 import sys
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from importlib.machinery import SourceFileLoader
 from types import CodeType, FunctionType, ModuleType, SimpleNamespace
@@ -21,6 +22,7 @@ from lakeshore.functions.project.mentions import Mentions
 from lakeshore.functions.project.module_origins import Origin, Place, is_same, origin_of
 from lakeshore.functions.project.module_places import (
     ABSENT,
+    fingerprint,
     is_data,
     outline,
     owners_in,
@@ -45,12 +47,15 @@ class State(NamedTuple):
         The unchanged containers and configurations, of which a job must not get a second copy.
     opaque : dict
         Those of them in which a change would not show, such as arrays.
+    unchecked : set of str
+        The mutable data that was not fully compared with the import, and so may have changed.
     """
 
     changed: dict[str, Any]
     digest: str
     objects: dict[str, Any]
     opaque: dict[str, Any]
+    unchecked: set[str]
 
 
 _known: WeakKeyDictionary[Origin, tuple[Watch, State]] = WeakKeyDictionary()
@@ -93,29 +98,33 @@ def _read_state(origin: Origin) -> State:
         _ = origin.has_older_code  # this makes the functions from before an edit count as changed
     changed: dict[str, Any] = {}
     objects: dict[str, Any] = {}
+    unchecked: set[str] = set()
     for place in _places_to_compare(origin):
         path, owner, value = place
         was_changed = path in origin.changed_earlier or not is_same(literals.get(path, value), value)
         if was_changed or origin.is_rebound(place):
             changed[path] = value
         elif _is_mutable(value) and survives_copying(owner, value) and id(value) not in origin.borrowed:
-            (changed if origin.is_changed(place) else objects)[path] = value
+            (changed if origin.has_other_parts(place) else objects)[path] = value
+        elif _is_mutable(value):
+            unchecked.add(path)
         elif type(value) is tuple and origin.is_changed(place):
             changed[path] = value
+    unchecked.update(
+        path for path, each in origin.fingerprints.items() if path in objects and not each.is_complete
+    )
     opaque = {path: value for path, value in objects.items() if _is_opaque(type(value))}
     if opaque and depends_on_machine(origin.source):
         opaque = {}
-    texts = [
-        f"{path} {outline(value)} {id(value) if callable(value) else ''}" for path, value in changed.items()
-    ]
-    return State(changed, short_id(*sorted(texts)) if texts else "", objects, opaque)
+    texts = [f"{path} {outline(value)} {fingerprint(value).number}" for path, value in changed.items()]
+    return State(changed, short_id(*sorted(texts)) if texts else "", objects, opaque, unchecked)
 
 
 def _is_mutable(value: object) -> bool:
     kind = type(value)
     if kind in ATOMS or kind is FunctionType or kind is CodeType or issubclass(kind, (tuple, enum.Enum)):
         return False
-    is_plain = issubclass(kind, (dict, list, set, SimpleNamespace, argparse.Namespace))
+    is_plain = issubclass(kind, (dict, list, set, deque, SimpleNamespace, argparse.Namespace))
     return (is_plain or _is_opaque(kind) or is_users_definition(kind)) and is_data(value)
 
 

@@ -26,6 +26,8 @@ from lakeshore.base.integrations import libraries
 from lakeshore.base.patching import tolerating
 from lakeshore.functions.project.module_places import (
     ABSENT,
+    Fingerprint,
+    fingerprint,
     is_data,
     is_notebooks,
     outline,
@@ -64,6 +66,8 @@ class Origin:
         The state of the file when it last had the content `source`.
     owners : dict
         The result of `owners_in`.
+    fingerprints : dict
+        The `fingerprint` of the data that the import has left in each place, apart from constants.
     outdated : dict
         The places whose value in the other process could not be sent, each with its value in this one.
     received : set of str
@@ -86,6 +90,7 @@ class Origin:
         self.stamp = stamp_of(self.file)
         self.source = source_of(module) or b""
         self.owners = owners_in(module)
+        self.fingerprints: dict[str, Fingerprint] = {}
         self.outdated: dict[str, Any] = {}
         self.received: set[str] = set()
         self.was_changed = False
@@ -105,6 +110,7 @@ class Origin:
             self._values[path] = value
             if type(value) not in ATOMS and is_data(value):
                 self._outlines[path] = outline(value)
+                self.fingerprints[path] = fingerprint(value)
                 with contextlib.suppress(TypeError):  # such as a list
                     self._values[path] = _Weak(value)
 
@@ -156,6 +162,11 @@ class Origin:
         if self.is_rebound(place):
             return True
         return place.path in self._outlines and self._outlines[place.path] != outline(place.value)
+
+    def has_other_parts(self, place: Place) -> bool:
+        """Return whether a place `is_changed`, or its value contains other objects than after the import."""
+        imported = self.fingerprints.get(place.path)
+        return self.is_changed(place) or (imported is not None and imported != fingerprint(place.value))
 
     def has_changed(self) -> bool:
         """Return whether a place `is_changed` or was deleted."""
@@ -228,7 +239,8 @@ class Origin:
         """Record the module again, since ``%autoreload`` has given its functions the code of a new source."""
         new = Origin(self.owners[""])
         new.has_older_code = False  # it compiles each function by itself, which gives other bytecode
-        changed = {place.path for place in self.places() if is_data(place.value) and self.is_changed(place)}
+        data = (place for place in self.places() if is_data(place.value))
+        changed = {place.path for place in data if self.has_other_parts(place)}
         new.reloaded = self.reloaded
         new.changed_earlier = self.changed_earlier | changed
         for path, value in self._values.items():

@@ -57,6 +57,9 @@ class Project(TypedDict, total=False):
         The cache tag of the interpreter that `changes` needs, or "" if any will do.
     changed : list of str
         The last names of the places in `CHANGES`.
+    unsent : dict
+        For each editable module, the places whose values may differ from the import, but are not in
+        `CHANGES`. Only the notebook's repeated set-up calls can restore them.
     states : dict
         A digest of the changes to each module that has any.
     assigned : list of str
@@ -80,6 +83,7 @@ class Project(TypedDict, total=False):
     changes: Stored
     python: str
     changed: list[str]
+    unsent: dict[str, list[str]]
     states: dict[str, str]
     assigned: list[str]
     written: list[str]

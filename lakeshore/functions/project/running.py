@@ -9,7 +9,7 @@ from types import FrameType, ModuleType
 from typing import Any, Final, Protocol
 
 from lakeshore.analysis import stores
-from lakeshore.functions.project.record import Bundle
+from lakeshore.functions.project.record import Bundle, Project
 
 
 class JobsModule(ModuleType):
@@ -23,6 +23,7 @@ class Job(Protocol):
 
     token: str
     is_open: bool
+    project: Project
     bundle: Bundle
     modules: dict[str, ModuleType]
     copies: set[str]

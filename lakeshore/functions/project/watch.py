@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import operator
+from collections import deque
 from collections.abc import Collection, Container, Iterable
 from itertools import islice
 from types import CellType, FunctionType, ModuleType, SimpleNamespace
@@ -67,7 +68,7 @@ class Watch:
             return self._add_namespace(part, names)
         if is_long(part):
             self._long.append(part)
-        elif issubclass(kind, (dict, list, set, tuple, CellType)):
+        elif issubclass(kind, (dict, list, set, tuple, deque, CellType)):
             self._containers.append(part)
             return gc.get_referents(part)
         elif (
