@@ -169,6 +169,32 @@ def test_arrays_and_containers(kernels, far):
         _compare(kernels, far, seed, TOOLS, 40)
 
 
+@pytest.mark.parametrize(
+    "views",
+    [
+        "X = np.zeros(4000); part = X[:2000]",
+        "X = np.zeros(4000); part = X[::2]",
+        "X = np.zeros(4000); part = X[:2000]; X = X[1000:]",
+        "X = np.zeros((2, 2000)); part = X.ravel()",
+        "part = np.zeros(4000); X = part[:2000]",
+        pytest.param("import torch; X = torch.zeros(8000); part = X[:4000]", marks=pytest.mark.long),
+        pytest.param(
+            "import torch; X = np.zeros(4000); part = torch.as_tensor(X[9:])", marks=pytest.mark.long
+        ),
+    ],
+)
+def test_a_job_sees_what_an_earlier_one_has_written_through_a_view(kernels, views):
+    if "torch" in views:
+        pytest.importorskip("torch")
+    plain, ours = kernels
+    for kernel in kernels:
+        kernel.ok("%reset -f", "import numpy as np", views)
+    sums = "print(float(X.sum()), float(part.sum()))"
+    for cell in ("part += 1", "print(float(X.sum()))", "part += 2", "X += 4", "part += 8", sums):
+        assert _printed(ours.run(FAR + cell)) == _printed(plain.run(cell)), cell
+    assert _printed(ours.run(sums)) == _printed(plain.run(sums)) != ""
+
+
 @pytest.mark.long
 def test_tensors_on_a_device(kernels, far):
     pytest.importorskip("torch")

@@ -157,6 +157,8 @@ class ObjectMirror:
             numbers = sorted({table.numbers[key] for key in pinned if key in table.numbers} - {0})
         with warnings.catch_warnings(action="ignore"):
             comparison = _Comparison(self, table, numbers, pinned, ahead)
+            if comparison.has_detached_view():  # the job gets the changes from the store instead
+                comparison = _Comparison(self, table, numbers, pinned, ahead=())
             comparison.compare(has_unmirrored_parts=is_crowded)
             plan = Plan(self.last_job, comparison.serials, self.allocate(_RESERVED))
             plan.entries = comparison.entries()
@@ -268,6 +270,14 @@ class _Comparison:
                 self.known[n] = entry
         self._shapes = Shapes(table, {self.serials[n]: obj for n, obj in self._objects.items()})
         self._now: dict[int, Shape] = {}
+
+    def has_detached_view(self) -> bool:
+        """Return whether an outdated array is a view of memory that its live copy does not share.
+
+        That happens if one job changes ``X[:n]`` without getting ``X``, and the next job gets ``X``.
+        """
+        outdated = ((self._objects[n], entry) for n, entry in self.known.items() if entry.is_outdated)
+        return any(self._shapes.is_new_view(obj, entry.shape) for obj, entry in outdated)
 
     def compare(self, *, has_unmirrored_parts: bool) -> None:
         """Find the updates, and the objects that must be sent anew."""

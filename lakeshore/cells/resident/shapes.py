@@ -195,6 +195,11 @@ class Shapes:
             return tuple(attributes), self._read(special).digest
         return None
 
+    def is_new_view(self, obj: Any, earlier: Shape) -> bool:
+        """Return whether an object is a view of another array than in an earlier shape."""
+        anchor = self.differ.anchors.around(obj) if arrays.has_views(obj) else None
+        return anchor is not None and anchor is not obj and self._layout(obj) != earlier.layout
+
     def is_built_from_parts(self, obj: object) -> bool:
         """Return whether the constructor of an object, other than an array or tensor, gets mutable parts."""
         differ = self.differ
