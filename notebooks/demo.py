@@ -79,7 +79,7 @@ class Follower(threading.Thread):
         self.id = jobs[0]["id"]
         say(f"{self._since()}  submitted by the notebook: {self.id}")
         first = True
-        for value in queue.stream(self.id, timeout=120):
+        for value in queue.stream(self.id, timeout=None):  # the notebook has the time limits
             if first:
                 say(f"{self._since()}  first streamed frame")
                 first = False
