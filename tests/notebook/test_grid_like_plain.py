@@ -38,6 +38,8 @@ def test_a_generated_notebook(start, plain, seed):
     print(*history, cells[-1], sep="\n# %%\n")
     kernel = start()
     values = [3, 2, 4]
+    if history.count(cells[0]) > 1:  # without cell ids, an earlier Run All is a part of the notebook
+        cells = [*history, cells[-1]]
     expected = run_all(plain, kernel.folder, cells, values)
     kernel.ok(*typed(history, 2))
     ids = start_sweep(kernel, cells[-1], name, values)
