@@ -24,7 +24,6 @@ def expected(folder, tmp_path_factory):
         return run_all(start(), folder, TRAINING, [3, 2])
 
 
-@pytest.mark.long
 def test_a_sweep_from_an_ordinary_kernel(far_notebook, folder, expected):
     nb = far_notebook(kernel="python3")
     nb.ok("%load_ext lakeshore", f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")

@@ -169,7 +169,6 @@ def test_the_messaging_protocol(notebook, monkeypatch):
     assert passing_conformance_tests("lakeshore") >= plain
 
 
-@pytest.mark.long
 def test_the_debugger_of_jupyterlab_stops_in_a_loop(notebook):
     nb = notebook()
     numbers = itertools.count(1)

@@ -69,7 +69,6 @@ def check_kernel(folder, home, *options):
         nb.ok("%lakeshore kernel stop")
 
 
-@pytest.mark.long
 def test_a_kernel_and_its_jobs_stay_in_a_container(lab, folder, home):
     check_kernel(folder, home, "gpubox", "--python", container(lab, "boxed").name)
 

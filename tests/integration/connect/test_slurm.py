@@ -164,7 +164,6 @@ def test_repeated_failures_stop_with_the_log_until_the_next_connect(lab, queue):
     assert q.result(q.submit(where()), timeout=SECONDS)[1] not in old, "the next job has the new options"
 
 
-@pytest.mark.long
 def test_a_time_limit_resumes_a_checkpoint_and_ends_a_job_without_one(lab, queue):
     def train():
         import time  # noqa: E401, I001
