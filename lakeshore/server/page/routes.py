@@ -39,7 +39,7 @@ from lakeshore.planes.contract import check_id, check_name, check_state
 from lakeshore.server.context import EVERYONE, PRODUCERS, Call, Routes, ServerContext, serves
 from lakeshore.server.fields import Check, Field, Fields, choice, invocation_id, name, text
 from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json
-from lakeshore.server.openapi import TEXT, ApiRoute, Operation, content_of
+from lakeshore.server.openapi import TEXT, ApiRoute, Operation, content_of, error_response
 from lakeshore.server.page.entry import EntryCodes
 from lakeshore.server.page.views import ARRANGED, SEARCHED, comparison, job, jobs, overview
 from lakeshore.server.space import SpaceRoutes
@@ -126,7 +126,10 @@ class Page(Routes):
         """Return the routes, including those that need no token."""
         shell = Operation("The web page.", {"text/html": TEXT}, public=True)
         enter = Operation(
-            "Exchange a one-time code for its token.", content_of(JSON, token=text()), public=True
+            "Exchange a one-time code for its token.",
+            content_of(JSON, token=text()),
+            public=True,
+            responses={"401": error_response("The code has expired or was already used.")},
         )
         return [
             *super().routes(),

@@ -30,26 +30,37 @@ except ModuleNotFoundError:  # schemathesis may be installed in another environm
 CONFIG = """
 [checks.negative_data_rejection]
 expected-statuses = [400, 401, 403, 404, 405, 409, 413, 429]
+
+# These have rules that no schema states, such as one field that excludes another. They may answer with 400.
+[[operations]]
+include-path-regex = "(content/(write|bytes)|limits/change|schedules/(set|swap)|presign|/tag)$"
+checks.positive_data_acceptance.enabled = false
 """
-BINARY = frozenset({"args_blob", "bytes", "result_blob", "envelope", "frame", "nonce"})
+BINARY = frozenset(
+    {"args", "args_blob", "bytes", "envelope", "expected", "frame", "frames", "nonce", "result_blob"}
+)
+"""The fields whose strings stand for bytes."""
 
 
-def to_bytes(text: str) -> bytes:
-    """Return one byte for each character of a string."""
-    return text.encode("latin-1", "replace")
+def without_binary_format(context: Any, schema: Any) -> None:
+    """Let schemathesis generate strings for bytes, because it ignores the lengths of binary values."""
+    if isinstance(schema, dict) and schema.get("format") == "binary":
+        del schema["format"]
+    if isinstance(schema, (dict, list)):
+        for part in schema.values() if isinstance(schema, dict) else schema:
+            without_binary_format(context, part)
 
 
-def plain(value: Any) -> Any:
+def plain(value: Any, *, is_binary: bool = False) -> Any:
     """Convert a generated value to one that msgpack can encode."""
     if isinstance(value, dict):
-        return {
-            str(key): each.encode("latin-1", "replace")
-            if key in BINARY and isinstance(each, str)
-            else plain(each)
-            for key, each in value.items()
-        }
+        return {str(key): plain(each, is_binary=is_binary or key in BINARY) for key, each in value.items()}
     if isinstance(value, list):
-        return [plain(each) for each in value]
+        return [plain(each, is_binary=is_binary) for each in value]
+    if isinstance(value, str) and is_binary:
+        return value.encode("latin-1", "replace")
+    if isinstance(value, float) and value.is_integer():  # in JSON Schema, 1.0 is an integer
+        value = int(value)
     if isinstance(value, int) and not -(2**63) <= value < 2**64:
         return float(value)
     if isinstance(value, str):
@@ -108,7 +119,8 @@ def waits_within(body: Any) -> bool:
     """Return whether jobs of one request depend on each other, which may form a cycle."""
     items = body.get("items", [body]) if isinstance(body, dict) else []
     jobs = [each for each in items if isinstance(each, dict)] if isinstance(items, list) else []
-    needs = [id for job in jobs for name in ("after", "after_any") for id in job.get(name) or ()]
+    fields = [job.get(name) for job in jobs for name in ("after", "after_any")]
+    needs = [id for field in fields if isinstance(field, list) for id in field]
     return any(job.get("invocation_id") in needs for job in jobs)
 
 
@@ -116,6 +128,7 @@ def teach() -> None:
     """Register the serializers, hooks and formats with schemathesis."""
     schemathesis.serializer("application/x-msgpack")(as_msgpack)
     schemathesis.deserializer("application/x-msgpack")(of_msgpack)
+    schemathesis.hook("before_load_schema")(without_binary_format)
     schemathesis.hook("before_call")(read_now)
     schemathesis.hook("filter_case")(decidable)
     letters = st.characters(exclude_categories=("Cc", "Cs"))
@@ -125,6 +138,7 @@ def teach() -> None:
     part = within(st.characters(exclude_categories=("Cc", "Cs"), exclude_characters="/\\:"), 255)
     part = part.filter(lambda text: text not in ("", ".", ".."))
     schemathesis.openapi.format("name", name)
+    schemathesis.openapi.format("tag", within(printable, 64).filter(lambda text: text and "," not in text))
     schemathesis.openapi.format("cron", st.sampled_from(["@daily", "0 3 * * *", "*/5 * * 1 1-5"]))
     schemathesis.openapi.format("time-zone", st.sampled_from(["UTC", "Europe/Berlin"]))
     schemathesis.openapi.format("name-or-nothing", within(letters, 255))
