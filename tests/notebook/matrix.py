@@ -15,6 +15,7 @@ import argparse
 import shutil
 import subprocess
 import sys
+from itertools import takewhile
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -75,7 +76,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Run the notebook's tests with other versions.")
     parser.add_argument("rows", nargs="*", metavar="ROW", help=f"of {', '.join(ROWS)} (default: all)")
     parser.add_argument("--fresh", action="store_true", help="make the environments anew")
-    options, more = parser.parse_known_args()
+    own = list(takewhile(lambda each: each in ("--fresh", "--help") or each[:1] != "-", sys.argv[1:]))
+    options = parser.parse_args(own)
+    more = sys.argv[1 + len(own) :]
     if unknown := set(options.rows) - set(ROWS):
         parser.error(f"no row {min(unknown)!r}; there are {', '.join(ROWS)}")
     failed = []
