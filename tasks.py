@@ -355,12 +355,16 @@ def test(arguments):
     """
     if not arguments:
         return basic_tests()
+    names = ("quick", "all", "rest", *SUITES)
+    first = arguments[0]
+    if first.isalpha() and first not in names and not (ROOT / first).exists():
+        raise TaskError(f"unknown suite {first!r}; expected a path or one of {', '.join(names)}")
     install("dev")
     has_torch = install_torch()
     with isolated() as env:
         if arguments == ["quick"]:
             return run_in_parallel(env, "quick")
-        if len(arguments) > 1 or arguments[0] not in ("all", "rest", *SUITES):
+        if len(arguments) > 1 or first not in names:
             return run([PYTHON, "-m", "pytest", *arguments], env=env)
         programs([])
         if has_torch:  # otherwise these libraries would install a CUDA build of several GB

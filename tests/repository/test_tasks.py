@@ -45,6 +45,12 @@ def test_an_unknown_task_is_named():
     assert "demo, test" in done.stderr
 
 
+def test_a_mistyped_suite_is_named_before_the_large_installations(tasks, monkeypatch):
+    monkeypatch.setattr(tasks, "install", pytest.fail)
+    with pytest.raises(tasks.TaskError, match=r"'cels'.*cells"):
+        tasks.test(["cels"])
+
+
 def test_installs_once_until_pyproject_changes(tasks, monkeypatch):
     ran = []
     monkeypatch.setattr(tasks, "run", lambda command, **_: ran.append(command) or 0)
