@@ -89,7 +89,8 @@ def _as_last_traceback(shell: Any, error: BaseException, rebuilt: TracebackType)
     """Put a traceback in each place where some version of IPython looks for the one to debug."""
     original = error.__traceback__
     error.__traceback__ = rebuilt
-    shell.InteractiveTB.tb = rebuilt
+    # IPython skips the first entry of this one, which is normally its own frame.
+    shell.InteractiveTB.tb = TracebackType(rebuilt, rebuilt.tb_frame, rebuilt.tb_lasti, rebuilt.tb_lineno)
     try:
         yield
     finally:

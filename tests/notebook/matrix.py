@@ -46,6 +46,8 @@ NEEDS = (
     "matplotlib",
     "rich",
     "tqdm",
+    "joblib",
+    "threadpoolctl",
 )
 TESTS = ("tests/notebook", "tests/integration/worker/test_worker_kernel.py", "tests/unit/notebook")
 
@@ -94,6 +96,7 @@ def main() -> int:
             "-q",
             "-o",
             f"cache_dir={FOLDER / name / 'cache'}",
+            "-Wignore:unclosed context <zmq.asyncio:ResourceWarning",  # from nbclient with jupyter-client 7
             *TESTS,
             *more,
         ]

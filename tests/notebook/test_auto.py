@@ -73,7 +73,7 @@ def test_errors_have_the_lines_of_the_cell(k):
     for cell in ("x = 1\ny = 2\n1 / 0", "x = 1\n%env AUTO_TEST=1\n1 / 0\n%env AUTO_TEST=2"):
         seen = k.run(cell)
         assert seen.error == "ZeroDivisionError"
-        assert "line 3" in seen.text and "failed on this machine (" in seen.text
+        assert "-> 3" in seen.text and "failed on this machine (" in seen.text
     assert k.ok("os.environ['AUTO_TEST']") == "'1'"
     for cell in ("x = 2\nx = (", "x = 2\nreturn x"):
         seen = k.run(cell)

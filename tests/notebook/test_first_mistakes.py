@@ -123,7 +123,7 @@ def test_comments_may_precede_the_magic(kernel):
         "\n# Train.\n\n  # %%lakeshore submit\n%%lakeshore run\n%%time\npid = os.getpid()", "pid"
     )
     assert kernel.ok("pid == os.getpid()") == "False"
-    assert "line 4" in kernel.run("# Train.\n%%lakeshore run\nx = 1\nx / 0").text
+    assert "-> 4" in kernel.run("# Train.\n%%lakeshore run\nx = 1\nx / 0").text
     assert kernel.ok("text = '''\n%%lakeshore run\n'''\ntext") == r"'\n%%lakeshore run\n'"
 
 

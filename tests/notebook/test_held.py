@@ -217,7 +217,7 @@ def test_a_prune_keeps_what_the_notebook_has_not_fetched(k, far):
 
 
 def test_an_object_that_cannot_be_pickled_is_there_for_the_next_job(k, far):
-    count = k.ok(FAR + DATABASE, "get_ipython().execution_count - 2")
+    count = k.ok(FAR + DATABASE, "len(In) - 2")
     k.ok("rows = [(1,), (2,)]", FAR + "db.executemany('insert into t values (?)', rows);")
     k.ok("import os; os.environ['ANY_SETTING'] = '1'")
     assert k.ok(FAR + "db.execute('select sum(a) from t').fetchone()") == "(3,)"

@@ -17,6 +17,7 @@ from types import CellType, CodeType, FrameType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple, NoReturn, Protocol
 
 from lakeshore.analysis import function_copies
+from lakeshore.analysis.code_objects import is_top_level
 from lakeshore.analysis.function_copies import Definition
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.parsing import try_to_compile
@@ -394,7 +395,7 @@ class Flow:
         return found
 
     def _body_of(self, code: CodeType) -> Body | None:
-        if code.co_name != "<module>":
+        if not is_top_level(code):
             return self._bodies.get(id(code))
         if code.co_filename in _TIMED_FILES:
             return self._timed

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from lakeshore.analysis import bytecode, parsing, syntax
 from lakeshore.analysis.bytecode import Dotted
+from lakeshore.analysis.code_objects import is_top_level
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_users_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
@@ -152,7 +153,7 @@ def _assigned_by(codes: list[Code]) -> set[Address]:
 
 def _called_by(codes: list[Code]) -> set[Address]:
     """Return what the user's functions may call in libraries for its effect, and add it to `_callable`."""
-    functions = (each for each in codes if each.code.co_name != "<module>")
+    functions = (each for each in codes if not is_top_level(each.code))
     found = (_address_of(call.function, each) for each in functions for call in each.effects.calls)
     tracked = (each for each in found if each is not None and each.steps and effects.is_tracked(each))
     addresses = {each for each in tracked if effects.may_set_up(each, str(each.steps[-1]))}

@@ -173,7 +173,7 @@ def test_nested_and_silent_code_runs_in_the_kernel(nb, jobs):
 
 def test_local_is_a_plain_cell_when_auto_is_off(nb):
     assert nb("%%lakeshore local\nimport asyncio\nawait asyncio.sleep(0, 42)") == 42
-    assert "line 3" in nb.run("%%lakeshore local\nx = 1\n1 / 0").out
+    assert "-> 3" in nb.run("%%lakeshore local\nx = 1\n1 / 0").out
 
 
 def test_auto_does_nothing_in_a_notebook_that_is_a_job(nb, monkeypatch):

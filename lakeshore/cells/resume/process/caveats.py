@@ -13,6 +13,7 @@ from typing import Any, Final, TypedDict
 from blake3 import blake3
 
 from lakeshore.analysis import bytecode
+from lakeshore.analysis.code_objects import is_top_level
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.analysis.side_effects import BareCall
@@ -107,7 +108,7 @@ class Caveats(Aspect):
         names = set()
         for each in code.codes:
             for use in each.effects.ordered if each.names is namespace else ():
-                is_past = each.code.co_name == "<module>" and use.line < line and not use.is_in_loop
+                is_past = is_top_level(each.code) and use.line < line and not use.is_in_loop
                 if not is_past and type(variables.get(use.variable)) in (set, frozenset):
                     names.add(use.variable)
         return names
@@ -117,7 +118,7 @@ class Caveats(Aspect):
         line = _running_line(self.session.namespace)
         for each in code.codes:
             for call in each.effects.calls:
-                is_ahead = each.code.co_name == "<module>" and call.line >= line
+                is_ahead = is_top_level(each.code) and call.line >= line
                 if not is_ahead and _may_set_up_library(call, each):
                     yield f"`{call.function}`"
 
@@ -169,7 +170,7 @@ def _order_of(items: Any) -> bytes | None:
 def _running_line(namespace: dict[str, Any]) -> int:
     """Return the line that the cell itself runs, or the code within its magic."""
     for frame, line in traceback.walk_stack(sys._getframe()):
-        if frame.f_globals is namespace and frame.f_code.co_name == "<module>":
+        if frame.f_globals is namespace and is_top_level(frame.f_code):
             return line or sys.maxsize
     return sys.maxsize
 
