@@ -208,9 +208,9 @@ def add_numbers(
     axis = ""
     place = 0.0
     for name in AXES:
-        if name in value and is_number(value[name]) and abs(value[name]) < 2**63:
+        if name in value and is_number(value[name]) and abs(as_float(value[name])) < 2**63:
             axis = name
-            place = value[name]
+            place = as_float(value[name])
             break
     for key, item in value.items():
         number = number_of(item)
@@ -223,7 +223,7 @@ def add_numbers(
             metric = metrics[key] = Metric(key, axis=axis, limit=limit)
         elif metric.axis and (metric.axis != axis or _is_stuck(axis, place, metric.place)):
             metric.renumber(metric.index)
-        metric.add(number, float(place) if metric.axis else index)
+        metric.add(number, place if metric.axis else index)
         metric.index = index
 
 

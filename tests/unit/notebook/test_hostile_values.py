@@ -125,6 +125,7 @@ def check(feed: JobFeed) -> None:
 @example(values=[{"step": 1, "total": HUGE}, {"progress": Fraction(1, HUGE)}], told=-HUGE, total=None)
 @example(values=[{"n": Fraction(HUGE, 3)}, {"n": 0.5}], told=float("nan"), total=float("inf"))
 @example(values=[{"t": np.timedelta64(5, "s")}, {"t": np.timedelta64("NaT", "s")}], told=1.0, total=None)
+@example(values=[{"step": np.float16(3), "loss": np.float16(1)}], told=None, total=None)
 def test_every_value_of_the_wire_can_be_shown(
     plane: Dispatch, values: list[Any], told: Any, total: Any
 ) -> None:
