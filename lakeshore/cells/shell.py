@@ -105,11 +105,16 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
 
     is_quiet = False
     rewrite: Callable[[ast.Module], ast.Module] | None = None
-    kernel = None  # pandas checks for this attribute to choose its notebook defaults
     _names: Mapping[str, Any] = MappingProxyType({})  # the names that IPython itself defines
     _shown_warnings = ShownWarnings()
     values: list[Any]
     traceback: list[str]
+
+    @property
+    def kernel(self) -> None:
+        """An attribute whose presence makes pandas choose its defaults for notebooks."""
+        if sys._getframe(1).f_globals.get("__name__") == "ipywidgets":
+            raise AttributeError("kernel")  # the import of version 7 would register itself with the kernel
 
     def enable_gui(self, gui: str | None = None) -> None:
         """Do not start an event loop, since a job has no windows."""

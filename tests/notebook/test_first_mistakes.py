@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from html.parser import HTMLParser
 
 import pytest
@@ -75,7 +76,7 @@ train(settings)"""
         assert wanted in answer, command
     assert "magics.py" not in answers[-1]
     assert debug(kernel, "p b")[1] == "7777"
-    assert "return b / 0" in kernel.run("%tb").text
+    assert "return b / 0" in re.sub(r"\x1b\[[\d;]*m", "", kernel.run("%tb").text)  # IPython 7 adds colors
 
 
 def test_pdb_opens_in_the_job_also_under_auto(kernel):
