@@ -24,7 +24,8 @@ _QUOTED: Final = re.compile(r"""["']([^"'\n]{1,200})["']""")
 @contextlib.contextmanager
 def without_warnings() -> Iterator[None]:
     """Ignore warnings in the block. `warnings.catch_warnings` would make all earlier ones appear again."""
-    filters: Any = warnings.filters
+    # With context-aware warnings, as in a free-threaded build, `catch_warnings` has a separate list.
+    filters: Any = getattr(warnings, "_get_filters", lambda: warnings.filters)()
     ignore_all = ("ignore", None, Warning, None, 0)
     filters.insert(0, ignore_all)
     try:

@@ -22,6 +22,7 @@ import io
 import itertools
 import operator
 import pickle
+import sys
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
@@ -32,6 +33,8 @@ _Reduction = tuple[Callable[..., Any], tuple[Any, ...]]
 _EXHAUSTED: Final[_Reduction] = (iter, ((),))
 _WORD_BYTES: Final = ctypes.sizeof(ctypes.c_ssize_t)
 _TUPLE_ITERATOR: Final = type(iter(()))
+_IS_FREE_THREADED: Final = "free-threading" in sys.version
+"""In such a build, `cycle` and `batched` keep an exhausted source, and mark that in another field."""
 
 
 def _words(address: int, count: int) -> list[int]:
@@ -140,15 +143,16 @@ def _islice(obj: object) -> _Reduction:
 def _cycle(obj: object) -> _Reduction:
     fields = _Struct(obj, "source saved index")
     saved = tuple(fields.part("saved"))
-    if fields.has("source"):
-        return _continued, (fields.kind, (itertools.chain(saved, fields.source()),), len(saved))
     index = fields.words["index"]
+    is_first_pass = index < 0 if _IS_FREE_THREADED else fields.has("source")
+    if is_first_pass:
+        return _continued, (fields.kind, (itertools.chain(saved, fields.source()),), len(saved))
     return fields.kind, (saved[index:] + saved[:index],)
 
 
 def _batched(obj: object) -> _Reduction:
     fields = _Struct(obj, "source size is_strict")  # Python 3.12 lacks the last field
-    if not fields.has("source"):
+    if not fields.has("source") or fields.words["size"] < 0:
         return _EXHAUSTED
     make = functools.partial(fields.kind, strict=True) if fields.small("is_strict") else fields.kind
     return make, (fields.source(), fields.words["size"])

@@ -9,12 +9,16 @@ import os
 import shutil
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
 
 MINORS = (11, 12, 13, 14, 15)
 OTHERS = tuple(minor for minor in MINORS if minor != sys.version_info.minor)
+needs_malloc = pytest.mark.skipif(
+    bool(sysconfig.get_config_var("Py_GIL_DISABLED")), reason="a free-threaded build has another allocator"
+)
 
 
 def since(minor):

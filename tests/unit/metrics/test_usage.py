@@ -9,6 +9,7 @@ import sys
 from types import SimpleNamespace
 
 import pytest
+from support.pythons import needs_malloc
 
 from lakeshore.metrics import memory, nvidia
 from lakeshore.metrics.memory import MemoryKills, memory_limit
@@ -88,6 +89,7 @@ def test_memory_that_forked_processes_share_counts_once():
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@needs_malloc
 def test_the_peak_includes_a_spike_between_measurements_but_not_an_earlier_job_s():
     with started(SPIKES) as process:
         first = Meter(process.pid, is_shared=False, is_new=False)

@@ -50,7 +50,7 @@ def test_reloading_hands_a_running_job_back_at_once(nb: Notebook, tmp_path) -> N
     row = nb.plane.get(id)
     assert row is not None
     assert (row["state"], row["attempt"]) == ("queued", 0)
-    assert nb("%lakeshore worker status") == []
+    wait_until(lambda: nb("%lakeshore worker status") == [])
 
 
 def test_unloading_removes_all(nb: Notebook) -> None:

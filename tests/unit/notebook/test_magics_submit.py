@@ -307,7 +307,8 @@ def test_large_captures(nb: Notebook) -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("default")
         cell = nb.run(f"{SUBMIT}\nlen(table)")
-    assert "table" not in cell.out + cell.err  # the data is stored only once, so no warning is needed
+    shown = (cell.out + cell.err).replace("storing table [", "")  # a slow machine shows a progress bar
+    assert "table" not in shown  # the data is stored only once, so no warning is needed
     said = nb.refused(f"{SUBMIT} --max-size 1M\nlen(table)")
     assert "'table'" in said
 

@@ -10,6 +10,7 @@ import time
 
 import psutil
 import pytest
+from support.pythons import needs_malloc
 from support.waiting import wait_until, within
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk, wire
@@ -294,6 +295,7 @@ def test_a_job_that_was_sent_to_be_followed_is_not_taken_back(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(ctypes.CDLL(None), "mallopt"), reason="only glibc returns it so soon")
+@needs_malloc
 def test_a_worker_reuses_the_memory_of_large_values():
     """Each page that the system gives anew is a fault: 256 of them for 1 MiB."""
     code = """
