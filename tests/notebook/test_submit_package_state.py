@@ -7,13 +7,18 @@ import pytest
 from support.submitting import Submitter
 
 MODULE = """
-import collections, math, queue
+import collections, io, math, queue
 CFG = {'lr': 1, 'act': math.sin}
 LAYERS = [1]
 RECENT = collections.deque()
 LONG = dict.fromkeys(range(1000), 0)
 RATE = 1
 _inbox = None
+class Log:
+    def __del__(self):
+        self.file.close()
+LOG = Log()
+LOG.file = io.StringIO()
 def add_layer(n):
     LAYERS.append(n)
 def set_rate(rate):
@@ -34,6 +39,7 @@ CHANGES = {
     "a function in a dict": ("m.CFG['act'] = abs", "m.CFG['act'](-1)", 1),
     "a function in a loop": ("for act in [abs]:\n    m.CFG['act'] = act", "m.CFG['act'](-1)", 1),
     "an item of a long dict": ("m.LONG[900] = 2", "m.LONG[900]", 2),
+    "a call beside a finalizer": ("m.set_rate(2)", "m.LOG.file.closed", False),
     "what cannot be sent": ("m.CFG['lr'] = 5\nm.init()", "m._inbox.maxsize", 5),
 }
 FORGET_OTHER_CASES = """

@@ -106,6 +106,8 @@ def _copy(value: Any, levels: int) -> Any:
     is_container = issubclass(kind, (dict, list, set, deque, SimpleNamespace))
     if not levels or not is_data(value) or not (is_container or is_users_definition(kind)):
         return value
+    if hasattr(kind, "__del__"):  # the end of a copy would close the files of the original
+        return value
     try:
         new = copy.copy(value)
     except Exception:  # noqa: BLE001 - a user's object may raise anything
