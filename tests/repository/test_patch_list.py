@@ -33,10 +33,16 @@ lazy = {  # since Python 3.15, their first use replaces these
     if type(value) is getattr(types, "LazyImportType", None)
 }
 
+def original(key):
+    owner = owners[key[0]]
+    if key in before or not isinstance(owner, type):
+        return before.get(key)
+    return getattr(super(owner, owner), key[1], None)  # in Python 3.13, `Path` inherits `exists`
+
 def replaced():
     now = functions()
     keys = (before.keys() | now.keys()) - lazy
-    return sorted({key[1] for key in keys if before.get(key) is not now.get(key)})
+    return sorted({key[1] for key in keys if original(key) is not now.get(key)})
 
 # The task is sent by value, so it finds this function through a module.
 sys.modules["probe"] = type(sys)("probe")
