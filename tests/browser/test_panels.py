@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import signal
@@ -60,7 +61,6 @@ def test_a_reload_at_frame_20_of_60_shows_all_and_continues_to_the_end(front: Fr
     assert "60 frames" in output.locator(VISIBLE_RECORD).text_content()
 
 
-@pytest.mark.long
 def test_a_notebook_saved_in_mid_run_shows_a_record_when_its_kernel_was_killed(front: Front) -> None:
     output = front.cell("id = train(60, 0.02, hold=30)")
     reach(front, 20)
@@ -82,6 +82,10 @@ def test_a_notebook_saved_in_mid_run_shows_a_record_when_its_kernel_was_killed(f
     assert "not found" not in page and "Loading widget" not in page
     boxes = [child.bounding_box() for child in output.locator(".jp-OutputArea-child").all()]
     assert [box is not None for box in boxes] == [False, True], "an empty box is left"
+
+    front.execute((Path(__file__).parent / "setup_cell.py").read_text())
+    front.cell("id = train(60, hold=30)").locator(LIVE).wait_for()
+    assert record.is_visible(), "the panel of another job hides the record"
 
 
 def test_the_buttons_do_what_they_say_and_leave_a_record_alone(front: Front) -> None:
@@ -220,6 +224,31 @@ def test_twenty_panels_at_once_end_right_and_leave_the_page_responsive(front: Fr
     texts = records.all_text_contents()
     assert len(texts) == 20 and all(f"{frames} frames" in text for text in texts)
     check_long_tasks(front)
+
+
+def test_an_update_of_one_panel_does_not_restyle_the_others(front: Front) -> None:
+    output = front.cell("ids = [train(60, 0, hold=20) for _ in range(3)]")
+    expect(output.locator(LIVE).get_by_text("line 19")).to_have_count(3)
+    expect(output.locator(".lk-stand-in")).to_have_count(3)
+    browser = front.page.context.browser
+    browser.start_tracing(page=front.page, categories=["devtools.timeline", "blink.user_timing"])
+    n_elements = output.locator(LIVE).last.evaluate(UPDATE)
+    events = json.loads(browser.stop_tracing())["traceEvents"]
+    began, ended = sorted(event["ts"] for event in events if event["name"] == "lk-update")
+    restylings = [
+        event for event in events if event["name"] == "UpdateLayoutTree" and began <= event["ts"] <= ended
+    ]
+    assert 0 < sum(event["args"]["elementCount"] for event in restylings) < 2 * n_elements
+
+
+UPDATE = """live => {
+    const content = live.parentNode, restyle = () => document.body.offsetHeight;
+    restyle();
+    performance.mark('lk-update');
+    content.innerHTML += '';
+    restyle();
+    performance.mark('lk-update');
+    return content.querySelectorAll('*').length }"""
 
 
 def test_hostile_output_is_inert(front: Front) -> None:

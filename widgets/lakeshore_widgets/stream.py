@@ -23,7 +23,8 @@ _LABELS = {
 }
 GESTURES = tuple(_LABELS)
 """The names of the buttons."""
-_WITH_TABLE = ".lakeshore-scroll .lk-live:has(.lk-top+.lk-body .lk-cap+.lk-scroll:last-child)"
+_WITH_TABLE = ".lakeshore-scroll .lk-live.lk-with-table"
+_ROWS = ",".join(f"{_WITH_TABLE} .lk-body {row}" for row in (".lk-cap", "td", "th", "pre", ".lk-scroll>div"))
 _CSS = (
     # Each update replaces the content, so the browser's scroll anchoring would make it jump.
     ".lakeshore-scroll{display:flex;flex-flow:column-reverse;align-items:stretch;overflow:auto;flex:1 1 0;"
@@ -36,7 +37,7 @@ _CSS = (
     "padding-top:0}"
     f"{_WITH_TABLE} .lk-body>div{{display:flex;flex-flow:column;container-type:size}}"
     # Rows and lines are 18px high, and their box is a multiple of that, so that none is cut in two.
-    f"{_WITH_TABLE} .lk-body :is(.lk-cap,td,th,pre,.lk-scroll>div){{line-height:18px;padding-block:0}}"
+    f"{_ROWS}{{line-height:18px;padding-block:0}}"
     f"{_WITH_TABLE} .lk-body>div>:last-child{{max-height:round(down,100cqh - 18px,18px)}}"
     f"{_WITH_TABLE} .lk-body .lk-scroll{{display:flex;flex-flow:column-reverse;align-items:start}}"
     f"{_WITH_TABLE} .lk-body pre{{align-content:unsafe end}}"
@@ -51,6 +52,9 @@ _CSS = (
     ".lakeshore-content{container-type:inline-size}"
     "@container (max-width:820px){.lakeshore-side .lk-plot+.lk-plot{display:none}"
     ".lakeshore-side:has(.lk-plot+.lk-plot){flex-basis:45%}}"
+    # JupyterLab skips the cells that are out of view, but not the later panels of a tall cell.
+    ".jp-OutputArea-child:nth-child(n+7) .lakeshore-view:not(.lakeshore-ended)>.lakeshore-content"
+    "{content-visibility:auto}"
     # In a narrow window, the plot is placed below the other content.
     "@media (max-width:700px){.lakeshore-content:has(.lk-plot){flex-flow:column;height:500px!important}"
     ".lakeshore-content:has(.lk-plot)>:is(.lakeshore-side,.lakeshore-figure){flex:0 0 auto;max-height:55%;"

@@ -33,7 +33,7 @@ _STALE: Final = (
 _FIRST: Final = (
     "<style>.jp-OutputArea:has(.lk-first){display:flex;flex-flow:column}"
     ".jp-OutputArea>.jp-OutputArea-child:has(.lk-first){order:-1}"
-    '.jp-OutputArea:has(.lk-first)>*{flex:none}</style><span class="lk-first"></span>'
+    '.jp-OutputArea:has(.lk-first)>.jp-OutputArea-child{flex:none}</style><span class="lk-first"></span>'
 )
 """Moves the display above the cell's output. It is created late, so it would otherwise split the log."""
 

@@ -31,8 +31,8 @@ from lakeshore.worker import output
 
 TICK_SECONDS = 0.1
 SWITCH_SECONDS = 0.0001
-MESSAGES_PER_SECOND = 200
-"""Limit for all panels together. The Jupyter server drops messages above 1,000 per second."""
+MESSAGES_PER_SECOND = 50
+"""Limit for all panels together. A browser needs 5 to 10 ms for each message, and queues the rest."""
 BYTES_PER_SECOND = 80_000
 """Limit for one panel. A larger panel is updated less often."""
 PLOT_SECONDS = 0.5
@@ -101,6 +101,11 @@ class UiThread:
         self._stopping = False
         self._events: Any = None
         """The event manager of the shell that calls `catch_up`."""
+
+    @property
+    def n_panels(self) -> int:
+        """The number of live panels."""
+        return len(self._panels)
 
     def add(self, panel: Updated) -> None:
         """Keep updating a panel until its `over` property is true."""
@@ -375,6 +380,8 @@ class WidgetSurface(Surface):
         self._widgets = widgets
         self._display = Display()
         self._stand_in = Display()
+        self._key = uuid.uuid4().hex[:8]
+        """Connects the view with its own stand-in, so that the view hides no other."""
         self._view: Any = None
         self._due: dict[str, float] = {}
         """The earliest time at which each part may be sent again."""
@@ -383,7 +390,7 @@ class WidgetSurface(Surface):
 
     def open(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         """Display the widget, with HTML and text fallbacks for front ends that cannot show widgets."""
-        css = STYLE + hiding(self._stand_in.id[:8])
+        css = STYLE + hiding(self._key)
         view_class = getattr(self._widgets, feed.view)
         self._view = view_class(css=css, gestures=feed.gestures)
         self._view.on_gesture(on_gesture)
@@ -418,7 +425,8 @@ class WidgetSurface(Surface):
         if now >= max(self._stand_in_at, WidgetSurface._stand_ins_at):
             bundle = self._hidden_record(feed)
             self._stand_in.replace(bundle)
-            pause = min(STAND_IN_SECONDS, max(HTML_SECONDS, STAND_IN_SHARE * (now - self._opened_at)))
+            turn = HTML_SECONDS * max(1, UI_THREAD.n_panels)  # the panels share one update per interval
+            pause = min(STAND_IN_SECONDS, max(turn, STAND_IN_SHARE * (now - self._opened_at)))
             self._stand_in_at = now + max(pause, len(bundle["text/html"]) / STAND_IN_BYTES)
             WidgetSurface._stand_ins_at = now + STAND_INS_SECONDS
             n_messages += 1
@@ -484,7 +492,7 @@ class WidgetSurface(Surface):
 
     def _hidden_record(self, feed: Drawn) -> dict[str, Any]:
         bundle = record_bundle(feed)
-        return {**bundle, "text/html": stand_in_html(bundle["text/html"], self._stand_in.id[:8])}
+        return {**bundle, "text/html": stand_in_html(bundle["text/html"], self._key)}
 
     def close(self) -> None:
         """Close the widget. The record remains."""

@@ -61,17 +61,21 @@ HTML_BYTES = 16_000
 def panel_html(state: PanelState, now: float) -> str:
     """Return the live panel without its stylesheet and figure. `now` is the plane's current time."""
     numbers = unplotted(state.metrics, _live_groups(state))
-    # With aria-live on, a screen reader would announce ten updates per second.
-    return fitted(
-        lambda share: (
-            f'<div class="{PANEL} lk-live" role="status" aria-live="off" {_data(state)}>'
+
+    def render(share: float) -> str:
+        outcome = _error(state, share) + _result(state, share, live=True)
+        values = _newest_values(state, LIVE_ROWS, share)
+        is_table = bool(values) and all(shown.fields is not None for shown in values)
+        layout = " lk-with-table" if is_table and not outcome else ""
+        # With aria-live on, a screen reader would announce ten updates per second.
+        return (
+            f'<div class="{PANEL} lk-live{layout}" role="status" aria-live="off" {_data(state)}>'
             f'<div class="lk-top">{_head(state, now)}{_bar(state, now, live=True)}'
             f"{_numbers(numbers, share)}{notes_html(state.notes)}</div>"
-            f"{_error(state, share)}{_result(state, share, live=True)}"
-            f"{_body(state, LIVE_ROWS, LIVE_LINES, share)}</div>"
-        ),
-        HTML_BYTES,
-    )
+            f"{outcome}{_body(state, values, LIVE_LINES, share)}</div>"
+        )
+
+    return fitted(render, HTML_BYTES)
 
 
 def details_html(state: PanelState) -> str:
@@ -127,7 +131,8 @@ def record_html(state: PanelState, now: float) -> str:
             f"{_head(state, now)}{_bar(state, now, live=False)}"
             f"{_result(state, share, live=False)}{_error(state, share)}"
             f"{_numbers(plots.rest, share)}{plots.html}{notes}{figures}"
-            f"{_body(state, rows, lines, share)}{fold_html(state.id, details_html(state))}</div>"
+            f"{_body(state, _newest_values(state, rows, share), lines, share)}"
+            f"{fold_html(state.id, details_html(state))}</div>"
         ),
         HTML_BYTES + len(rich.encode()),
     )
@@ -245,28 +250,30 @@ def code_spans(note: str, most: int = 300) -> str:
     return "".join(f"<code>{part}</code>" if i % 2 else part for i, part in enumerate(parts))
 
 
-def _body(state: PanelState, rows: int, lines: int, share: float) -> str:
+def _body(state: PanelState, values: list[Shown], lines: int, share: float) -> str:
     parts = []
-    if state.tail:
-        values = _tail(state.tail[-rows:], round(TEXT_BUDGET * share))
-        parts.append(f"<div>{caption_html(tail_caption(state))}{values}</div>")
+    if values:
+        runs = groupby(values, lambda shown: shown.fields is None)
+        tail = "".join(_values_html(list(run)) for _, run in runs)
+        parts.append(f"<div>{caption_html(tail_caption(state))}{tail}</div>")
     if log := newest_lines(state.log, lines, share):
         text = "\n".join(line_html(line) for line in log)
         parts.append(f"<div>{caption_html('log')}<pre>{text}</pre></div>")
     return f'<div class="lk-body" style="margin-top:6px">{"".join(parts)}</div>' if parts else ""
 
 
-def _tail(tail: list[Shown], budget: int) -> str:
-    """Return the newest values that fit the budget: flat dicts as tables, and other values as text."""
+def _newest_values(state: PanelState, rows: int, share: float) -> list[Shown]:
+    """Return up to `rows` of the newest values, as many as fit the given share of the budget."""
+    budget = round(TEXT_BUDGET * share)
     fitting: list[Shown] = []
-    for shown in reversed(tail):
+    for shown in reversed(state.tail[-rows:]):
         budget -= len(_values_html([shown]))
         if budget < 0:
             if not fitting:
                 fitting = [Shown(clip(shown.text, 120 if budget < -TEXT_BUDGET else 400))]
             break
         fitting.insert(0, shown)
-    return "".join(_values_html(list(run)) for _, run in groupby(fitting, lambda shown: shown.fields is None))
+    return fitting
 
 
 def _values_html(values: list[Shown]) -> str:
@@ -292,6 +299,9 @@ def _error(state: PanelState, share: float) -> str:
 # The stylesheet. Text inherits its colour, and other colours are readable on both white and black. Whatever
 # covers other content uses ``--lk-fg`` on ``--lk-bg``. These prefer VS Code's variables, because it defines
 # ``--jp-*`` with light values in every theme. No information depends only on colour or on the stylesheet.
+#
+# In all of our stylesheets, a selector that continues after ``:has()`` must end in a class. Chromium merges
+# these selectors, so a single ``*`` makes each update of a panel restyle all outputs of its cell.
 
 DIM: Final = "#767676"
 BLANK: Final = {"text/html": '<div class="lk-blank"></div>', "text/plain": ""}
@@ -326,7 +336,7 @@ padding-bottom:6px}
 .lk-state b,.lk-name,.lk-res b{font-weight:600}
 .lk-head>:is(.lk-state,.lk-name),.lk-res b{font-size:15px}
 .lk-mute{opacity:.72}
-.lk-id,.lakeshore-panel :is(pre,code){
+.lk-id,.lakeshore-panel pre,.lakeshore-panel code{
 font-family:var(--jp-code-font-family,ui-monospace,monospace);font-size:12px}
 .lakeshore-panel code{color:inherit;background:rgba(128,128,128,.14)!important;
 padding:1px 4px!important;border-radius:3px}
@@ -355,10 +365,12 @@ overflow-wrap:anywhere;background:none;border:0;
 color:inherit;overflow:hidden;unicode-bidi:isolate}
 .lk-scroll{overflow-x:auto}
 .lakeshore-panel table{border-collapse:collapse;margin:0;font-size:12px;border:0;table-layout:auto}
-.lakeshore-panel :is(td,th){padding:1px 14px 1px 0;text-align:right;border:0;line-height:1.4;background:none;
+.lakeshore-panel td,.lakeshore-panel th{
+padding:1px 14px 1px 0;text-align:right;border:0;line-height:1.4;background:none;
 color:inherit;vertical-align:top;max-width:32em;white-space:nowrap;overflow:hidden;text-overflow:ellipsis}
 .lakeshore-panel th{font-weight:400;opacity:.72}
-.lakeshore-panel :is(tr,thead,tbody){background:none!important;border:0!important}
+.lakeshore-panel tr,.lakeshore-panel thead,.lakeshore-panel tbody{
+background:none!important;border:0!important}
 .lk-key{display:inline-block;width:28px}
 .lakeshore-panel .lk-key img{vertical-align:middle;margin:0}
 .lakeshore-panel .lk-jobs td:nth-last-child(2){max-width:none;min-width:18em;width:100%;white-space:normal}
@@ -394,8 +406,8 @@ def stand_in_html(record: str, key: str) -> str:
     and shows only an error about the missing widget model.
     """
     child = ".jp-OutputArea-child"
-    css = f"{child}:not(:has(.lakeshore-view)):has(+{child} .lk-s-{key}){{display:none}}"
-    return f'<style>{css}</style><div class="lk-s-{key}">{record}</div>'
+    css = f"{child}:not(:has(.lakeshore-view)):has(+{child} .lk-stand-in){{display:none}}"
+    return f'<style>{css}</style><div class="lk-s-{key} lk-stand-in">{record}</div>'
 
 
 def hiding(key: str) -> str:
@@ -403,9 +415,11 @@ def hiding(key: str) -> str:
 
     After a kernel restart, the view remains but is disconnected. The stand-in is then shown instead.
     """
-    child, stand_in = ".jp-OutputArea-child", f".lk-s-{key}"
+    # Only the first selector has the key, since a browser evaluates equal ``:has()`` selectors once.
+    child = ".jp-OutputArea-child"
+    alive = f"{child}:has(.lakeshore-view:not(.jupyter-widgets-disconnected))"
     dead = f"{child}:has(.lakeshore-view.jupyter-widgets-disconnected)"
     return (
-        f"{stand_in},{child}:not({dead}+*):has(>*>{stand_in}){{display:none}}"
-        f"{dead}+* {stand_in}{{display:block}}{dead}:has(+* {stand_in}){{display:none}}"
+        f".lk-s-{key},{alive}+{child}:has(>*>.lk-stand-in){{display:none}}"
+        f"{dead}+{child} .lk-stand-in{{display:block}}{dead}:has(+{child} .lk-stand-in){{display:none}}"
     )

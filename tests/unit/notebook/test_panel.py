@@ -324,7 +324,7 @@ def test_messages_of_many_panels_stretch_the_tick() -> None:
 
         def tick(self, now: float) -> int:
             self.ticks += 1
-            return 10
+            return 5
 
         def close(self) -> None:
             self.over = True
@@ -336,7 +336,7 @@ def test_messages_of_many_panels_stretch_the_tick() -> None:
             ticker.add(panel)
         began, before = time.monotonic(), sum(panel.ticks for panel in panels)
         wait_until(lambda: all(panel.ticks >= 2 for panel in panels))
-        sent = 10 * (sum(panel.ticks for panel in panels) - before)
+        sent = 5 * (sum(panel.ticks for panel in panels) - before)
         seconds = time.monotonic() - began
     finally:
         ticker.shutdown(timeout=60)
