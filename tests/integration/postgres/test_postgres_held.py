@@ -1,6 +1,6 @@
 """A transaction that somebody holds open while jobs flow: dead rows pile up at the head of every index.
 
-``LONG_TESTS=1`` also measures the rate of jobs, and ``HELD_SECONDS=600`` does so for ten minutes.
+``HELD_SECONDS=600`` holds it for ten minutes. ``benchmarks/held_transaction.py`` measures the rate of jobs.
 """
 
 from __future__ import annotations
@@ -22,17 +22,14 @@ from lakeshore.planes.postgres import PostgresDispatch  # noqa: E402 - after the
 
 SECONDS = float(os.environ.get("HELD_SECONDS", "120" if LONG else "2"))
 RATE = 500 if LONG else 100
-WINDOW = 5.0 if LONG else 1.0
-pytestmark = [pytest.mark.timing] if LONG else []
 
 FLOW = """
     import json, sys, threading, time
     from lakeshore import Submission
-    from lakeshore.planes.contract import ClaimSpec
     from lakeshore.planes.postgres import PostgresDispatch
-    dsn, rate, window = sys.argv[1], int(sys.argv[2]), float(sys.argv[3])
+    dsn, rate = sys.argv[1], int(sys.argv[2])
     dp, stop, produced = PostgresDispatch(dsn), threading.Event(), threading.Event()
-    sent, done, claims = 0, [], []
+    sent, done = 0, []
 
     def produce():
         global sent
@@ -46,17 +43,15 @@ FLOW = """
 
     def work(me):
         while True:
-            began = time.monotonic()
             is_last = produced.is_set()
             held = dp.claim("q", me, lease=600)
-            claims.append((began, time.monotonic() - began))
             if held is None:
                 if is_last:
                     return
                 dp.claim("none", me, wait=0.02)
                 continue
             dp.ack(held.id, me, fence=held.fence, result=b"r")
-            done.append((time.monotonic(), held.id))
+            done.append(held.id)
 
     threads = [threading.Thread(target=work, args=(f"w{k}",)) for k in range(3)]
     threads.append(threading.Thread(target=produce))
@@ -68,15 +63,7 @@ FLOW = """
             stop.set()
             for thread in threads:
                 thread.join()
-        now = time.monotonic()
-        recent = sorted(took for began, took in claims if began > now - window)
-        print(json.dumps({
-            "rate": sum(1 for at, _ in done if at > now - window) / window,
-            "p50": recent[len(recent) // 2] * 1000 if recent else None,
-            "p99": recent[int(len(recent) * 0.99)] * 1000 if recent else None,
-            "sent": sent, "done": len(done), "twice": len(done) - len({id for _, id in done}),
-            "queued": dp.count("q"),
-        }), flush=True)
+        print(json.dumps({"sent": sent, "done": len(done), "twice": len(done) - len(set(done))}), flush=True)
         if verb == "stop":
             break
     dp.close()
@@ -84,11 +71,11 @@ FLOW = """
 
 
 @pytest.mark.slow
-def test_a_transaction_that_is_held_open_slows_nothing():
+def test_each_job_runs_once_while_a_transaction_is_held_open():
     with postgres_server.own(host="127.0.0.1") as server:
         PostgresDispatch(server.tcp()).close()
         flow = subprocess.Popen(
-            [sys.executable, "-c", textwrap.dedent(FLOW), server.tcp(), str(RATE), str(WINDOW)],
+            [sys.executable, "-c", textwrap.dedent(FLOW), server.tcp(), str(RATE)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -99,32 +86,23 @@ def test_a_transaction_that_is_held_open_slows_nothing():
             flow.stdin.flush()
             return json.loads(flow.stdout.readline())
 
+        def wait_for_another_job():
+            n_done = look()["done"]
+            wait_until(lambda: look()["done"] > n_done)
+
         try:
-            wait_until(lambda: look()["rate"] >= (0.95 * RATE if LONG else 1))
-            base = look()
-            print("base", base)
+            wait_for_another_job()
             with psycopg.connect(server.dsn()) as holder:
                 holder.execute("SET idle_in_transaction_session_timeout = 0")
                 holder.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
                 holder.execute("SELECT pg_current_xact_id(), (SELECT count(*) FROM lakeshore.invocation)")
-                end = time.monotonic() + SECONDS
-                worst = base
-                while time.monotonic() < end:
-                    time.sleep(min(WINDOW, SECONDS / 2))
-                    worst = look()
-                    print(f"held for {SECONDS - end + time.monotonic():.0f} s", worst, flush=True)
-                wait_until(lambda: look()["done"] > worst["done"])
+                time.sleep(SECONDS)
+                wait_for_another_job()
                 holder.rollback()
-            back = time.monotonic()
-            wait_until(lambda: look()["rate"] >= 0.9 * RATE if LONG else look()["done"] > worst["done"])
-            print(f"recovered after {time.monotonic() - back:.1f} s")
+            wait_for_another_job()
             ended = look("stop")
-            print("ended", ended)
         finally:
             flow.kill()
             flow.communicate()
         assert ended["twice"] == 0
         assert ended["done"] == ended["sent"]
-        if LONG:  # a measurement, which needs an idle machine
-            assert worst["rate"] > 0.8 * RATE, worst
-            assert worst["p99"] < 5 * base["p99"], (base, worst)
