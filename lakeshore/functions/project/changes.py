@@ -108,7 +108,7 @@ def _read_state(origin: Origin) -> State:
             (changed if origin.has_other_parts(place) else objects)[path] = value
         elif _is_mutable(value):
             unchecked.add(path)
-        elif type(value) is tuple and origin.is_changed(place):
+        elif type(value) is tuple and origin.has_other_parts(place):
             changed[path] = value
     unchecked.update(
         path for path, each in origin.fingerprints.items() if path in objects and not each.is_complete

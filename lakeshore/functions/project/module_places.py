@@ -36,6 +36,7 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.functions.deferred import CLASS_ATTRIBUTES
 from lakeshore.functions.project.mentions import is_long
+from lakeshore.functions.project.plain_data import PlainReader
 
 ABSENT: Final = object()
 """The value of a place that does not exist."""
@@ -209,12 +210,16 @@ class Fingerprint(NamedTuple):
 def fingerprint(value: object) -> Fingerprint:
     """Return what shows more changes than an `outline`, but is valid elsewhere only for plain data.
 
-    It covers the whole of each string, and the identity of each function, class or library's object.
+    It covers all of the plain data, and the identity of each function, class or library's object.
     """
     number = 0
     parts = [value]
     is_complete = True
+    reader = PlainReader()
     for part in islice(parts, _MOST_FINGERPRINTED):  # the list grows in this loop
+        if plain := reader.read(part):
+            number = zlib.crc32(b"%x" % plain.checksum(), number + 1)
+            continue
         n_parts = len(parts)
         if is_long(part):
             is_complete = False

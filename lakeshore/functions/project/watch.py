@@ -1,4 +1,4 @@
-"""Notices within microseconds whether anything in some modules has changed."""
+"""Notices quickly whether anything in some modules has changed."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import gc
 import operator
 from collections import deque
 from collections.abc import Collection, Container, Iterable
-from itertools import islice
+from itertools import chain, islice
 from types import CellType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
@@ -15,6 +15,7 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.functions.project.mentions import is_long
 from lakeshore.functions.project.module_places import ABSENT, put
+from lakeshore.functions.project.plain_data import PlainReader
 
 _MOST_PARTS: Final = 5000
 
@@ -28,7 +29,7 @@ class _Namespace(NamedTuple):
 
 
 class Watch:
-    """Remembers which objects are in a module's globals, its classes and its small containers.
+    """Remembers which objects are in a module's globals, its classes, and its small or plain containers.
 
     Without `has_private`, names with a leading underscore are left out. They are typically caches.
     """
@@ -40,20 +41,23 @@ class Watch:
         self._containers: list[Any] = []
         self._long: list[Any] = []
         self._functions: list[FunctionType] = []
-        parts = self._add_namespace(module, namespace_of(module))
+        values = self._add_namespace(module, namespace_of(module))
+        parts = [(value, PlainReader()) for value in values]  # as in `fingerprint`, each has its own limits
         seen = set()
-        for part in islice(parts, _MOST_PARTS):  # the list grows in this loop
+        for part, reader in islice(parts, _MOST_PARTS):  # the list grows in this loop
             if type(part) not in ATOMS and id(part) not in seen:
                 seen.add(id(part))
-                parts += self._add(part)
+                parts += ((inner, reader) for inner in self._add(part, reader))
         self._dicts = [each.names for each in self._namespaces]
         self._attributes = gc.get_referents(*self._dicts)
         self._items = gc.get_referents(*self._containers)
+        self._mappings = [each for each in self._containers if issubclass(type(each), dict)]
+        self._keys = _keys_of(self._mappings)
         self._codes = gc.get_referents(*self._functions)  # reading `__code__` would call the audit hooks
         self._lengths = list(map(len, self._long))
 
-    def _add(self, part: Any) -> Iterable[Any]:
-        """Watch an object, and return the objects in it."""
+    def _add(self, part: Any, reader: PlainReader) -> Iterable[Any]:
+        """Watch an object, and return the objects in it that are not watched yet."""
         kind = type(part)
         if kind is FunctionType:
             if part.__module__ != self._name or not self._has_private:
@@ -66,7 +70,9 @@ class Watch:
                 return ()
             (names,) = gc.get_referents(vars(part))  # the dict behind the read-only view
             return self._add_namespace(part, names)
-        if is_long(part):
+        if plain := reader.read(part):
+            self._containers += plain.containers
+        elif is_long(part):
             self._long.append(part)
         elif issubclass(kind, (dict, list, set, tuple, deque, CellType)):
             self._containers.append(part)
@@ -98,6 +104,8 @@ class Watch:
             return False
         if self._functions and not _are_same(gc.get_referents(*self._functions), self._codes):
             return False
+        if self._mappings and not _are_same(_keys_of(self._mappings), self._keys):
+            return False
         return not self._containers or _are_same(gc.get_referents(*self._containers), self._items)
 
     def undo(self, assigned: Container[str]) -> bool:
@@ -122,6 +130,8 @@ class Overview:
     def __init__(self, watches: Collection[Watch]) -> None:
         self._holders = [each for watch in watches for each in (*watch._dicts, *watch._containers)]
         self._objects = [each for watch in watches for each in (*watch._attributes, *watch._items)]
+        self._mappings = [each for watch in watches for each in watch._mappings]
+        self._keys = [each for watch in watches for each in watch._keys]
         self._long = [each for watch in watches for each in watch._long]
         self._lengths = [each for watch in watches for each in watch._lengths]
 
@@ -129,8 +139,14 @@ class Overview:
         """Return whether all objects are still in their places."""
         return (
             _are_same(gc.get_referents(*self._holders), self._objects)
+            and _are_same(_keys_of(self._mappings), self._keys)
             and list(map(len, self._long)) == self._lengths
         )
+
+
+def _keys_of(mappings: list[dict[Any, Any]]) -> list[Any]:
+    """Return the keys of dicts. `gc.get_referents` omits them if all are strings."""
+    return list(chain.from_iterable(map(list, map(dict.keys, mappings))))
 
 
 def _are_same(first: list[Any], second: list[Any]) -> bool:
