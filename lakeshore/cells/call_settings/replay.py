@@ -152,6 +152,6 @@ def _run(call: Call) -> None:
                 address.follow()  # it imports the module
             package = registry.package_of(call.subject.module)
             _set_up[package] = weakref.ref(sys.modules[package])
-            stack.enter_context(keeping_submitted_state(package))
+            stack.enter_context(keeping_submitted_state(package, call.inputs))
         names = {name: address.follow() for name, address in call.libraries.items()}
         exec(call.source, names | call.values)  # noqa: S102 - the user's own statement

@@ -9,8 +9,9 @@ import contextlib
 import copy
 import importlib
 from collections import deque
-from collections.abc import Container, Iterator
-from types import ModuleType, SimpleNamespace
+from collections.abc import Callable, Container, Iterator
+from functools import partial
+from types import SimpleNamespace
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_definition
@@ -18,15 +19,17 @@ from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.cells import module_state
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.table import Table
+from lakeshore.cells.set_up.input_values import AS_IMPORTED, Inputs
 from lakeshore.functions.project import module_origins, running
 from lakeshore.functions.project.module_origins import Origin, is_same
 from lakeshore.functions.project.module_places import ABSENT, is_data, owners_in, places_of, put
+from lakeshore.functions.project.plain_data import is_small_data
 
 _MOST_LEVELS: Final = 4
 
 
 @contextlib.contextmanager
-def keeping_state(package: str) -> Iterator[None]:
+def keeping_state(package: str, inputs: Inputs) -> Iterator[None]:
     """Let the block change only copies of a package's data, apart from what could not be sent."""
     module_origins.record_new()
     recorded = module_origins.recorded_origins()
@@ -34,6 +37,9 @@ def keeping_state(package: str) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         for origin in origins:
             stack.enter_context(_with_copies(origin))
+            _lend_inputs(
+                origin.owners, inputs.get(origin.name, {}), origin.as_imported, origin.outdated, stack
+            )
         try:
             yield
         except Exception:
@@ -45,29 +51,23 @@ def keeping_state(package: str) -> Iterator[None]:
 @contextlib.contextmanager
 def _with_copies(origin: Origin) -> Iterator[None]:
     before = module_state.values_of(origin.name)
-    copies = {}
-    for path, value in before.items():
-        if path in origin.outdated or not is_data(value):
-            continue
-        imported = origin.imported(path)  # a flag may tell the call that it has run before
-        copies[path] = _copy(value if imported is ABSENT else imported, _MOST_LEVELS)
+    sent = {path: value for path, value in before.items() if path not in origin.outdated and is_data(value)}
+    copies = {path: _copy(value, _MOST_LEVELS) for path, value in sent.items()}
     module_state.put_back(origin.name, before | copies)
     try:
         yield
     finally:
         after = module_state.values_of(origin.name)
         unsent = {path: value for path, value in after.items() if path in origin.outdated}
-        for (
-            path,
-            value,
-        ) in copies.items():  # an instance is sent without the attributes that cannot be pickled
+        # An instance is sent without the attributes that cannot be pickled.
+        for path, value in copies.items():
             if is_same(before[path], origin.imported(path)) and is_users_definition(type(value)):
                 _fill_in(before[path], value)
         module_state.put_back(origin.name, before | unsent)
 
 
 @contextlib.contextmanager
-def keeping_submitted_state(package: str) -> Iterator[None]:
+def keeping_submitted_state(package: str, inputs: Inputs) -> Iterator[None]:
     """Like `keeping_state`, but in the job of a submitted call, whose modules have no `Origin`."""
     job = running.current()
     with contextlib.ExitStack() as stack:
@@ -75,13 +75,42 @@ def keeping_submitted_state(package: str) -> Iterator[None]:
             sent = {name for name, module in job.bundle.modules.items() if module.mark}
             for name in sorted(sent & {*job.modules, *job.changes}):
                 if name.partition(".")[0] == package:
-                    _lend_copies(importlib.import_module(name), job.project["unsent"].get(name, ()), stack)
+                    owners = owners_in(importlib.import_module(name))
+                    unsent = job.project["unsent"].get(name, ())
+                    _lend_copies(owners, unsent, stack)
+                    _lend_inputs(owners, inputs.get(name, {}), partial(job.replaced, name), unsent, stack)
         yield
 
 
-def _lend_copies(module: ModuleType, unsent: Container[str], undo: contextlib.ExitStack) -> None:
+def _lend_inputs(
+    owners: dict[str, Any],
+    inputs: dict[str, object],
+    imported: Callable[[str], object],
+    unsent: Container[str],
+    undo: contextlib.ExitStack,
+) -> None:
+    """Give a module the values that a call has found in the other process, until `undo` is closed."""
+    for path, recorded in inputs.items():
+        start, dot, name = path.rpartition(".")
+        owner = owners.get(start + dot)  # a module may define a class only on some machines
+        value = imported(path) if recorded is AS_IMPORTED else recorded
+        if owner is None or not is_small_data(value):
+            continue
+        lent = copy.deepcopy(value)
+        if path in unsent and lent is not value:
+            continue  # the call must fill the module's own container
+        undo.callback(_take_back, owner, name, lent, places_of(owner).get(name, ABSENT))
+        put(owner, name, lent)
+
+
+def _take_back(owner: object, name: str, lent: object, before: object) -> None:
+    if places_of(owner).get(name, ABSENT) is lent:  # otherwise the call has assigned the place
+        put(owner, name, before)
+
+
+def _lend_copies(owners: dict[str, Any], unsent: Container[str], undo: contextlib.ExitStack) -> None:
     """Give a module copies of its data until `undo` is closed, which also reverts assignments."""
-    for start, owner in owners_in(module).items():
+    for start, owner in owners.items():
         before = {name: value for name, value in places_of(owner).items() if start + name not in unsent}
         undo.callback(_restore, owner, before)
         _restore(owner, {name: _copy(value, _MOST_LEVELS) for name, value in before.items()})

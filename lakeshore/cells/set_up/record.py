@@ -17,12 +17,14 @@ from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.integrations.registry import has_trait, package_of
 from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.process.addresses import Address, is_same
+from lakeshore.cells.set_up.input_values import Inputs
 from lakeshore.cells.settings import environment, process_settings
 
 _LARGEST_BYTES: Final = 1024 * 1024
 """The size limit for one value, since it is sent with every cell."""
 _HAS_STATE: Final = "__has_state__"
 """Among the variables of a call, this says that the state of the call's package travels too."""
+_INPUTS: Final = "__inputs__"
 _MOST_ITEMS: Final = 10_000
 _MOST_LEVELS: Final = 8
 _PLAIN_CLASSES: Final = (
@@ -54,6 +56,15 @@ class Call(NamedTuple):
     def has_state(self) -> bool:
         """Whether its sender has also sent the state of the package, which includes the call's changes."""
         return _HAS_STATE in self.values
+
+    @property
+    def inputs(self) -> Inputs:
+        """What the call has found in its editable package."""
+        return dict(self.values.get(_INPUTS, {}))
+
+    def with_inputs(self, inputs: Inputs) -> Call:
+        """Return the call with `inputs`. They count as a variable, so that earlier releases can load it."""
+        return self._replace(values={**self.values, _INPUTS: inputs})
 
 
 class Assignment(NamedTuple):
@@ -249,7 +260,7 @@ class Record:
             return
         from lakeshore.cells.set_up.own_state import keeping_state  # it imports cloudpickle
 
-        with keeping_state(package_of(call.subject.module)):
+        with keeping_state(package_of(call.subject.module), call.inputs):
             self._execute(call)
 
     def _execute(self, call: Call) -> None:

@@ -29,6 +29,7 @@ from lakeshore.cells.resume.process.addresses import Address, address_of, is_sam
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors
 from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.set_up import effects, statements
+from lakeshore.cells.set_up.call_inputs import PackageValues
 from lakeshore.cells.set_up.effects import Probe
 from lakeshore.cells.set_up.record import current
 from lakeshore.cells.set_up.statements import Arguments, Part
@@ -215,6 +216,7 @@ class _Watch:
             self._has_all_code = code.is_complete
         subjects = {part.subject for part in self._parts} | self._inner
         self._probes = {subject: Probe(subject) for subject in subjects}
+        self._package_values = self._read_packages()
         self._before = {address: address.read() for address in _assigned_by(self._reached)}
         self._unseen_values: dict[Address, object] = {}
         self._unseen_probes: dict[Address, Probe] = {}
@@ -227,6 +229,17 @@ class _Watch:
         self._n_modules = len(sys.modules)
         self._is_harmless = True
         self._started = time.monotonic()
+
+    def _read_packages(self) -> dict[str, PackageValues]:
+        """Return the values in each editable package whose set-up function the statement calls."""
+        packages = {
+            package_of(part.subject.module)
+            for part in self._parts
+            if part.statement is self._statement
+            and part.subject.module in recorded_origins()
+            and (effects.is_setter(part.name or "") or self._probes[part.subject].patches_imports)
+        }
+        return {name: PackageValues(name, (each.code for each in self._reached)) for name in packages}
 
     def _watch_unseen(self) -> None:
         """Watch all that any known code may change, which is much faster than searching large variables."""
@@ -308,6 +321,8 @@ class _Watch:
             if not is_same(before, address.read()):
                 current.originals.setdefault(address, before)
         for subject in self._inner:
+            if package_of(subject.module) in self._package_values and not has_failed:
+                continue  # the package's own set-up call, which is repeated or named below, includes it
             probe = self._probes[subject]
             is_unseen = effects.is_setter(str(subject.steps[-1])) and probe.is_opaque
             if is_unseen or effects.is_seeding(subject) or probe.patches_imports or probe.has_changed():
@@ -338,9 +353,15 @@ class _Watch:
         if is_set_up and is_top and self._is_harmless and not may_be_connected:
             call = arguments.call()
         if call is not None:
-            current.add(call)
-        elif is_set_up or has_changed:
+            values = self._package_values.get(package_of(part.subject.module))
+            current.add(values.add_to(call) if values else call)
+        elif is_set_up or has_changed or self._has_inner_changes():
             self._omit(part.subject)
+
+    def _has_inner_changes(self) -> bool:
+        """Return whether a set-up call has changed its editable package through other functions."""
+        inner = (each for each in self._inner if package_of(each.module) in self._package_values)
+        return any(self._probes[each].has_changed() for each in inner)
 
     def _omit(self, subject: Address) -> None:
         current.omit(_label_of(subject), subject, is_new=subject not in self._made_up)

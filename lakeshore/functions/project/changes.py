@@ -160,16 +160,19 @@ def successor_of(function: FunctionType) -> FunctionType | None:
     return found if is_successor and is_own(sys.modules.get(function.__module__)) else None
 
 
-def apply(module: ModuleType, values: Mapping[str, Any], undo: contextlib.ExitStack) -> None:
-    """Put values into the places of a job's module, until `undo` is closed."""
+def apply(module: ModuleType, values: Mapping[str, Any], undo: contextlib.ExitStack) -> dict[str, Any]:
+    """Put values into the places of a job's module until `undo` is closed. Return the replaced values."""
+    replaced = {}
     owners = owners_in(module) if any("." in path for path in values) else {"": module}
     for path, value in values.items():
         start, dot, name = path.rpartition(".")
         owner = owners.get(start + dot)  # a module may define a class only on some machines
         if owner is not None:
             old = vars(module) if owner is module else places_of(owner)
-            undo.callback(_put_back, owner, name, old.get(name, ABSENT))
+            replaced[path] = old.get(name, ABSENT)
+            undo.callback(_put_back, owner, name, replaced[path])
             put(owner, name, value)
+    return replaced
 
 
 def _put_back(owner: object, name: str, value: object) -> None:

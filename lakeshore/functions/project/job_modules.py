@@ -28,6 +28,7 @@ from lakeshore.functions.project import changes, partial_copies, running
 from lakeshore.functions.project.import_path import read_file, stamp_of
 from lakeshore.functions.project.kept import Imported, Kept
 from lakeshore.functions.project.locations import Locations
+from lakeshore.functions.project.module_places import ABSENT
 from lakeshore.functions.project.partial_copies import PartialCopy
 from lakeshore.functions.project.record import COPY, WHOLE, Bundle, ModuleSource, Project
 from lakeshore.functions.project.source_loader import PinnedLoader, spec_for
@@ -76,6 +77,7 @@ class JobModules(abc.ABC):
         self._undo = contextlib.ExitStack()
         self._unfilled: set[str] = set()  # the copies that no pickle has described yet
         self._changed: set[str] = set()  # the modules that have received their changes
+        self._replaced: dict[str, dict[str, Any]] = {}
         self._importing: list[ModuleSource] = []
         self._has_begun = False
         self._lock = RLock()
@@ -341,4 +343,8 @@ class JobModules(abc.ABC):
         ready = self.changes.keys() & self.kept.modules.keys() - self._changed
         for name in ready | (self.changes.keys() & self.copies - self._changed):
             self._changed.add(name)
-            changes.apply(self.modules[name], self.changes[name], self._undo)
+            self._replaced[name] = changes.apply(self.modules[name], self.changes[name], self._undo)
+
+    def replaced(self, module: str, path: str) -> object:
+        """Return the imported value of a place that the job's `changes` have assigned, or else `ABSENT`."""
+        return self._replaced.get(module, {}).get(path, ABSENT)

@@ -7,6 +7,7 @@ other process gets it by importing the same source.
 from __future__ import annotations
 
 import contextlib
+import copy
 import functools
 import sys
 import weakref
@@ -40,6 +41,7 @@ from lakeshore.functions.project.module_versions import (
     source_of,
     stamp_of,
 )
+from lakeshore.functions.project.plain_data import is_small_data
 from lakeshore.tracking.stamps import FileUse
 
 
@@ -99,6 +101,7 @@ class Origin:
         self.inputs: dict[str, FileUse] = {}
         self._package = names.get("__package__") or ""
         self._values: dict[str, Any] = {}
+        self._small_copies: dict[str, Any] = {}
         self._outlines: dict[str, str] = {}
         # A module may be patched before this record, such as before the extension is loaded.
         patched = {place.path for place in self.places() if self._is_patch(place)}
@@ -111,6 +114,8 @@ class Origin:
             if type(value) not in ATOMS and is_data(value):
                 self._outlines[path] = outline(value)
                 self.fingerprints[path] = fingerprint(value)
+                if type(value) in (list, set, dict) and is_small_data(value):
+                    self._small_copies[path] = copy.deepcopy(value)
                 with contextlib.suppress(TypeError):  # such as a list
                     self._values[path] = _Weak(value)
 
@@ -148,6 +153,10 @@ class Origin:
             return value
         target = value()
         return ABSENT if target is None else target
+
+    def as_imported(self, path: str) -> Any:
+        """Return the `imported` value. A small container has the items that it had then."""
+        return self._small_copies.get(path, self.imported(path))
 
     def function_at(self, path: str) -> Any:
         """Return the `imported` value, or the function within a static method or a class method."""

@@ -11,6 +11,7 @@ import zlib
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Set as AbstractSet
 from itertools import chain, compress
+from pathlib import PurePath
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
@@ -19,6 +20,8 @@ MOST_ITEMS: Final = 250_000
 """The limit for the items of all containers in one value. A key and its value are one item."""
 MOST_CHARACTERS: Final = 16_000_000
 _MOST_LEVELS: Final = 20
+_SMALL_PARTS: Final = 1000
+_SMALL_CHARACTERS: Final = 1000
 
 _DICTS: Final = frozenset({dict, defaultdict, OrderedDict, Counter})
 _CONTAINERS: Final = _DICTS | {list, tuple, set, frozenset, deque}
@@ -84,6 +87,23 @@ class PlainReader:
             return None
         self._characters_left -= n_characters
         return items
+
+
+def is_small_data(value: object) -> bool:
+    """Return whether a value consists of a few numbers, strings and paths in built-in containers."""
+    parts: list[Any] = [value]
+    for part in parts:  # the list grows in this loop
+        kind = type(part)
+        if kind in (tuple, list, set, frozenset, dict):
+            if len(parts) + len(part) > _SMALL_PARTS:
+                return False
+            parts += [*part, *part.values()] if kind is dict else part
+        elif kind in (str, bytes):
+            if len(part) > _SMALL_CHARACTERS:
+                return False
+        elif kind not in ATOMS and not issubclass(kind, PurePath):
+            return False
+    return True
 
 
 def _among(values: list[Any], kinds: AbstractSet[type]) -> list[Any]:

@@ -32,6 +32,9 @@ class Job(Protocol):
     def copy(self, name: str, first: Mapping[str, Any]) -> ModuleType:
         """Return the copy of a module."""
 
+    def replaced(self, module: str, path: str) -> object:
+        """Return the imported value of a place that `changes` has assigned."""
+
     def begin(self) -> None:
         """Finish the modules, once a call has been unpickled."""
 
