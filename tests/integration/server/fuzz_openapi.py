@@ -112,7 +112,18 @@ def decidable(context: Any, case: Any) -> bool:
     """Skip cases that are meant to violate a custom ``format``, which schemathesis cannot verify."""
     meta = getattr(case, "meta", None)
     told = getattr(getattr(getattr(meta, "phase", None), "data", None), "description", None)
-    return "`format`" not in (told or "") and not waits_within(getattr(case, "body", None))
+    body = getattr(case, "body", None)
+    return "`format`" not in (told or "") and not waits_within(body) and not has_huge_limit(body)
+
+
+def has_huge_limit(value: Any) -> bool:
+    """Return whether a body has a ``limit`` beyond the integers of msgpack, which `plain` makes a float."""
+    if isinstance(value, list):
+        return any(map(has_huge_limit, value))
+    if not isinstance(value, dict):
+        return False
+    limit = value.get("limit")
+    return (isinstance(limit, (int, float)) and limit >= 2**64) or has_huge_limit(list(value.values()))
 
 
 def waits_within(body: Any) -> bool:
