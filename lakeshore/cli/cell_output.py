@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import io
 import os
-import re
+import shutil
 import sys
 import time
 from dataclasses import dataclass, field
@@ -15,8 +15,11 @@ from typing import Any, Final
 from lakeshore.base import posix
 from lakeshore.base.text import first_line
 from lakeshore.cli.output import has_colours, log_text, note
+from lakeshore.cli.widget_log import WidgetLog
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.shell.run import SentCell, ShellRun, is_clean_exit
+from lakeshore.kernel.text.bundles import text_of_bundle
+from lakeshore.kernel.text.widgets import widget_of
 
 _SUFFIXES: Final = {
     "image/png": "png",
@@ -25,7 +28,6 @@ _SUFFIXES: Final = {
     "image/gif": "gif",
     "application/pdf": "pdf",
 }
-_PLACEHOLDER: Final = re.compile(r"<IPython\.[\w.]+ object>")
 _LAST_SECONDS: Final = 2.0
 """How long the command waits for the end of its cells once nobody reads their output."""
 
@@ -84,6 +86,13 @@ class CellPrinter:
         self._is_json = json
         self._display_ids: set[str | None] = set()
         self._updates: dict[str, Message] = {}  # a log cannot replace a display, so it gets the last state
+        self._widgets = WidgetLog()
+        self._bars = ""  # the last line of a terminal, until other text replaces it
+        self._is_within_line = False
+
+    def remember(self, message: Message) -> None:
+        """Take note of a message that has been printed before."""
+        self._widgets.note(message, is_old=True)
 
     def show(self, cell: SentCell, message: Message) -> None:
         """Print a message."""
@@ -109,27 +118,43 @@ class CellPrinter:
         elif message.kind in ("display_data", "execute_result"):
             self._display_ids.add(content.get("transient", {}).get("display_id"))
             self._display(message)
+        elif message.kind.startswith("comm_"):
+            for text in self._widgets.note(message):
+                self._write_line("stdout", text)
         elif pages := [each["data"]["text/plain"] for each in content.get("payload", ()) if "data" in each]:
             self._write_line("stdout", "\n".join(pages))  # the help of ``name?``
         elif message.is_idle:
             self.finish("\n" if len(self._run.cells) > 1 else "")
+        if self.streams["stdout"].file.isatty() and not self._is_within_line:
+            self._draw_bars(self._widgets.running())
+
+    def _draw_bars(self, text: str) -> None:
+        line = text[: shutil.get_terminal_size().columns - 1]
+        if line != self._bars:
+            self.streams["stdout"].write(f"\r{line.ljust(len(self._bars))}\r")
+            self._bars = line
 
     def finish(self, end: str = "") -> None:
         """Print what has been held back."""
         while self._updates:
             self._display(self._updates.pop(next(iter(self._updates))))
+        for text in self._widgets.rest():
+            self._write_line("stdout", text)
         for name in self.streams:
             self._write(name, "", end)
 
     def _display(self, message: Message) -> None:
         data = message.content["data"]
-        text = data.get("text/plain", "")
-        if not text or _PLACEHOLDER.fullmatch(text):
-            text = next((data[kind] for kind in data if re.match("text/(?!plain)", kind)), text)
+        text = whole = text_of_bundle(data)
+        widget = widget_of(message.content)
         if kind := next((each for each in _SUFFIXES if each in data), None):
-            text = self._save(kind, data[kind])
+            text = whole = self._save(kind, data[kind])
+        elif widget is not None and (first := self._widgets.display(widget)) is not None:
+            text = first
+            whole = self._widgets.text(widget)
         if message.kind == "execute_result":
-            self.collected.result = log_text(text, colours=False)
+            self.collected.result = log_text(whole, colours=False)
+            self._run.cells[message.parent_id].result = self.collected.result
         is_collected = self._is_json and (kind or message.kind == "execute_result")
         if text and not is_collected:
             self._write_line("stderr" if text.startswith("lakeshore: ") else "stdout", text)
@@ -156,6 +181,9 @@ class CellPrinter:
     def _write(self, name: str, text: str, end: str | None = None) -> None:
         """Write to a stream. With an `end`, also write its last line, followed by that."""
         stream = self.streams.get(name, self.streams["stdout"])
+        self._draw_bars("")
+        if text:
+            self._is_within_line = not text.endswith("\n")
         try:
             stream.write(text)
             if end is not None:

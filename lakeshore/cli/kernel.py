@@ -106,8 +106,8 @@ kernel_app.command("run")(kernel_run.run)
 @kernel_app.command("interrupt")
 def _interrupt(kernel: Kernel, json: Json = False) -> None:
     """Interrupt the cell that a kernel is running. The kernel keeps its variables."""
+    from lakeshore.kernel.shell.choosing import kernel_of
     from lakeshore.kernel.shell.interrupt import interrupt
-    from lakeshore.kernel.shell.sources import kernel_of
 
     outcome = interrupt(kernel_of(kernel))
     output.answer({"interrupted": outcome.code, "has_ended": outcome.has_ended}, outcome.text(), json=json)

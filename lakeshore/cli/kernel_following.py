@@ -35,7 +35,7 @@ def follow(run: ShellRun, figures: Path | None, *, json: bool) -> int:
     exit_code = None
     printer = CellPrinter(run, figures, json=json)
     try:
-        run.follow(Viewer(printer.show, output.note, catch_signals))
+        run.follow(Viewer(printer.show, printer.remember, output.note, catch_signals))
     except (KeyboardInterrupt, LakeshoreError) as error:
         if run.token is None:  # nothing has been sent
             raise
@@ -47,7 +47,8 @@ def follow(run: ShellRun, figures: Path | None, *, json: bool) -> int:
     message = _message(run, command, has_shown_error=printer.collected.error is not None)
     if json:
         cells = [
-            {"code": each.code, "count": each.count, "status": each.status} for each in run.cells.values()
+            {"code": each.code, "count": each.count, "status": each.status, "result": each.result}
+            for each in run.cells.values()
         ]
         data = {
             "status": status,

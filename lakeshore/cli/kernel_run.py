@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import gc
+import math
 import sys
 import time
 from pathlib import Path
@@ -14,7 +15,7 @@ from typer import Argument, Option
 
 from lakeshore.base.text import parse_duration
 from lakeshore.cli.invoking import invoke
-from lakeshore.cli.output import INTERRUPTED
+from lakeshore.cli.output import INTERRUPTED, note
 
 
 def run(
@@ -31,6 +32,14 @@ def run(
             metavar="CELLS",
             help="Run these cells of the saved notebook, up to the first error: 'all', or positions such as "
             "'3,5-8' or '5-', which count all cells from 1.",
+        ),
+    ] = None,
+    kernelspec: Annotated[
+        str | None,
+        Option(
+            "--kernel",
+            metavar="NAME",
+            help="Use or start the notebook's kernel of this kernelspec, such as lakeshore-gpubox.",
         ),
     ] = None,
     wait: Annotated[
@@ -50,19 +59,30 @@ def run(
     ] = None,
     json: Annotated[bool, Option("--json", help="Print JSON.")] = False,
 ) -> int:
-    """Run code in a notebook's kernel, whether the notebook is open or closed.
+    """Run code in a notebook's kernel, whether the notebook is open or closed. Start one if it has none.
 
     Ctrl-C leaves the code running. The exit code is 0 after a success, 1 after an error in the code, and 4 if
     the code is still running after --wait.
     """
     from lakeshore.cli.kernel_following import follow
-    from lakeshore.kernel.shell import sources
+    from lakeshore.kernel.shell import choosing, sources
+    from lakeshore.kernel.shell.run import ShellRun
 
-    shell_run = sources.run_of(sources.kernel_of(kernel), file, code, cells, resume)
+    seconds = math.inf
     if wait is not None:
         from lakeshore.cli.options import read_value
 
-        shell_run.deadline = time.monotonic() + read_value(parse_duration, wait, "--wait")
+        seconds = read_value(parse_duration, wait, "--wait")
+    sources.check_one_source(file, code, cells, resume)
+    spec = None if kernelspec is None else choosing.spec_named(kernelspec)
+    if resume is not None:
+        shell_run = ShellRun.resumed(choosing.kernel_of(kernel, spec), resume)
+    else:
+        record = choosing.existing_kernel(kernel, spec)
+        notebook = choosing.path_of(kernel) if record is None else record.notebook
+        chosen = sources.cells_to_run(notebook or "", file, code, cells)
+        shell_run = ShellRun.new(record or choosing.start_kernel(kernel, spec, note), chosen)
+    shell_run.deadline = time.monotonic() + seconds
     exit_code = follow(shell_run, figures, json=json)
     if exit_code == INTERRUPTED:  # `invoke` would add its message about submitted jobs
         sys.exit(exit_code)

@@ -145,6 +145,29 @@ def test_exit_gives_an_empty_kernel(notebook):
     assert nb.ok("'model' in dir()") == "False"
 
 
+STUCK_AT_EXIT = """
+import time
+class Stuck:
+    def __reduce__(self):
+        time.sleep(600 * get_ipython().exit_now)
+        return int, ()
+stuck, x = Stuck(), 5
+"""
+
+
+@pytest.mark.variants("with_work")
+@pytest.mark.parametrize(
+    ("first", "last"), [("x = 4", "x += 1\nquit()"), (STUCK_AT_EXIT, "exit()")], ids=["with_work", "unsaved"]
+)
+def test_the_first_cell_after_exit_and_a_restore_runs(first, last, notebook):
+    nb = notebook()
+    nb.ok(first)
+    nb.wait_until_saved()
+    nb.ok(last)
+    wait_until(lambda: nb.survey().has_earlier)
+    assert nb.ok("%lakeshore kernel restore", "x") == "5"
+
+
 def test_a_password_is_not_stored(notebook, home):
     nb = notebook()
     cell = nb.send("import getpass, os\nos.environ['HF_TOKEN'] = token = getpass.getpass()")

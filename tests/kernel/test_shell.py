@@ -15,7 +15,7 @@ from support.waiting import disappearing, wait_until
 
 from lakeshore.cli import app
 from lakeshore.kernel.client.records import KernelRecord, all_records
-from lakeshore.kernel.shell import sources
+from lakeshore.kernel.shell import choosing, sources
 
 RICH = r"""
 import asyncio, sys
@@ -208,7 +208,7 @@ def test_run_all_outlives_its_command_and_a_death_repeats_nothing(notebook, fold
 
 
 @pytest.mark.variants("command0")
-@pytest.mark.parametrize("command", [["run", "-c", "1"], ["interrupt"]])
+@pytest.mark.parametrize("command", [["run", "--resume", "9b1d77c2-0-1"], ["interrupt"]])
 def test_a_notebook_that_is_missing_or_has_no_kernel_gets_one_sentence(command, folder, home, capsys):
     path = folder / "train.ipynb"
     assert app.run(["kernel", *command, str(path)]) == 2
@@ -236,12 +236,12 @@ def test_a_notebook_gets_the_kernel_that_opening_it_would(folder):
 
     earlier = add("lakeshore", "of-another-notebook")
     with pytest.raises(ValueError, match=earlier.id):
-        sources.kernel_of(str(path))
-    assert sources.kernel_of(earlier.id) == earlier
+        choosing.kernel_of(str(path))
+    assert choosing.kernel_of(earlier.id) == earlier
     local, far = add("lakeshore", cell.id), add("lakeshore-gpubox", cell.id)
-    assert sources.kernel_of(str(path)) == far
+    assert choosing.kernel_of(str(path)) == far
     with local.lock():
-        assert sources.kernel_of(str(path)) == local
+        assert choosing.kernel_of(str(path)) == local
 
 
 @pytest.mark.parametrize(
@@ -253,7 +253,7 @@ def test_cells_are_chosen_by_their_positions(choice, codes, tmp_path):
     path = tmp_path / "train.ipynb"
     nbformat.write(nbformat.v4.new_notebook(cells=cells), path)
     with contextlib.nullcontext() if codes else pytest.raises(ValueError, match=choice):
-        assert "".join(sources.cells_in(str(path), choice)) == codes
+        assert "".join(cell.code for cell in sources.cells_in(str(path), choice)) == codes
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])

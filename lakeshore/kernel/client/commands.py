@@ -15,7 +15,7 @@ from typing import Any, Final
 from lakeshore.base import posix
 from lakeshore.base.text import age, first_line, nearest, plural, size, some, timestamp
 from lakeshore.errors import DispatchError, PlaneUnavailable
-from lakeshore.kernel.client import handover, specs, transcript
+from lakeshore.kernel.client import handover, placement, specs, transcript
 from lakeshore.kernel.client.finding import kernels_of, only_one
 from lakeshore.kernel.client.records import KernelRecord, all_records, forget_unused
 from lakeshore.kernel.client.sites import Host, Site, site_of
@@ -301,7 +301,7 @@ def export(record: KernelRecord, to: str | None) -> Path:
         notebook = json.loads(source.read_bytes())
     except (OSError, ValueError):
         notebook = {"cells": [], "metadata": {}, "nbformat": 4, "nbformat_minor": 5}
-    transcript.fill(notebook, runs_of(record))
+    placement.fill(notebook, runs_of(record))
     draft = target.with_name(f".{target.name}.new")  # the target may be the notebook itself
     try:
         with posix.replacing(target, draft) as file:

@@ -17,6 +17,7 @@ import psutil
 from jupyter_core.paths import jupyter_runtime_dir
 
 from lakeshore.base.processes import tree
+from lakeshore.kernel.cell_reference import FIELD
 from lakeshore.kernel.client.records import KernelRecord
 from lakeshore.kernel.messages import Message
 from lakeshore.planes.place import short_id
@@ -41,7 +42,7 @@ class Notebook(NamedTuple):
         try:
             document = json.loads(Path(path).read_bytes())
             cells = [each for each in document["cells"] if each["cell_type"] == "code"]
-            ids = {cell["id"] for cell in cells if _RANDOM_ID.fullmatch(cell.get("id", ""))}
+            ids = {cell["id"] for cell in cells if _RANDOM_ID.fullmatch(cell.get("id") or "")}
             codes = ("".join(cell["source"]) for cell in cells)
             sources = {_digest(code) for code in codes if code.strip()}
             kernelspec = document.get("metadata", {}).get("kernelspec") or {}
@@ -55,6 +56,13 @@ class Notebook(NamedTuple):
             return False
         is_renamed = self.inode is not None and self.inode == record.inode
         return (record.notebook == self.path or is_renamed) and self.has_cells_of(record)
+
+    def is_edit_of(self, record: KernelRecord) -> bool:
+        """Like `owns`, for a file that a tool has written. Tools such as jupytext replace or omit the ids."""
+        is_same_file = (record.notebook, record.inode) == (self.path, self.inode)
+        if is_same_file and not self.cell_ids and not self.sources.isdisjoint(record.sources):
+            return True
+        return self._replace(cell_ids=set()).owns(record)
 
     def may_own(self, record: KernelRecord) -> bool:
         """Return whether a kernel is worth offering, although it is not known to be this notebook's."""
@@ -97,14 +105,27 @@ def note_cell(record: KernelRecord, request: Message) -> bool:
     return has_changed
 
 
-def note_shell_cell(record: KernelRecord) -> bool:
-    """Like `note_cell`, for code that the notebook lacks. The file identifies a kernel that has no cells."""
-    if record.sources:
-        return False
+def note_notebook(record: KernelRecord, notebook: Notebook) -> bool:
+    """Like `note_cell`, for all cells of a file."""
+    before = record.cell_ids, record.sources
+    sources = [each for each in record.sources if each != _digest("")]
+    record.cell_ids = _extended(record.cell_ids, notebook.cell_ids)
+    record.sources = _extended(sources, notebook.sources) or [_digest("")]
+    return (record.cell_ids, record.sources) != before
+
+
+def _extended(known: list[str], present: set[str]) -> list[str]:
+    earlier = [each for each in known if each not in present]
+    return [*earlier[-_MOST_CELLS:], *sorted(present)]
+
+
+def note_shell_command(record: KernelRecord, request: Message) -> bool:
+    """Like `note_cell`, for the first request of a command. The record follows the edits of its file."""
     notebook = Notebook.read(record.notebook or "")
-    record.cell_ids += notebook.cell_ids
-    record.sources += notebook.sources or [_digest("")]
-    return True
+    runs_its_cells = request.read("header").get(FIELD) is not None
+    # A command may name a kernel by its id, although another notebook now has that kernel's path.
+    is_own = runs_its_cells or not record.sources or notebook.owns(record) or notebook.is_edit_of(record)
+    return is_own and note_notebook(record, notebook)
 
 
 def path_from_server() -> str | None:

@@ -24,6 +24,12 @@ def kernels_folder() -> Path:
     return settings.read().home / "kernels"
 
 
+def create_kernels_folder() -> None:
+    """Create that directory and lakeshore's home, both private."""
+    for folder in (settings.read().home, kernels_folder()):
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+
 @dataclass
 class KernelRecord:
     """What a later relay needs to recognize a kernel and to continue with it.
@@ -107,8 +113,7 @@ class KernelRecord:
 
     def lock(self) -> BinaryIO | None:
         """Reserve the kernel until the returned file is closed. Return None if a relay has it."""
-        for folder in (settings.read().home, kernels_folder()):
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        create_kernels_folder()
         file = self._path.with_suffix(".lock").open("ab")
         if not try_lock(file.fileno(), if_unsupported=True):
             file.close()

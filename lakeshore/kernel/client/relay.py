@@ -63,6 +63,7 @@ class Relay:
         front.on_output = self._on_output
         self._own_cells = OwnCells(front, lambda: self.binding, self.switch_to)
         self._has_had_cell = False
+        self._shell_session: str | None = None
         self._offers: list[str] = []
         self._is_vs_code = False
         self._set_up = vs_code.SetUp()
@@ -310,10 +311,13 @@ class Relay:
         record = self.binding.record
         if is_of_shell:  # all that the notebook has yet to be told stays for its own next cell
             self._summaries.note_shell_cell(request)
-            is_changed = identity.note_shell_cell(record) or record.is_restarted
+            is_first = cell.request.session != self._shell_session
+            self._shell_session = cell.request.session
+            is_changed = is_first and identity.note_shell_command(record, cell.request)
         else:
             self._inform(cell, has_commands=bool(commands))
-            is_changed = identity.note_cell(record, cell.request) or record.is_restarted
+            is_changed = identity.note_cell(record, cell.request)
+        is_changed |= record.is_restarted
         record.is_restarted = False
         record.note_run()
         if is_changed and record.notebook is not None:

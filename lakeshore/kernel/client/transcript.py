@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-import os
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from lakeshore.kernel.cell_reference import FIELD, CellReference
 from lakeshore.kernel.messages import Message
+from lakeshore.kernel.text.bundles import text_of_bundle
+from lakeshore.kernel.text.widgets import Widgets, widget_of
 
 Json = dict[str, Any]
 _FIELDS: Final = {
@@ -25,15 +27,44 @@ class CellRun:
     """One run of a cell. `status` is that of its reply, or None while it runs.
 
     What an Output widget captures is kept among the cell's outputs, but is cleared separately.
+
+    Attributes
+    ----------
+    id, session : str
+        The request, and the client that has sent it.
+    cell_id, reference
+        How a page or a shell has named the cell.
+    is_other_code : bool
+        Whether a shell has said that the code is not from the notebook.
     """
 
+    id: str
+    session: str
     code: str
     count: int
     cell_id: str | None
+    reference: CellReference | None
+    is_other_code: bool
     status: str | None = None
     _shown: list[tuple[str, Json]] = field(default_factory=list)
     _areas: list[str] = field(default_factory=lambda: ["cell"])  # and the ids of the capturing widgets
     _to_clear: set[str] = field(default_factory=set)
+
+    @classmethod
+    def of(cls, started: Message) -> CellRun:
+        """Return the run that an ``execute_input`` announces."""
+        header = started.read("parent")
+        content = started.content
+        reference = header.get(FIELD)
+        return cls(
+            id=started.parent_id,
+            session=str(header.get("session")),
+            code=content["code"],
+            count=content["execution_count"],
+            cell_id=started.read("metadata")["cellId"],
+            reference=reference and CellReference.from_text(reference),
+            is_other_code=FIELD in header and reference is None,
+        )
 
     @property
     def outputs(self) -> list[Json]:
@@ -66,12 +97,14 @@ def runs_in(messages: Iterable[Message]) -> list[CellRun]:
     """Return the runs of the user's cells, in their order."""
     runs: dict[str, CellRun] = {}
     displays: dict[str, list[Json]] = defaultdict(list)
+    widgets = Widgets()
+    views: list[tuple[Json, str]] = []
     for message in messages:
+        widgets.note(message)
         content = message.content
         metadata = message.read("metadata")
         if message.kind == "execute_input" and "cellId" in metadata:
-            started = CellRun(content["code"], content["execution_count"], metadata["cellId"])
-            runs.setdefault(message.parent_id, started)  # a cell that resumes starts twice
+            runs.setdefault(message.parent_id, CellRun.of(message))  # a cell that resumes starts twice
         display_id = (content.get("transient") or {}).get("display_id")
         for shown in displays[display_id] if display_id else ():
             shown.update(data=content["data"], metadata=content["metadata"])
@@ -81,6 +114,8 @@ def runs_in(messages: Iterable[Message]) -> list[CellRun]:
         if message.kind in _FIELDS:
             output = {"output_type": message.kind, **{name: content[name] for name in _FIELDS[message.kind]}}
             run.add(output)
+            if widget := widget_of(content):
+                views.append((output, widget))
             if display_id:
                 displays[display_id].append(output)
         elif message.kind == "clear_output":
@@ -89,6 +124,9 @@ def runs_in(messages: Iterable[Message]) -> list[CellRun]:
             run.capture(content["comm_id"], is_on=bool(state["msg_id"]))
         elif message.kind == "execute_reply":
             run.status = content["status"]
+    for output, widget in views:
+        if widget_of(output) == widget and widgets.has_text(widget):
+            output["data"]["text/plain"] = widgets.text(widget)
     return list(runs.values())
 
 
@@ -98,23 +136,5 @@ def text_of(output: Json) -> str:
         return str(output["text"])
     if output["output_type"] == "error":
         return "\n".join([*output["traceback"], ""])
-    text = output["data"].get("text/plain")
+    text = text_of_bundle(output["data"])
     return f"{text}\n" if text else ""
-
-
-def fill(notebook: Json, runs: list[CellRun]) -> None:
-    """Give the cells of a notebook the output of their latest runs. Code that the file lacks is appended."""
-    latest = {run.cell_id or index: run for index, run in enumerate(runs)}
-    free = [cell for cell in notebook["cells"] if cell["cell_type"] == "code"]
-    appended = []
-    for run in reversed(latest.values()):
-        same = [cell for cell in free if "".join(cell["source"]) == run.code]
-        cell = next((each for each in same if each.get("id") == run.cell_id), same[-1] if same else None)
-        if cell is None:
-            cell = {"cell_type": "code", "metadata": {}, "source": run.code}
-            if notebook["nbformat_minor"] >= 5:
-                cell["id"] = os.urandom(8).hex()
-            appended.append(cell)
-        free = [each for each in free if each is not cell]
-        cell.update(outputs=run.outputs, execution_count=run.count)
-    notebook["cells"] += reversed(appended)

@@ -24,6 +24,7 @@ from lakeshore.kernel.host.environment import activate
 from lakeshore.kernel.host.last_output import LastOutput
 from lakeshore.kernel.messages import Message, Signer
 from lakeshore.kernel.options import KernelOptions
+from lakeshore.kernel.senders import is_shell
 from lakeshore.metrics.memory import MemoryKills
 
 _CHANNELS: Final = ("iopub", "shell", "stdin", "control")
@@ -143,7 +144,8 @@ class KernelProcess:
         header = message.read("header")
         if header.get("subshell_id") not in self._subshells:  # the front end has it from an earlier process
             message = message.replacing("header", header | {"subshell_id": None})
-        if message.channel == "shell":
+        # A save need not give way to a command in a shell, which would only start that save again.
+        if message.channel == "shell" and not is_shell(message.session):
             with contextlib.suppress(BlockingIOError):
                 os.write(self._wakeup, b".")
         self._sockets[message.channel].send_multipart(self._signer.frames(message))

@@ -14,6 +14,7 @@ from lakeshore.kernel.saving.head import MADE_WITH, Save
 from lakeshore.worker.children.crashes import MOST_CRASHES
 
 _LISTED: Final = 30
+_EXIT: Final = re.compile(r"(exit|quit)(\(0?\))?;?\s*(#.*)?")
 _WORKER_LOST: Final = "the kernel lost its worker, its allocation or its machine"
 _STOPPED: Final = "the kernel was stopped, because "
 _KILLED: Final = "the kernel was ended, because "
@@ -58,11 +59,12 @@ def stopped() -> Death:
 def unsaved(ledger: CellLedger, save: Save | None) -> list[Cell]:
     """Return the finished cells whose effects a save lacks, wholly or in part."""
     first = 0 if save is None else save.cell + (save.line is None)
-    return [cell for cell in ledger.finished() if cell.number >= first and not _is_refused_undo(cell)]
+    return [cell for cell in ledger.finished() if cell.number >= first and not _has_no_effect(cell)]
 
 
-def _is_refused_undo(cell: Cell) -> bool:
-    return cell.state == "error" and cell.is_undo and "--force" not in cell.title
+def _has_no_effect(cell: Cell) -> bool:
+    is_refused_undo = cell.state == "error" and cell.is_undo and "--force" not in cell.title
+    return is_refused_undo or bool(_EXIT.fullmatch(cell.title))
 
 
 def is_within(save: Save | None, cell: Cell | None) -> bool:

@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from ipykernel.ipkernel import IPythonKernel
 
@@ -27,6 +27,9 @@ from lakeshore.kernel.senders import is_shell
 from lakeshore.planes.place import short_id
 from lakeshore.worker.patches import install_for_kernel
 from lakeshore.worker.programs.attempt import Attempt
+
+_EXIT_SECONDS: Final = 2.0
+"""The time for a save after ``exit()``. A restart allows as much."""
 
 
 class DurableKernel(IPythonKernel):  # type: ignore[misc]
@@ -50,6 +53,7 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         self._plan: Plan | None = None  # from the start of a cell's request until its code runs
         self._is_in_cell = False
         self._is_leaving = False
+        self._has_called_exit = False
         self._has_variables = start.restores
         self.shell.magics_manager.register_lazy("lakeshore", "lakeshore")
         install_for_kernel()
@@ -132,12 +136,13 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
         if plan is None or _is_subshell():
             return await super().do_execute(code, *args, **kwargs)
         self._plan = None
+        is_of_shell = is_shell(self.get_parent("shell")["header"].get("session"))
         with contextlib.ExitStack() as stack:
-            stack.enter_context(self._saver.cell(plan, code))
+            stack.enter_context(self._saver.cell(plan, code, is_of_shell=is_of_shell))
             self._has_variables = True
             if self._long_cells is not None:
                 stack.enter_context(self._long_cells.cell())
-            if is_shell(self.get_parent("shell")["header"].get("session")):
+            if is_of_shell:
                 stack.enter_context(Patches()).add(lambda: self.shell, "ask_exit", lambda _: self._end_script)
             reply = await super().do_execute(code, *args, **kwargs)
             if os.getpid() != self._pid:  # a child of `os.fork` must not end or save its parent's cell
@@ -148,7 +153,14 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             if reply["status"] != "ok":
                 self._saver.explain_error()
             self._keeper.call("end", plan.number, reply["status"])
+        self._has_called_exit |= any(each.get("source") == "ask_exit" for each in reply.get("payload", ()))
         return reply
+
+    def save_after_exit(self) -> None:
+        """If a cell has ended the event loop, save the variables for ``%lakeshore kernel restore``."""
+        if self._has_called_exit and not self._is_leaving:
+            deadline = time.monotonic() + _EXIT_SECONDS
+            self._saver.save_last(gives_way=lambda: time.monotonic() > deadline)
 
     def _end_script(self) -> None:
         """Let ``exit(status)`` end a shell's code, not the kernel. IPython takes the status for a flag."""

@@ -48,3 +48,4 @@ def main(connection_file: str, socket_path: str, wakeup: str, stop: str, hang_up
         os._exit(1)  # an orderly exit would wait for threads, and delete the temporary files of variables
     asyncio.get_event_loop().call_soon(until_ready.close)
     app.start()
+    app.kernel.save_after_exit()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import time
 from collections.abc import Callable
@@ -29,6 +30,13 @@ def chosen_interval() -> float | None:
     with tolerating("read LAKESHORE_SNAPSHOT_EVERY"):
         return settings.snapshot_every()
     return None
+
+
+def keeps_history() -> bool:
+    """Return whether the user wants cells to be undoable. If so, those of a shell wait for any save."""
+    with contextlib.suppress(ValueError):  # the cell reports an invalid value
+        return settings.history_bytes() > 0
+    return True
 
 
 class Budget:

@@ -35,7 +35,7 @@ from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.saving import background, kept
 from lakeshore.kernel.saving.assignments import Assignments
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
-from lakeshore.kernel.saving.budget import Budget, chosen_interval
+from lakeshore.kernel.saving.budget import Budget, chosen_interval, keeps_history
 from lakeshore.kernel.saving.cell_session import CellRunner, CellSession, Source
 from lakeshore.kernel.saving.features import GRADIENT_MODES
 from lakeshore.kernel.saving.full_disk import FullDisk
@@ -64,6 +64,7 @@ class _Cell:
 
     plan: Plan
     may_wait: bool
+    must_wait: bool
     file: str | None = None
     has_begun: bool = False
     session: CellSession | None = None
@@ -189,10 +190,10 @@ class Saver:
     # Cells
 
     @contextlib.contextmanager
-    def cell(self, plan: Plan, code: str) -> Iterator[None]:
+    def cell(self, plan: Plan, code: str, *, is_of_shell: bool) -> Iterator[None]:
         """Run a cell in the block. If it `resumes`, it loads the newest save in place of `restore`."""
         may_wait = self._budget.may_wait(was_queued=plan.was_queued, is_last=plan.is_last)
-        cell = self._cell = _Cell(plan, may_wait)
+        cell = self._cell = _Cell(plan, may_wait, must_wait=is_of_shell and keeps_history())
         began = time.monotonic()
         self._is_changed |= self._pending_work() != self._pending
         was_saved = not self._is_changed
@@ -200,10 +201,12 @@ class Saver:
             cell.exits.enter_context(self._timeline.cell(plan.number, code))
             yield
         finally:
-            with Interrupts(), tolerating("finish the snapshots of a cell"):
+            with Interrupts() as interrupts, tolerating("finish the snapshots of a cell"):
                 if plan.resumes and cell.session is None:  # the empty namespace must not replace the save
                     self._keeper.leave(cannot_resume="it ended before its snapshot was loaded")
                 if not cell.has_begun:  # it has a syntax error, but an undo must not skip it
+                    if cell.must_wait and not was_saved:
+                        was_saved = self._save(lambda: interrupts.has_arrived)
                     self._timeline.begin(is_saved=was_saved)
                 self._cell = None
                 self._number = plan.number
@@ -266,6 +269,8 @@ class Saver:
 
     def _save_before(self, cell: _Cell, interrupts: Interrupts, *, has_points: bool, has_loop: bool) -> bool:
         """Save the state before a cell if the cell can wait for that, and return whether that has worked."""
+        if cell.must_wait:
+            return self._save(lambda: interrupts.has_arrived)
         every = chosen_interval()
         seconds = 0.0
         if has_points or cell.plan.was_queued or every is not None:
@@ -351,7 +356,8 @@ class Saver:
             self._has_failed = True
             self._keeper.report_failed_save(self._image.secrets.redacted(str(obstacle)))
         seconds = time.monotonic() - began
-        self._budget.note_save(seconds, is_complete=save is not None, has_delayed=self._cell is not None)
+        has_delayed = self._cell is not None and not self._cell.must_wait
+        self._budget.note_save(seconds, is_complete=save is not None, has_delayed=has_delayed)
         self._again_at = time.monotonic() + max(_AGAIN_SECONDS, seconds / SHARE)
         if save is None:
             self._is_changed = True

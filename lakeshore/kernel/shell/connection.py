@@ -45,9 +45,9 @@ class Connection:
         for socket in (self._monitor, *self._sockets.values()):
             socket.close(linger=0)
 
-    def send(self, kind: str, id: str | None = None, **content: Any) -> str:
-        """Send a request, and return its id."""
-        header = self._session.msg_header(kind) | {"msg_id": id or os.urandom(16).hex()}
+    def send(self, kind: str, fields: dict[str, Any] | None = None, **content: Any) -> str:
+        """Send a request with some `fields` in its header, and return its id."""
+        header = self._session.msg_header(kind) | {"msg_id": os.urandom(16).hex()} | (fields or {})
         self._session.send(self._sockets["shell"], kind, content, header=header)
         return str(header["msg_id"])
 

@@ -18,11 +18,12 @@ from jupyter_client.session import new_id_bytes
 from lakeshore.base import posix
 from lakeshore.kernel.client import handover
 from lakeshore.kernel.client.finding import spec_of
-from lakeshore.kernel.client.records import KernelRecord
+from lakeshore.kernel.client.records import KernelRecord, create_kernels_folder
 
 
-def provide_relay(record: KernelRecord) -> subprocess.Popen[bytes] | None:
-    """Start a relay and return its process, unless the kernel has one."""
+def provide_relay(record: KernelRecord, *, is_new: bool = False) -> subprocess.Popen[bytes] | None:
+    """Start a relay and return its process, unless the kernel has one. A record that `is_new` is stored."""
+    create_kernels_folder()
     with handover.shell_lock(record) or contextlib.nullcontext() as shell_lock:
         if shell_lock is None or record.is_attached:
             return None
@@ -32,6 +33,8 @@ def provide_relay(record: KernelRecord) -> subprocess.Popen[bytes] | None:
 
             Ssh(SshAddress.read(record.host)).run("true")
         with record.lock() or contextlib.nullcontext() as lock:
+            if is_new:  # without the lock, `forget_unused` could delete it
+                record.save()
             return None if lock is None else _start(record, lock, shell_lock)
 
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import math
+import os
 import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from lakeshore.kernel.cell_reference import FIELD, CellReference
 from lakeshore.kernel.client.records import KernelRecord
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.senders import SHELL_PREFIX
@@ -27,8 +29,10 @@ class SentCell:
     """What is known of a cell. `status` is that of its reply, or "lost" if the kernel has no record of it."""
 
     code: str = ""
+    reference: CellReference | None = None
     count: int | None = None
     status: str | None = None
+    result: str | None = None
     error: str | None = None
     is_idle: bool = False
 
@@ -44,9 +48,13 @@ def is_clean_exit(message: Message) -> bool:
 
 
 class Viewer(NamedTuple):
-    """What shows a cell's message, what shows a sentence, and what is told that a relay has answered."""
+    """What shows a cell's message, what shows a sentence, and what is told that a relay has answered.
+
+    `remember` gets the stored messages that have been shown before, which have the state of widgets.
+    """
 
     show: Callable[[SentCell, Message], None]
+    remember: Callable[[Message], None]
     note: Callable[[str], None]
     on_connected: Callable[[], None]
 
@@ -76,6 +84,11 @@ class ShellRun:
         self._is_sent = cursor is not None
         self.is_confirmed = False
         self._is_queued = False
+
+    @classmethod
+    def new(cls, record: KernelRecord, cells: list[SentCell]) -> ShellRun:
+        """Return a run that has yet to be sent."""
+        return cls(record, os.urandom(4).hex(), dict(enumerate(cells)), None)
 
     @classmethod
     def resumed(cls, record: KernelRecord, token: str) -> ShellRun:
@@ -125,7 +138,7 @@ class ShellRun:
             # Only a kernel of an earlier release obeys `stop_on_error`, and then aborts any queued cell.
             connection.send(
                 "execute_request",
-                id,
+                {"msg_id": id, FIELD: cell.reference and cell.reference.to_text()},
                 code=cell.code,
                 silent=False,
                 allow_stdin=False,
@@ -140,7 +153,7 @@ class ShellRun:
         )
         for message, seq in messages:
             if message.parent_id in awaited:
-                self._take(message, seq, viewer if seq > cursor else None)
+                self._take(message, seq, viewer, is_old=seq <= cursor)
         for id in set(awaited).difference(run.id for run in unfinished):
             self.cells[id].is_idle = True
             self.cells[id].status = self.cells[id].status or "lost"
@@ -165,7 +178,7 @@ class ShellRun:
                 self._take(message, message.read("metadata").get("lakeshore_seq", 0), viewer)
         self._wait_for_files(connection)
 
-    def _take(self, message: Message, seq: int, viewer: Viewer | None) -> None:
+    def _take(self, message: Message, seq: int, viewer: Viewer, *, is_old: bool = False) -> None:
         cell = self.cells[message.parent_id]
         if message.kind == "execute_input":
             cell.code = message.content["code"]
@@ -173,7 +186,9 @@ class ShellRun:
         elif message.is_reply:
             cell.status = "ok" if is_clean_exit(message) else message.content["status"]
             cell.error = message.content.get("evalue")
-        if viewer is not None:
+        if is_old:
+            viewer.remember(message)
+        else:
             viewer.show(cell, message)
             self._cursor = max(self._cursor, seq)
         cell.is_idle = cell.is_idle or message.is_idle

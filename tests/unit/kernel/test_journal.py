@@ -4,7 +4,8 @@ import contextlib
 
 import pytest
 
-from lakeshore.kernel.client.transcript import fill, runs_in, text_of
+from lakeshore.kernel.client.placement import fill
+from lakeshore.kernel.client.transcript import runs_in, text_of
 from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.messages import Message
 

@@ -1,0 +1,1 @@
+"""Show rich output as plain text, for a shell: `bundles` of MIME types, their `markup`, and `widgets`."""
