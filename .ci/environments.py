@@ -70,6 +70,7 @@ def create(folder: Path, version: str) -> None:
         sys.exit(f"{python} is not Python {version}. Delete its environment, and try again.")
     if version == OLDEST:
         add_cpythons_tests(python, version)
+        add_compiler(python, version)
         return
     pins = ["--requirement", "tests/oldest.txt"] if version == WITH_OLD_LIBRARIES else []
     extras = ".[dev,test-hub]" if version == WITH_HUB else ".[dev]"
@@ -83,6 +84,16 @@ def add_cpythons_tests(python: Path, version: str) -> None:
     has_tests = any(Path(f"/usr/lib/python{version}/test").glob("test_concurrent_futures*"))
     if is_debians and tasks.as_root() and not has_tests:
         tasks.apt_install(f"libpython{version}-testsuite")
+
+
+def add_compiler(python: Path, version: str) -> None:
+    """Install what the tests of `%%cython` need. Only Debian's Python comes without its headers."""
+    packages = [] if shutil.which("gcc") else ["gcc", "libc6-dev"]
+    is_debians = python.resolve().parent == Path("/usr/bin")
+    if is_debians and not Path(f"/usr/include/python{version}/Python.h").exists():
+        packages.append(f"libpython{version}-dev")
+    if packages and tasks.as_root():
+        tasks.apt_install(*packages)
 
 
 def uv_pip(python: Path, *arguments: str) -> None:
