@@ -36,6 +36,7 @@ from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.stored import write_ending
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.cells.updates import Update, in_columns, target_of
+from lakeshore.functions.completions import Inspection, report_left
 from lakeshore.functions.project import running
 from lakeshore.functions.project.module_origins import origin_of
 from lakeshore.operations.stored import Ending
@@ -142,11 +143,20 @@ def pack_outcome(table: Table, before: Mapping[str, Any], outcome: Outcome) -> t
         deleted=sorted(before.keys() - now.keys()),
         refused={name: why for name, why in packer.refused.items() if name in assigned},
         descriptions=descriptions(now, packer.probes, targets),
-        notes=[left_behind_note(label, "job") for label in packer.left_behind],
+        notes=[left_behind_note(label, "job") for label in _left_behind(packer, targets)],
     )
     for why in filter(None, (client_obstacle(table.objects[number], table) for number in changes.lost)):
         ending["notes"].append(f"only later jobs have the state of a client, because {why}")
     return ending, parcel
+
+
+def _left_behind(packer: Packer, targets: list[Any]) -> list[str]:
+    """Return the labels of what a result lacks. The packer sees only the new state of an update's target."""
+    inspection = Inspection()
+    with contextlib.suppress(Exception):  # a failure here must not cost the job its result
+        for target in targets:
+            inspection.add(target)
+    return sorted(inspection.labels.union(packer.left_behind))
 
 
 def client_obstacle(obj: object, table: Table) -> str | None:
@@ -242,6 +252,7 @@ def _pack_up_to(values: Mapping[str, Any], table: Table, most: float) -> tuple[d
             packer.drop(name)
             over[name] = f"the total size of the variables exceeds {size(most)}"
     parcel = packer.pack()
+    report_left(packer.left_behind)
     return packer.refused | over, parcel
 
 

@@ -223,7 +223,7 @@ _ANY_FIX = "Create it inside the function, or pass the values needed to create i
 def _describe_type(kind: type) -> tuple[str, str] | None:
     """Return the description and the fix for a type in `_KINDS`, or None for any other type."""
     for owner in kind.__mro__[:-1]:
-        name = f"{owner.__module__}.{owner.__qualname__}"
+        name = _full_name(owner)
         for prefixes, what, fix in _KINDS:
             if name.startswith(prefixes):
                 return (what, fix) if what else None
@@ -246,7 +246,7 @@ def is_refused(kind: type) -> bool:
     except TypeError:  # an unhashable metaclass
         return False
     if known is None:
-        names = (f"{owner.__module__}.{owner.__qualname__}" for owner in kind.__mro__[:-1])
+        names = map(_full_name, kind.__mro__[:-1])
         known = _describe_type(kind) is not None and any(name.startswith(_REFUSED) for name in names)
         _refused[kind] = known
     return known
@@ -255,11 +255,12 @@ def is_refused(kind: type) -> bool:
 def type_name(value: object) -> str:
     """Return a type's name as a user would write it."""
     kind = value if isinstance(value, type) else type(value)
-    return (
-        kind.__qualname__
-        if kind.__module__ in ("builtins", "__main__")
-        else f"{kind.__module__}.{kind.__qualname__}"
-    )
+    return _full_name(kind).removeprefix("builtins.").removeprefix("__main__.")
+
+
+def _full_name(kind: type) -> str:
+    module = getattr(kind, "__module__", "builtins")  # a class of SWIG may have none
+    return f"{module}.{kind.__qualname__}"
 
 
 def explain(

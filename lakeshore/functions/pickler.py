@@ -12,7 +12,7 @@ import sys
 from abc import ABCMeta
 from collections.abc import Callable, Iterable, Sequence
 from types import CellType, CodeType, FunctionType, MemberDescriptorType, ModuleType
-from typing import Any, Self, cast
+from typing import Any, NamedTuple, Self, cast
 
 import cloudpickle
 from cloudpickle import cloudpickle as engine
@@ -28,6 +28,7 @@ from lakeshore.base.patching import Assigned
 from lakeshore.base.stored_code import before_code
 from lakeshore.errors import TransportError
 from lakeshore.functions import (
+    built_modules,
     bundles,
     capture,
     copies,
@@ -41,6 +42,7 @@ from lakeshore.functions import (
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.branches import heavy_branches
 from lakeshore.functions.columns import Columns
+from lakeshore.functions.completions import COMPLETIONS, Completion, left_parts
 from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.functions.project import running
 from lakeshore.functions.project.record import CHANGES, COPY
@@ -58,7 +60,7 @@ SOURCE_BYTES = 256 * 1024
 _BUNDLED_BYTES = 2048
 """Arrays below this size stay inside the pickle."""
 _SUBMODULES = "_cloudpickle_submodules"
-_NEWER = ("lakeshore.base", "lakeshore.cell_jobs", "lakeshore.magics")
+_NEWER = ("lakeshore.base", "lakeshore.cell_jobs", "lakeshore.magics", "lakeshore.outputs")
 """Our private packages that earlier releases lack."""
 
 _PLAIN_MODULES = frozenset((
@@ -95,6 +97,22 @@ class SmallFile(io.BytesIO):
         return super().write(data)
 
 
+class _Rules(NamedTuple):
+    """How the instances of a class are pickled."""
+
+    kind: type
+    layout: Layout | None
+    completion: Completion | None
+    is_compiled_function: bool
+
+
+def _rules_for(kind: type) -> _Rules:
+    completion = COMPLETIONS.for_class(kind)
+    if completion is not None and kind in copyreg.dispatch_table:  # the user has chosen another pickle
+        completion = None
+    return _Rules(kind, LAYOUTS.for_class(kind), completion, kind.__name__ in built_modules.FUNCTION_TYPES)
+
+
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Pickles uninstalled code by value, rejects objects such as connections, and renames source files.
 
@@ -121,6 +139,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         The modules of the functions, classes and instances in the pickle.
     blocks : dict
         The source code of those functions, keyed by file and first line.
+    left_behind : set of str
+        The labels of the parts that the pickle lacks, since they cannot be pickled.
     """
 
     dispatch_table = cloudpickle.Pickler.dispatch_table.new_child(reducers.BY_TYPE)
@@ -156,10 +176,11 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.functions: list[FunctionType] = []
         self.used: set[str] = set()
         self.blocks: dict[tuple[str, int], Block] = {}
+        self.left_behind: set[str] = set()
         self._source_bytes = 0
         self._has_whole_module = False
         self._cells: dict[int, tuple[CellType, CellType]] = {}
-        self._accepted: dict[int, tuple[type, Layout | None]] = {}  # by `id`, as a class may be unhashable
+        self._accepted: dict[int, _Rules] = {}  # by `id`, as a class may be unhashable
         self._named_types = named_types.NamedTypes(is_for_variables=self.is_for_variables)
         self._label = label
         self._files: dict[str, str] = {}
@@ -169,6 +190,17 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         """Pickle a value."""
         with panics.AsErrors():
             super().dump(obj)
+
+    @property
+    def keeps_structures(self) -> bool:
+        """Whether the pickle is for a save or a snapshot."""
+        return False
+
+    def leave(self, label: str) -> None:
+        """Record a part that the pickle lacks."""
+        self.left_behind.add(label)
+        if (collected := left_parts.get()) is not None:
+            collected.add(label)
 
     def reducer_override(self, obj: Any) -> Any:
         """Return the reduction of `obj`. The pickler calls this for each object."""
@@ -190,6 +222,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return getattr, (sys.modules[obj.__module__], f"_{obj.__name__}")
             if _precedes_its_module(obj):
                 return NotImplemented  # pickle imports the module, whereas cloudpickle would copy the class
+            if (built := self._reduce_built(obj)) is not None:
+                return built
             local = self._is_local(obj) and obj not in engine._BUILTIN_TYPE_NAMES
             reduced = engine._dynamic_class_reduce(obj) if local else super().reducer_override(obj)
             if isinstance(reduced, tuple) and reduced[0] in _CLASS_MAKERS:
@@ -213,6 +247,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return NotImplemented if named else obj.by_parts()
             if self._is_standard_stream(obj):
                 return getattr, (sys, "stdout" if obj is sys.stdout else "stderr")
+            if not hasattr(kind, "__module__"):  # such as the pointers of SWIG
+                self.last = obj
+                return NotImplemented
             if kind.__module__ == "IPython.core.autocall":  # a kernel's own `exit` and `quit`
                 return getattr, (sys, "exit")
             if isinstance(obj, BaseException) and reducers.is_plain(kind):
@@ -223,9 +260,13 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             if id(kind) not in self._accepted:
                 if capture.is_refused(kind):
                     raise Culprit(f"a {capture.type_name(obj)} cannot be sent to another process")
-                self._accepted[id(kind)] = kind, LAYOUTS.for_class(kind)
-            _, layout = self._accepted[id(kind)]
+                self._accepted[id(kind)] = _rules_for(kind)
+            _, layout, completion, is_compiled_function = self._accepted[id(kind)]
+            if is_compiled_function and (built := self._reduce_built(obj)) is not None:
+                return built
             self.risky = self.risky or not always_loads(kind.__module__)
+            if completion is not None and (completed := completion(obj, self)) is not None:
+                return completed
             if layout is None:
                 return NotImplemented
             self.columns.starts += layout.column_starts(obj)
@@ -235,6 +276,18 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                     return reduce()
             return layout.reduce(obj)
         return super().reducer_override(obj)
+
+    def _reduce_built(self, member: Any) -> Any:
+        """Reduce a function or a class that the notebook has compiled. Return None for any other."""
+        build = built_modules.build_of(getattr(member, "__module__", None))
+        if build is None:
+            return None
+        self.by_name_only = False
+        self._is_local(member)  # for variables, this adds the module with its Python variables
+        changed = () if self.is_for_variables else built_modules.changed_globals(build)
+        for name in (*build.hidden, *changed):
+            self.leave(f"the current value of the compiled code's global variable `{name}`")
+        return built_modules.reduce_member(build, member)
 
     def _reduce_jobs_module(self, module: ModuleType) -> Any:
         """Reduce a module whose class a running job has changed, like any other."""
@@ -340,6 +393,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 "the module __main__ cannot be sent to a worker, because that would send the whole "
                 "notebook or script"
             )
+        if (build := built_modules.build_of(module.__name__)) is not None:
+            return built_modules.load, (build,)
         for name in lazy_imports.pending_in(module.__name__):  # a worker cannot import them later
             with contextlib.suppress(Exception):  # the job fails only if it uses the member
                 getattr(module, name.removeprefix(f"{module.__name__}.").partition(".")[0])
@@ -421,6 +476,11 @@ def _precedes_its_module(cls: type) -> bool:
     return registry.package_of(cls.__module__) in sys.stdlib_module_names
 
 
+def _has_native_metaclass(cls: type) -> bool:
+    """Return whether a class inherits the metaclass of a C++ binding, which no module exports."""
+    return type(cls).__module__ in ("Boost.Python", "pybind11_builtins")
+
+
 def _complete_class(cls: type, reduced: tuple[Any, ...], *, evaluates: bool) -> tuple[Any, ...]:
     """Add what cloudpickle omits to the reduction of a class: annotations, slots and enum member state."""
     make, args, (attributes, slot_state), *rest = reduced
@@ -443,6 +503,8 @@ def _complete_class(cls: type, reduced: tuple[Any, ...], *, evaluates: bool) -> 
             name: value for name, value in attributes.items() if not isinstance(value, MemberDescriptorType)
         }
         attributes.pop("__slots__", None)
+    if make is engine._make_skeleton_class and _has_native_metaclass(cls):
+        args = (type, *args[1:])  # Python then takes the metaclass from the bases
     return make, args, (attributes, slot_state), *rest
 
 

@@ -15,6 +15,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 import cloudpickle
 
@@ -66,6 +67,8 @@ _IN_PARTS = "pickle in parts"
 """The `kind` of a pickle that workers of earlier releases cannot load, so they ask for an upgrade."""
 WHOLE_CELL = "_lakeshore_cell"
 """An attribute that marks a function as the wrapper of a whole cell, so that messages say "the cell"."""
+
+_named_parts: WeakKeyDictionary[Split, set[str]] = WeakKeyDictionary()
 
 _RUNTIME = {
     "python": platform.python_version(),
@@ -142,6 +145,7 @@ def describe(
     for name in capture.undefined(pickler.functions):
         place = f"{capture.line_of(name)}: {name.name!r} is not defined, so the job will fail at this line"
         warn_user(f"{place}.{nearest(name.name, name.user.__globals__)}", capture.UndefinedNameWarning)
+    _warn_of_left_parts(pickler, split)
     described: dict[str, Any] = {
         "kind": _IN_PARTS if is_full else "pickle",
         **_stored(blob, buffers, split if is_split else None),
@@ -162,6 +166,19 @@ def describe(
     if is_plain and pickler.by_name_only and not is_split and (needs is None or needs.is_lasting):
         cache.keep(body, described, pickler.functions, is_call=strings is not None)
     return described
+
+
+def _warn_of_left_parts(pickler: Pickler, split: Split | None) -> None:
+    """Name the parts that the pickle of a call lacks, once for each batch."""
+    labels = frozenset(getattr(pickler, "left_behind", ()))  # after an upgrade, its class may be older
+    if not labels:
+        return
+    from lakeshore.queues.differences import EnvironmentWarning  # a worker does not need it
+
+    named = set() if split is None else _named_parts.setdefault(split, set())
+    for label in sorted(labels - named):
+        warn_user(f"{label} cannot be pickled, so the job lacks it", EnvironmentWarning)
+    named |= labels
 
 
 def with_needs(reference: dict[str, Any], strings: frozenset[str]) -> dict[str, Any]:

@@ -25,12 +25,15 @@ _LIBRARIES: Final = (
     "seaborn", "tensorflow", "threadpoolctl", "torchinfo", "torchvision", "tqdm", "transformers", "wandb",
     "xarray", "xgboost", "comet_ml", "joblib", "optuna", "pint", "tensorboard",
     "boto3", "httpx", "openai", "requests", "sqlalchemy", "truststore", "networkx",
+    "astropy", "cvxpy", "gymnasium", "pyscf", "rdkit", "shapely",
 )  # fmt: skip
 _OTHER_PACKAGES: Final = {
+    "Cython": "cython",
     "PIL": "pillow",
     "_duckdb": "duckdb",
     "anthropic": "openai",
     "botocore": "boto3",
+    "gym": "gymnasium",
     "httpcore": "httpx",
     "httpcore2": "httpx",
     "httpx2": "httpx",

@@ -77,7 +77,7 @@ def home_of(value: Any) -> str:
         return str(value.__globals__.get("__name__"))
     if issubclass(kind, ModuleType):
         return str(modules.namespace_of(value).get("__name__"))
-    return str(value.__module__ if issubclass(kind, CODE) else kind.__module__)
+    return str(value.__module__ if issubclass(kind, CODE) else getattr(kind, "__module__", ""))
 
 
 def is_users(definition: Any) -> bool:
@@ -202,7 +202,7 @@ class _Surveyor:
     def _add_instances(self, kind: type, objects: list[Any]) -> None:
         for owner in kind.__mro__[:-1]:
             members = vars(owner)
-            package = package_of(owner.__module__)
+            package = package_of(getattr(owner, "__module__", ""))  # a class of SWIG may have none
             # A plain cell must not run a way of pickling that may have side effects.
             is_harmless = package in sys.stdlib_module_names or has_trait(package, Trait.PICKLES_CHEAPLY)
             if "__next__" in members or not (is_harmless or _HOOKS.isdisjoint(members)):

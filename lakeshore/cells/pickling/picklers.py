@@ -48,7 +48,7 @@ from lakeshore.cells.pickling.reducers import FUNCTION_REDUCERS, MODELS, REDUCER
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table
 from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, hook_items, is_hook_table
-from lakeshore.functions import capture, deferred, named_types, windows
+from lakeshore.functions import built_modules, capture, deferred, named_types, windows
 from lakeshore.functions.pickler import Culprit, Pickler
 from lakeshore.functions.project.module_origins import Place, is_as_imported, is_replacement, origin_of
 from lakeshore.functions.project.module_places import is_data
@@ -98,8 +98,6 @@ class VariablePickler(Pickler):
         Whether it has an HTTP request, as each response does, whose headers may have a credential.
     by_value : set of int
         The `id` of each function, class and module that is pickled by value rather than by name.
-    left_behind : set of str
-        The labels of the attributes and hooks of PyTorch modules that it omits since they cannot be pickled.
     bulks : dict
         The large containers that it pickles in one call, by `id`.
     references : list of int
@@ -123,12 +121,17 @@ class VariablePickler(Pickler):
         self.files: set[str] = set()
         self.has_requests = False
         self.by_value: set[int] = set()
-        self.left_behind: set[str] = set()
+        self.left_behind: set[str] = set()  # after an upgrade, the base may be that of the earlier release
         self.bulks: dict[int, Bulk] = {}
         self.references: list[int] = []
         self.own_numbers: dict[int, int] = {}
         self.root: object = None
         self._tried: dict[int, tuple[object, bool]] = {}
+
+    @property
+    def keeps_structures(self) -> bool:
+        """Whether the pickle is for a save or a snapshot."""
+        return self.table.refine is not None
 
     def dump(self, obj: object) -> None:
         """Pickle a value."""
@@ -201,6 +204,8 @@ class VariablePickler(Pickler):
         self.used.add(module_of(obj))
         if kind is BuiltinFunctionType:
             live = self.table.reduce_live and self.table.reduce_live(obj)
+            if not live and built_modules.build_of(obj.__module__) is not None:
+                return super().reducer_override(obj)
             return live or NotImplemented
         if kind is Copy:
             reduced = self.reduction(obj.original)
@@ -366,6 +371,8 @@ class VariablePickler(Pickler):
                 with leaving_clients():
                     return reduce_with_globals(module, self.can_send)
         reduced = reduce_module(module, self.can_send, is_near=self.table.shares_files)
+        if reduced and (build := built_modules.build_of(module.__name__)) is not None:
+            return built_modules.load, (build,), *reduced[2:]
         return reduced or super().reducer_override(module)
 
     def _reduce_editable_global(self, obj: Any, home: ModuleType, name: str) -> Any:
@@ -390,6 +397,8 @@ class VariablePickler(Pickler):
 
     def _reduce_instance(self, obj: Any, kind: type) -> Any:
         self.last = obj
+        if not hasattr(kind, "__module__"):  # such as the pointers of SWIG
+            raise Culprit(f"a {kind.__name__} cannot be sent to another process")
         if self.table.reduce_live is not None and (live := self.table.reduce_live(obj)) is not None:
             return live
         if named_types.is_own_constant(obj):

@@ -7,9 +7,10 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from lakeshore.base.integrations.features import Feature
 from lakeshore.cells.pickling.table import Table
+from lakeshore.functions.completions import Sender
 
 
-class Pickler(Protocol):
+class Pickler(Sender, Protocol):
     """What a reducer can use of the `VariablePickler` that calls it. Most reducers need none of it."""
 
     table: Table

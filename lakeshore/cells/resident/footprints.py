@@ -136,8 +136,9 @@ class Surveyor:
 def _reduces_to_name(obj: Any) -> bool:
     kind = type(obj)
     # Such objects are implemented in C and have no state. Reducing any other object may copy much data.
-    is_of_tensors = Role.TENSOR in registry.facts_of(str(kind.__module__)).classes
-    if kind.__dictoffset__ or not (is_of_tensors or kind.__module__ == "builtins"):
+    module = str(getattr(kind, "__module__", ""))
+    is_of_tensors = Role.TENSOR in registry.facts_of(module).classes
+    if kind.__dictoffset__ or not (is_of_tensors or module == "builtins"):
         return False
     try:
         return "__reduce__" in vars(kind) and isinstance(obj.__reduce__(), str)

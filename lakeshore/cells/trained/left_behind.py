@@ -131,4 +131,4 @@ def own_value(label: str, owner: object, key: object) -> Any:
 
 def left_behind_note(label: str, place: str) -> str:
     """Return the note for a value that stays in the `place` where it was created: a job or the notebook."""
-    return f"{label} cannot be pickled, so it stayed in the {place}. The rest of the model was sent"
+    return f"{label} cannot be pickled, so it stayed in the {place}. The rest of the object was sent"

@@ -1,12 +1,19 @@
-"""Pickle large NumPy arrays without copying their data."""
+"""Pickle large NumPy arrays without copying their data, and subclasses with their attributes."""
 
 import sys
 from collections.abc import Callable
 from itertools import chain
-from typing import Any
+from typing import Any, Final
 
+from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.integrations.stored_names import stored_as
+from lakeshore.functions.attributes import assigned, picklable
+from lakeshore.functions.completions import COMPLETIONS, Sender
 from lakeshore.functions.layouts import LAYOUTS, Layout
+
+_HOOKS: Final = frozenset({"__reduce_ex__", "__reduce__", "__getstate__", "__setstate__"})
+_OF_NUMPY: Final = ("_mask", "_sharedmask", "_fill_value", "_mmap")
+"""The attributes of masked arrays and memory maps that loading sets."""
 
 
 class _Arrays(Layout):
@@ -34,4 +41,24 @@ def fill_objects(array: Any, lines: tuple[list[Any], ...]) -> None:
     array[...] = items.reshape(array.shape)
 
 
+def _reduce_subclass(array: Any, sender: Sender) -> tuple[Any, ...] | None:
+    """Add the attributes of a subclass that inherits its pickle from NumPy, which has only the items."""
+    kind = type(array)
+    if _is_numpys(kind) or sender.keeps_structures:
+        return None
+    if any(_HOOKS & vars(base).keys() for base in kind.__mro__[:-1] if not _is_numpys(base)):
+        return None
+    attributes = picklable(array, assigned(array, _OF_NUMPY), sender)
+    if not attributes:
+        return None
+    from lakeshore.cells.pickling.additions import with_attributes  # it would slow the first submit
+
+    return with_attributes(array, attributes)
+
+
+def _is_numpys(kind: type) -> bool:
+    return package_of(kind.__module__) == "numpy"
+
+
+COMPLETIONS.add("numpy:ndarray", _reduce_subclass)
 LAYOUTS.add("numpy:ndarray", _Arrays())

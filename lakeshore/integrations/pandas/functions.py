@@ -1,4 +1,4 @@
-"""Find the columns of a pandas table, and copy a table cheaply."""
+"""Find the columns of a pandas table, keep its attributes, and copy a table cheaply."""
 
 import contextlib
 import sys
@@ -6,7 +6,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from lakeshore.functions.columns import is_array
+from lakeshore.functions.completions import COMPLETIONS, Sender
 from lakeshore.functions.layouts import LAYOUTS, Layout
+from lakeshore.integrations.pandas.attributes import unlisted
 from lakeshore.wire.large import LARGE
 
 
@@ -27,6 +29,17 @@ class _Tables(Layout):
         return obj.copy(deep=major < 3)  # pandas 3 copies on write
 
 
+def _reduce_table(table: Any, sender: Sender) -> Any:
+    attributes = unlisted(table, sender)
+    if not attributes:
+        return None
+    from lakeshore.cells.pickling.reductions import with_state  # it would slow the first submit
+
+    return with_state(table.__reduce_ex__(5), attributes)
+
+
+COMPLETIONS.add("pandas:DataFrame", _reduce_table)
+COMPLETIONS.add("pandas:Series", _reduce_table)
 LAYOUTS.add("pandas.core.internals:BlockManager", _Blocks())
 LAYOUTS.add("pandas:DataFrame", _Tables())
 LAYOUTS.add("pandas:Series", _Tables())

@@ -9,10 +9,19 @@ from lakeshore.base.patching import report_once
 from lakeshore.cells import arrays
 from lakeshore.cells.pickling.links import LINKING
 from lakeshore.cells.pickling.reducers import REDUCERS, TRUSTED, Pickler
+from lakeshore.cells.pickling.reductions import with_state
 from lakeshore.integrations.pandas import twins, views
+from lakeshore.integrations.pandas.attributes import unlisted
 
 
 def _reduce(table: Any, pickler: Pickler) -> Any:
+    reduced = _reduce_data(table, pickler)
+    if not hasattr(pickler, "leave"):  # the process has loaded its picklers before an upgrade
+        return reduced
+    return with_state(reduced, unlisted(table, pickler))
+
+
+def _reduce_data(table: Any, pickler: Pickler) -> Any:
     """Copy a table, because pandas lets tables share memory until one is changed, and a pickle cannot say so.
 
     ``copy(deep=True)`` would merge the blocks and reorder their memory. Those decide whether ``to_numpy``

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.patching import Assigned
 from lakeshore.errors import ClaimLost, DispatchError, PackError
+from lakeshore.functions.completions import left_parts, report_left
 from lakeshore.planes.content.store import StorageError
 from lakeshore.wire import readers
 from lakeshore.wire.content import Split
@@ -26,6 +27,7 @@ class Packer:
 
     def __init__(self, state: RunState) -> None:
         self._state = state
+        self._named_parts: set[str] = set()
         self.is_shrinking = False  # whether the small parts of a value that is too large are being stored
 
     def pack(self, pack: Callable[..., T], value: Any, *args: Any) -> T:
@@ -46,12 +48,21 @@ class Packer:
             except PackError as exc:
                 if not self._takes_pickle(exc):
                     raise
-            from lakeshore.functions.results import pickled  # few jobs need it, and it loads cloudpickle
-
             split.take()
-            return pack(pickled(value, self.splits), *args, limit=limit, split=split)
+            return pack(self._pickled(value), *args, limit=limit, split=split)
         except PackError as exc:
             raise self._refused_value(exc, value) from None
+
+    def _pickled(self, value: Any) -> Any:
+        """Pickle a value, and name each part that it lacks once in the job's log."""
+        from lakeshore.functions.results import pickled  # few jobs need it, and it loads cloudpickle
+
+        parts: set[str] = set()
+        with Assigned(left_parts, parts):
+            result = pickled(value, self.splits)
+        report_left(parts - self._named_parts)
+        self._named_parts |= parts
+        return result
 
     def splits(self) -> bool:
         """Return whether the large parts of the job's values are stored as content."""

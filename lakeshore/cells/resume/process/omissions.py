@@ -21,6 +21,7 @@ from lakeshore.cells.resume.features import CLASSES, SUPPORT, Usage
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.user_code import Code, UserCode, ignoring_errors, is_users, layers_of
 from lakeshore.functions.capture import type_name
+from lakeshore.functions.completions import Inspection
 
 _PICKLING_METHODS: Final = ("__getstate__", "__reduce__", "__reduce_ex__")
 _UNREPEATABLE: Final = re.compile(
@@ -79,8 +80,11 @@ def _check_class(instances: list[Any]) -> None:
     kind = type(instances[0])
     # https://gymnasium.farama.org/api/utils/#gymnasium.utils.EzPickle
     if any(base.__name__ == "EzPickle" for base in kind.__mro__):
+        inspection = Inspection()
+        if all(map(inspection.add, instances)) and not inspection.labels:
+            return
         raise Obstacle(
-            f"the pickle of a {type_name(instances[0])} has only the arguments of its constructor. Create "
+            f"the pickle of a {type_name(instances[0])} lacks the state of its simulation. Create "
             "the environment within the loop, and delete it after each episode"
         )
     methods = [vars(base).get(name) for base in kind.__mro__[:-1] for name in _PICKLING_METHODS]

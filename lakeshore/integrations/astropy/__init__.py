@@ -1,0 +1,1 @@
+"""The tables and open FITS files of Astropy."""

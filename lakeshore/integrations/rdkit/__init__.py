@@ -1,0 +1,1 @@
+"""The default pickles of RDKit omit all properties, and round coordinates to 32 bits."""

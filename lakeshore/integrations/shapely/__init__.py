@@ -1,0 +1,1 @@
+"""The pickle of a Shapely geometry lacks its precision grid."""
