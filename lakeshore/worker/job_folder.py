@@ -10,10 +10,11 @@ from pathlib import Path
 
 from lakeshore import settings
 from lakeshore.planes.paths import has_files_of
-from lakeshore.planes.place import short_id, working_folder
+from lakeshore.planes.place import is_this_machine, short_id, working_folder
 from lakeshore.wire.envelope import Envelope
 from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.origin import Origin
+from lakeshore.worker import used_folders
 
 
 def folder_of(cfg: JobConfig) -> str | None:
@@ -41,6 +42,32 @@ def folder_to_enter(cfg: JobConfig) -> str | None:
     substitute = settings.read().home / "displaced" / short_id(origin.folder)
     substitute.mkdir(parents=True, exist_ok=True)
     return str(substitute)
+
+
+def why_refused(cfg: JobConfig, *, has_started: bool, is_automatic: bool) -> str | None:
+    """Return why a cell must not run, if its directory has gone from this machine and account.
+
+    It would read and write the files of another directory, and its snapshot has the old paths.
+    """
+    origin = _origin_in(cfg)
+    has_folder = folder_of(cfg) is not None
+    if not origin.folder or (has_folder and not has_started) or not has_files_of(origin.machine):
+        return None
+    used = next(used_folders.recorded(origin.folder), None)
+    if has_folder:
+        is_refused = used is not None and used.is_replaced()
+    elif used is not None and used.is_here() and not has_started:
+        is_refused = False  # the worker runs in the same project under its new name
+    else:
+        # Another account or container may never have had the directory.
+        is_own = is_this_machine(origin.machine) and cfg["origin"].get("account") == used_folders.account_id()
+        is_refused = (is_automatic or is_own) and used_folders.is_gone(origin.folder)
+    if not is_refused:
+        return None
+    return (
+        f"the cell's directory {origin.folder} was moved or deleted. To continue this job, move the "
+        "directory back, and requeue it with --resume. To start again, run the cell in the new directory"
+    )
 
 
 def why_elsewhere(job: Envelope) -> str | None:

@@ -8,14 +8,14 @@ from typing import Any
 
 from IPython.core.error import UsageError
 
-from lakeshore.cell_jobs.client import previous
+from lakeshore.cell_jobs.client import moved_notes, previous
 from lakeshore.cell_jobs.client.inputs import Inputs
 from lakeshore.cell_jobs.client.listings import Listings
 from lakeshore.cell_jobs.client.previous import job_text
 from lakeshore.cell_jobs.client.restore import would_mix_draws
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.client.submission import Prepared
-from lakeshore.cell_jobs.reuse import earlier_cells
+from lakeshore.cell_jobs.reuse import earlier_cells, moved_cells
 from lakeshore.cell_jobs.reuse.earlier_cells import Earlier
 from lakeshore.cell_jobs.reuse.kernel_jobs import CellKey
 from lakeshore.cell_jobs.reuse.repeats import Role
@@ -27,6 +27,7 @@ from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.space import check_variables, has_lost_variables
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.origin import Origin
+from lakeshore.worker.used_folders import is_gone
 
 
 class Attachment:
@@ -44,6 +45,7 @@ class Attachment:
         self._jobs = session_of(shell).jobs
         self._options = options
         self._plane = plane
+        self._queue = queue
         self._listings = Listings(plane, queue)
         self._answers: dict[str, bool] = {}
         """Whether to cancel each job that the user was asked about."""
@@ -101,6 +103,29 @@ class Attachment:
             self.notes.append(Remark(f"{ran}. To see its output, run %lakeshore stream {row['id']}"))
         self._jobs.note_page(row["id"], None)
         return None
+
+    def ask_about_moved(self, cell: Prepared) -> None:
+        """Name the cell's job from before its project was moved. Ask before replacing an interrupted one."""
+        moved = None
+        if self._jobs.may_have_candidates(cell.key):
+            moved = moved_cells.find(self._plane, self._queue, cell.key.tag, cell.former_tags)
+        if moved is None or (
+            moved.row["state"] == State.SUCCEEDED and self._jobs.has_finished(moved.row["id"])
+        ):
+            return
+        options = self._options
+        is_replaced = options.replace and moved.folder.is_here()
+        has_decided = options.fresh or options.replace or options.background
+        if moved.is_interrupted and not has_decided and can_ask(self._shell):
+            if _ask(moved_notes.question(moved)) != "y":
+                raise UsageError(moved_notes.how_to_continue(moved))
+            is_replaced = True
+        self.notes.append(moved_notes.note(moved))
+        # A worker refuses a queued job whose directory is gone, so the user need not stop that one.
+        may_go_on = moved.row["state"] == State.RUNNING or not is_gone(moved.folder.path)
+        if not moved.has_finished and (is_replaced or may_go_on):
+            self._previous.append(moved.row)
+            self._answers[moved.row["id"]] = is_replaced
 
     def ask_about_previous(self, cell: Prepared, used: Collection[str]) -> None:
         """Find the cell's unfinished jobs, and ask whether to cancel them.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import functools
 import gc
 import sys
 from collections.abc import Collection, Mapping
@@ -34,6 +35,7 @@ from lakeshore.cell_jobs.held.unfetch import hold_as_for
 from lakeshore.cell_jobs.reuse.cell_identity import cell_tag
 from lakeshore.cell_jobs.reuse.earlier_cells import Earlier
 from lakeshore.cell_jobs.reuse.kernel_jobs import CellKey
+from lakeshore.cell_jobs.reuse.moved_cells import former_folders
 from lakeshore.cell_jobs.reuse.repeats import role_of
 from lakeshore.cell_jobs.variables import require_consent
 from lakeshore.cells.ending import Applied
@@ -62,6 +64,7 @@ from lakeshore.shipping.project import Wanted
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.large import LARGE
 from lakeshore.wire.parcel_records import ERROR, FRAMES, VALUE
+from lakeshore.worker.used_folders import account_id
 
 _MANY_MODULES: Final = 200
 
@@ -170,9 +173,9 @@ class Run:
         after = self._ids_of(options.after)
         after_any = self._ids_of(options.after_any)
         self._session.unloaded.check_needs(code.reads, [*after, *after_any])
-        key = CellKey(
-            cell_tag(code.tree, is_quiet=code.is_quiet, placement=host.placement()), _cell_id(shell)
-        )
+        tag_in = functools.partial(cell_tag, code.tree, is_quiet=code.is_quiet, placement=host.placement())
+        key = CellKey(tag_in(), _cell_id(shell))
+        former_tags = {folder: tag_in(former=folder) for folder in former_folders()}
         wanted = self._session.wanted.setdefault(key.tag, Wanted())
         if options.background or options.grid or not loads:
             wanted.can_ask = False
@@ -184,10 +187,12 @@ class Run:
         job_options = JobOptions(options.env, may_retry, is_hosted, is_automatic, wanted=wanted)
         source = body if is_automatic else f"{header}\n{body}"
         place = origin(shell, number=number, source=source)
+        place["account"] = account_id()
         if isinstance(key.id, str):
             place["cell_id"] = key.id
         self._held_variables.tidy()
-        return Prepared(code, key, job_options, int(number.partition(".")[0]), place, after, after_any)
+        count = int(number.partition(".")[0])
+        return Prepared(code, key, job_options, count, place, after, after_any, former_tags)
 
     def _ids_of(self, refs: list[str]) -> tuple[str, ...]:
         namespace = self._shell.user_ns
@@ -217,6 +222,8 @@ class Run:
             why = f"the earlier job {earlier.row['id']} was not submitted to run after the same jobs"
             attachment.notes.append(Remark(f"the cell runs as a new job, because {why}"))
             earlier = None
+        if earlier is None:
+            attachment.ask_about_moved(cell)
         attachment.ask_about_previous(cell, [] if earlier is None else [earlier.row["id"]])
         if earlier is None:
             self.notes += _detached_notes(self._session.jobs.take_detached(inputs.names))

@@ -8,7 +8,8 @@ Cells under ``%%lakeshore run``
 1. **Candidates** (`earlier_cells`) are the queue's 20 newest jobs with the cell's tag. The tag covers the
    syntax tree, the working directory and the Python environment (`cell_identity`). A job that has finished
    in this kernel is no candidate, so a cell that is run twice runs twice. For such a repeated cell, only a
-   job from which the user has detached is one (`kernel_jobs`).
+   job from which the user has detached is one (`kernel_jobs`). A job from before the project was moved is
+   only named (`moved_cells`).
 2. **Each input is the same, changed or unsure.** A job is reused if all are the same, and never if one has
    changed. Otherwise the user is asked, provided that the job is unfinished or ran for ten seconds.
 3. **A variable** is the same if its content is. If the content differs, its record decides (`lineage`):

@@ -21,14 +21,18 @@ from lakeshore.cells.settings import environment, process_settings
 from lakeshore.cells.settings.of_notebook import SET_BY_THE_KERNEL
 from lakeshore.planes.place import environment_id
 from lakeshore.wire.parcel_records import SHELL, Kind
+from lakeshore.worker.used_folders import UsedFolder
 
 _SOURCE_BYTES: Final = 256 * 1024 * 1024
 """The size limit for a variable whose content is compared because a random input was derived from it."""
 
 
-def cell_tag(tree: ast.Module, *, is_quiet: bool, placement: Mapping[str, Any] | None) -> str:
-    """Return the tag that all jobs of this code have if they run in the same directory and environment."""
-    same = f"{ast.dump(tree)} {is_quiet} {Path.cwd()} {environment_id()}"
+def cell_tag(
+    tree: ast.Module, *, is_quiet: bool, placement: Mapping[str, Any] | None, former: UsedFolder | None = None
+) -> str:
+    """Return the tag of this code's jobs in the present directory and environment, or in `former` ones."""
+    place = f"{Path.cwd()} {environment_id()}" if former is None else f"{former.path} {former.environment}"
+    same = f"{ast.dump(tree)} {is_quiet} {place}"
     if placement is not None:
         same += f" {placement['directory']} {placement.get('python')}"
     digest = blake3(same.encode("utf-8", "backslashreplace")).hexdigest(10)

@@ -15,11 +15,12 @@ from IPython.core.error import UsageError
 
 from lakeshore import wire
 from lakeshore.analysis.top_values import name_of
-from lakeshore.cell_jobs.client import background
+from lakeshore.cell_jobs.client import background, moved_notes
 from lakeshore.cell_jobs.client.apply_result import held_variables_of
 from lakeshore.cell_jobs.client.inputs import Inputs
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.client.submission import Prepared, Submitter
+from lakeshore.cell_jobs.reuse import moved_cells
 from lakeshore.cell_jobs.reuse.cell_identity import point_tag
 from lakeshore.cell_jobs.sweeps.axes import JOB_LIMIT, MOST_JOBS, Grid, Point
 from lakeshore.cell_jobs.sweeps.earlier import Reuse
@@ -71,6 +72,7 @@ class GridRun:
         self._cell = cell
         self._options = options
         self._plane = plane
+        self._queue = queue
         _import_generators(cell.code.imports)
         self._grid = Grid(
             shell,
@@ -94,6 +96,7 @@ class GridRun:
                 self._find_earlier(points)
             reused = self._reuse.chosen()
             new = {number: point for number, point in enumerate(points) if number not in reused}
+            self._name_moved(new.values())
             name = self._options.name or self._default_name(reused.values())
             ids = reused | self._submit(new, reused, name)
         ordered = [ids[number] for number in range(len(points))]
@@ -129,13 +132,23 @@ class GridRun:
                 with self._inputs_at(point) as (cell, inputs):
                     self._reuse.consider(number, rows, cell, inputs)
 
-    def _tag_of(self, point: Point) -> str:
+    def _name_moved(self, points: Iterable[Point]) -> None:
+        """Add a note if these points had jobs before the project was moved."""
+        jobs = []
+        for point in points:
+            former = {folder: self._tag_of(point, tag) for folder, tag in self._cell.former_tags.items()}
+            if moved := moved_cells.find(self._plane, self._queue, self._tag_of(point), former):
+                jobs.append(moved)
+        if jobs:
+            self._notes.append(moved_notes.sweep_note(jobs))
+
+    def _tag_of(self, point: Point, of_cell: str | None = None) -> str:
         digests = {
             name_of(axis.path): value.digest for axis, value in zip(self._grid.axes, point, strict=True)
         }
         if self._options.share_files:  # a job with its own files may have another result
             digests["--share-files"] = b""
-        return point_tag(self._cell.key.tag, digests)
+        return point_tag(of_cell or self._cell.key.tag, digests)
 
     @contextlib.contextmanager
     def _inputs_at(self, point: Point) -> Iterator[tuple[Prepared, Inputs]]:

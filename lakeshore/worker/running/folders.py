@@ -63,7 +63,12 @@ class Folders:
 
     def _call_here(self, mount: Mount | None) -> Done | Failed:
         """Call the function in the working directory, of which a job of a sweep gets its own version."""
-        if self._state.rules.job_folders and (note := job_folder.why_elsewhere(self._state.envelope)):
+        rules, cfg = self._state.rules, self._state.envelope.cfg
+        if rules.job_folders and "process" in cfg:
+            has_started = self._state.claimed.fence > 1
+            if why := job_folder.why_refused(cfg, has_started=has_started, is_automatic=rules.is_automatic):
+                return Failed("DirectoryGone", why, refused=True)
+        if rules.job_folders and (note := job_folder.why_elsewhere(self._state.envelope)):
             self._state.note(note)
         swept = self._swept()
         if swept is None:
