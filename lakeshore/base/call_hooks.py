@@ -1,4 +1,4 @@
-"""The `hooks` for the surroundings of a call. A process that was started before an upgrade lacks new ones."""
+"""The `hooks` for what a call gets and returns. A process started before an upgrade lacks new ones."""
 
 from __future__ import annotations
 
@@ -13,3 +13,7 @@ apply_surroundings = _lazy("cells.call_settings.job", "applied")
 read_surroundings: Callable[[Any, Any, dict[Any, Any], Callable[[], Iterable[str]], Collection[str]], Any]
 read_surroundings = _lazy("cells.call_settings.sender", "read")
 keeping_generators: Callable[[], AbstractContextManager[None]] = _lazy("cells.generators", "kept")
+seeded_states: Callable[[], dict[str, Any]] = _lazy("cells.call_settings.rank_seeds", "seeded_states")
+starting_from: Callable[[dict[str, Any], bool], AbstractContextManager[None]]
+starting_from = _lazy("cells.call_settings.rank_seeds", "starting_from")
+as_variable: Callable[[object, Callable[[type], Any]], object] = _lazy("cells.call_values", "as_variable")

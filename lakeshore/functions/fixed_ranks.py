@@ -43,16 +43,30 @@ def check_function(fn: object, cell: Sequence[ast.stmt] = ()) -> None:
 def check_names(names: Iterable[str], namespace: Mapping[str, Any], cell: Sequence[ast.stmt] = ()) -> None:
     """Raise `CaptureError` if one of these variables of a module or a notebook depends on the rank."""
     file = namespace.get("__file__")
-    sources = ["".join(linecache.getlines(file))] if file else namespace.get("_ih", ())
-    # Parsing a long history takes time, so it begins with the first cell that may matter.
-    relevant = itertools.dropwhile(lambda source: not re.search("RANK|WORLD_SIZE", source), sources)
-    statements = [statement for source in relevant for statement in parsed(source)]
-    fixed = _computed_from_rank(statements if file else [*statements, *cell])
+    fixed = _computed_from_rank(_statements_of(namespace, cell))
     if found := sorted(fixed.intersection(names)):
         raise CaptureError(
             f"`{found[0]}` depends on RANK or WORLD_SIZE, but {file or 'the notebook'} has computed it "
             "before the ranks exist, so every rank would get the same value. Compute it inside the function."
         )
+
+
+def is_seeded_by_rank(fn: object) -> bool:
+    """Return whether the last seed in a function's module or notebook is one like ``1337 + rank``."""
+    function = inner_function(fn)
+    statements = [] if function is None else _statements_of(function.__globals__)
+    calls = [node for each in statements for node in own_nodes(as_module(each)) if isinstance(node, ast.Call)]
+    seeds = [call for call in calls if "seed" in ast.unparse(call.func)]
+    return bool(seeds) and _depends_on_rank(list(ast.walk(seeds[-1])), _computed_from_rank(statements))
+
+
+def _statements_of(namespace: Mapping[str, Any], cell: Sequence[ast.stmt] = ()) -> list[ast.stmt]:
+    file = namespace.get("__file__")
+    sources = ["".join(linecache.getlines(file))] if file else namespace.get("_ih", ())
+    # Parsing a long history takes time, so it begins with the first cell that may matter.
+    relevant = itertools.dropwhile(lambda source: not re.search("RANK|WORLD_SIZE", source), sources)
+    statements = [statement for source in relevant for statement in parsed(source)]
+    return statements if file else [*statements, *cell]
 
 
 def _computed_from_rank(statements: Iterable[ast.stmt]) -> set[str]:
@@ -61,9 +75,13 @@ def _computed_from_rank(statements: Iterable[ast.stmt]) -> set[str]:
     for statement in statements:
         executed = statement.body if isinstance(statement, ast.ClassDef) else [statement]
         nodes = list(own_nodes(as_module(*executed)))
-        reads = (node for node in nodes if isinstance(node, (ast.Subscript, ast.Call, ast.Compare)))
-        used = {node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load)}
-        is_fixed = used & fixed or any(_READ.match(ast.unparse(node)) for node in reads)
+        is_fixed = _depends_on_rank(nodes, fixed)
         assigned = set(bindings(as_module(statement)))
         fixed = fixed | assigned if is_fixed else fixed - assigned
     return fixed
+
+
+def _depends_on_rank(nodes: Sequence[ast.AST], fixed: set[str]) -> bool:
+    reads = (node for node in nodes if isinstance(node, (ast.Subscript, ast.Call, ast.Compare)))
+    used = {node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load)}
+    return bool(used & fixed) or any(_READ.match(ast.unparse(node)) for node in reads)

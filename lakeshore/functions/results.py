@@ -5,10 +5,11 @@ Stored results refer to this module and to `find_class` by name.
 
 from __future__ import annotations
 
+import contextlib
 import io
 import operator
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from importlib import import_module
 from itertools import islice
@@ -16,14 +17,14 @@ from types import FunctionType
 from typing import Any, Final
 
 from lakeshore.analysis.new_builtins import SENTINEL
-from lakeshore.base import panics
+from lakeshore.base import call_hooks, panics
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.errors import PackError
 from lakeshore.functions.capture import path_to
 from lakeshore.functions.pickler import PROTOCOL, Pickler, SmallFile, dumps, loads
 from lakeshore.metrics.numbers import numbers_in
-from lakeshore.wire import Pickled, pack_apart
+from lakeshore.wire import Pickled, pack_apart, readers
 
 own_names: ContextVar[Mapping[str, Any]] = ContextVar("lakeshore_own_names")
 """The globals of the function for which a value is being loaded. They may include by-value classes."""
@@ -42,12 +43,16 @@ class _ResultPickler(Pickler):
     is_for_any_release = True
 
     def reducer_override(self, obj: Any) -> Any:
+        return self.reduce_named(obj) or super().reducer_override(obj)
+
+    def reduce_named(self, obj: Any) -> Any:
+        """Return the reduction of a class or a sentinel that the reader may have, or else None."""
         is_named = isinstance(obj, _NAMED) and "<locals>" not in _name_of(obj)
         if is_named and (
             obj.__module__ not in sys.modules or obj.__module__ == "__main__" or self._is_local(obj)
         ):
             return find_class, (obj.__module__, _name_of(obj), dumps(obj))
-        return super().reducer_override(obj)
+        return None
 
 
 def _name_of(obj: Any) -> str:
@@ -70,7 +75,11 @@ def find_class(module: str, qualname: str, pickled: bytes) -> Any:
 class _Remover(_ResultPickler):
     """Replaces each part that cannot be pickled with a placeholder string."""
 
+    unwanted: frozenset[int] = frozenset()
+
     def reducer_override(self, obj: Any) -> Any:
+        if id(obj) in self.unwanted:
+            return str, (_removed(obj),)
         try:
             reduced = super().reducer_override(obj)
             by_name = isinstance(obj, (type, FunctionType)) or type(obj) in self.dispatch_table
@@ -83,6 +92,8 @@ class _Remover(_ResultPickler):
 
 def pickled(value: object, splits: Callable[[], bool] | None = None) -> Pickled:
     """Pickle a value. If `splits` returns True, its large buffers are kept out of band.
+
+    A value that has no ordinary pickle gets that of a cell's variable, which earlier releases cannot load.
 
     Raises
     ------
@@ -98,15 +109,22 @@ def pickled(value: object, splits: Callable[[], bool] | None = None) -> Pickled:
         path = path_to(value, pickler.last)
     else:
         return Pickled(*described(value), data, numbers_in(value), tuple(buffers))
+    with contextlib.suppress(Exception):  # the first error explains more
+        if readers.loads_variables.get() and (whole := call_hooks.as_variable(value, pickler.reduce_named)):
+            file = SmallFile()
+            _, data, buffers = _ResultPickler(file, "", splits=splits).apart(whole, file)
+            return Pickled(*described(value), data, numbers_in(value), tuple(buffers))
     part = value if path is None else pickler.last
     place = f" at {path}" if path else ""
     raise PackError(f"cannot store value{place}: a {type(part).__qualname__} cannot be pickled ({reason})")
 
 
-def storable(value: Any) -> Any:
-    """Return a copy of a value in which each unpicklable part is replaced with a placeholder string."""
+def storable(value: Any, without: Iterable[object] = ()) -> Any:
+    """Return a copy of a value with a placeholder string for each part that is unpicklable or `without`."""
     file = io.BytesIO()
-    _Remover(file, "").dump(value)
+    remover = _Remover(file, "")
+    remover.unwanted = frozenset(map(id, without))
+    remover.dump(value)
     copy = loads(file.getvalue())
     parts = getattr(copy, "__dict__", {}).values()
     is_empty = parts and all(isinstance(part, str) and part.startswith(_REMOVED) for part in parts)

@@ -14,6 +14,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, Unpack, cast
 from weakref import WeakKeyDictionary
 
+from lakeshore.base import call_hooks
 from lakeshore.base.warning import warn_user
 from lakeshore.context import active_context
 from lakeshore.errors import PackError
@@ -503,11 +504,19 @@ class Thunk:
                 known.append((described, code, setup, parts))
         described = self._with_uses(described, batch, has_code=code is not None)
         if self.options.ranks:
-            from lakeshore.functions.fixed_ranks import check_function  # few jobs have ranks
+            from lakeshore.functions import fixed_ranks  # few jobs have ranks
 
             if described["kind"] != "ref":  # otherwise each rank imports the module
-                check_function(fn)
+                fixed_ranks.check_function(fn)
             described = on_ranks(described, self.options.ranks)
+            states = call_hooks.seeded_states()
+            if states and described["rank_kind"] != "ref" and fixed_ranks.is_seeded_by_rank(fn):
+                warn_user(
+                    "the seed depends on RANK, but it was set before the ranks exist, so they start without "
+                    "a seed. Set it inside the function"
+                )
+            elif states:
+                cfg["random_states"] = pack(states)
         if self.args and (signature := _signature(fn)) is not None:
             cfg["params"] = signature.names[: len(self.args)]
         if code is not None:

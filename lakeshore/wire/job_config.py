@@ -39,6 +39,8 @@ class JobConfig(TypedDict, total=False):
     """Where the job was submitted, and its place on a host. See `lakeshore.wire.origin`."""
     sweep: dict[str, Any]
     """The sweep that the job belongs to. See `lakeshore.operations.members`."""
+    random_states: bytes
+    """For a job with ranks, the packed states of the generators that the submitter has seeded."""
     holds: list[str]
     """Stored content that the job opens by name. It moves to `Envelope.content` before the job is stored."""
 

@@ -381,3 +381,146 @@ def test_each_rank_loads_a_checkpoint_onto_its_own_gpu(probed):
     assert found.pop("objects") == [["cuda:0"], ["cuda:1"]]
     for places in found.values():  # a checkpoint that needs no pickle is loaded onto the CPU
         assert places in ([[], []], [["cuda:0"], ["cuda:1"]])
+
+
+TOGETHER = """\
+import accelerate, lightning as L
+from lightning.pytorch.demos.boring_classes import BoringModel
+
+QUIET = dict(max_steps=2, logger=False, enable_checkpointing=False, enable_progress_bar=False)
+
+def held_out():
+    return list(torch.utils.data.random_split(range(100), [80, 20])[1])
+
+def refusal(start):
+    try:
+        start()
+    except Exception as error:
+        return str(error)
+
+def together():
+    own = {
+        "held out": held_out(),
+        "default": refusal(lambda: L.Trainer(**QUIET).fit(BoringModel())),
+        "one device": refusal(lambda: L.Trainer(devices=1, **QUIET).fit(BoringModel())),
+        "earlier": refusal(lambda: earlier.fit(BoringModel())),
+        "forks": refusal(lambda: L.Fabric(devices=2, strategy="ddp_notebook").launch()),
+        "fabric": refusal(lambda: L.Fabric().launch()),
+        "evaluation": refusal(lambda: L.Trainer(**QUIET).test(BoringModel())),
+    }
+    trainer = L.Trainer(devices=2, **QUIET)
+    trainer.fit(BoringModel())
+    L.Fabric(devices=2).launch()
+    seen = [None, None]
+    dist.all_gather_object(seen, own)
+    accelerator = accelerate.Accelerator(mixed_precision="bf16")
+    return seen, trainer, accelerator.unwrap_model(accelerator.prepare(Net()))
+
+earlier = L.Trainer(**QUIET)
+torch.manual_seed(7)
+"""
+RESULT = f"__import__('lakeshore').SyncQueue('gpu').result(job, timeout={SECONDS})"
+
+
+def test_ranks_split_alike_train_together_and_return_what_they_have_trained(notebook):
+    """These share a job, because each rank imports the libraries."""
+    kernel = notebook.kernel
+    kernel.ok(TOGETHER)
+    notebook.submit("together()")
+    expected = kernel.literal("held_out()")
+    first, second = kernel.literal(f"seen, trainer, mixed = {RESULT}", "seen")
+    assert first.pop("held out") == second.pop("held out") == expected
+    del first["forks"]  # Lightning's own error, because no function is given
+    assert {*first.values(), second.pop("evaluation")} == {None}
+    assert all("devices=2" in str(message) for message in second.values()), second
+    assert kernel.literal("type(mixed) is Net, loss_of(mixed) > 0") == (True, True)
+    assert kernel.literal("trainer.global_step, len(trainer.predict(trainer.model))") == (2, 64)
+
+
+RETURNED = """\
+import pytorch_lightning as pl
+from transformers import Trainer, TrainingArguments
+
+def of_transformers():
+    args = TrainingArguments("out", use_cpu=True, bf16=True, max_steps=4, save_strategy="no")
+    trainer = Trainer(Net(), args, train_dataset=points)
+    trainer.train()
+    return trainer, trainer.evaluate(points)["eval_loss"]
+
+class Regression(pl.LightningModule):
+    def __init__(self):
+        super().__init__()
+        self.net = Net()
+    def training_step(self, batch):
+        return self.net(**batch)["loss"]
+    def validation_step(self, batch):
+        self.log("loss", self.training_step(batch), sync_dist=True)
+    def configure_optimizers(self):
+        optimizer = torch.optim.Adam(self.parameters())
+        return [optimizer], [torch.optim.lr_scheduler.StepLR(optimizer, 1)]
+
+def of_lightning():
+    trainer = pl.Trainer(max_epochs=1, precision="bf16-mixed", devices=int(os.getenv("WORLD_SIZE", 1)))
+    loader = DataLoader(points, 8, num_workers=1, persistent_workers=True)
+    trainer.fit(Regression(), loader, DataLoader(points, 8))
+    return trainer, trainer.callback_metrics["loss"].item()
+"""
+RESET = "import accelerate.state\naccelerate.state.AcceleratorState._reset_state(True)"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("flags", ["", "--ranks 2"])
+@pytest.mark.parametrize(
+    ("call", "evaluate", "go_on"),
+    [
+        (
+            "of_transformers()",
+            "trainer.evaluate(points)['eval_loss']",
+            "trainer.save_model(); trainer.train()",
+        ),
+        (
+            "of_lightning()",
+            "trainer.validate(trainer.model, DataLoader(points, 8))[0]['loss']",
+            (
+                "trainer.save_checkpoint('last.ckpt'); trainer.fit_loop.max_epochs = 2\n"
+                "trainer.fit(trainer.model, DataLoader(points, 8), DataLoader(points, 8))"
+            ),
+        ),
+    ],
+    ids=["transformers", "lightning"],
+)
+def test_a_returned_trainer_works_in_the_notebook(notebook, flags, call, evaluate, go_on):
+    kernel = notebook.kernel
+    kernel.ok(RETURNED, f"%%lakeshore submit gpu {flags} --retries 0 --quiet --out job\n{call}")
+    loss = kernel.literal(f"trainer, loss = {RESULT}", "loss")
+    assert kernel.literal(evaluate) == pytest.approx(loss, rel=1e-3)
+    kernel.ok(go_on, RESET)
+
+
+ALONE = """\
+def folds():
+    import pytorch_lightning as pl
+    from pytorch_lightning.demos.boring_classes import BoringModel
+    options = dict(max_steps=1 + int(os.environ["RANK"]), logger=False, enable_checkpointing=False)
+    pl.Trainer(devices=1, **options).fit(BoringModel())
+    print("the fold is trained")
+    pl.Trainer(**options).fit(BoringModel())
+
+def with_keras():
+    os.environ["KERAS_BACKEND"] = "torch"
+    import keras
+    model = keras.Sequential([keras.Input([4]), keras.layers.Dense(4)])
+    model.compile("sgd", "mse")
+    model.fit(points.x, points.x)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("call", "fix"), [("folds()", "devices=2"), ("with_keras()", "init_process_group")])
+def test_a_trainer_that_ignores_the_ranks_fails_without_a_retry(notebook, call, fix):
+    notebook.kernel.ok(ALONE)
+    id = notebook.submit(call, "--retries 3")
+    with pytest.raises(InvocationFailed, match=fix):
+        notebook.result(id)
+    assert notebook.q.plane.get(id)["attempt"] == 1
+    assert ("[rank 1] the fold is trained" in notebook.log(id)) == (call == "folds()")

@@ -1,6 +1,8 @@
 """`%%lakeshore submit --ranks`. tests/integration/worker/test_ranks.py has the worker's side."""
 
 import json
+import os
+import random
 import subprocess
 import sys
 
@@ -111,3 +113,70 @@ def test_a_rank_that_was_read_before_the_job_is_refused(kernel):
     }
     for cell, value in accepted.items():
         assert kernel.ok(f"%%lakeshore submit --ranks 2 -w -r value\n{cell}", "value") == value
+
+
+DRAW = """\
+import os, random, numpy
+from lakeshore import SyncQueue, run, thunk
+
+def numbers():
+    import numpy, random
+    return [random.random(), numpy.random.permutation(20).tolist()]
+
+def draw(name, n_attempts=1):
+    with open(f"{name}-{os.environ['RANK']}.json", "w") as file:
+        print(numbers(), file=file)
+    assert run.attempt >= n_attempts
+"""
+SEED = "random.seed(1); numpy.random.seed(2)\n"
+SUBMIT = "%%lakeshore submit --ranks 2 -w"
+
+
+def drawn(kernel, name):
+    return [json.loads((kernel.folder / f"{name}-{rank}.json").read_text()) for rank in range(2)]
+
+
+def test_ranks_start_from_the_generators_that_the_notebook_has_seeded(kernel):
+    kernel.ok(DRAW, "random.seed(0)", "random.random()")
+    seen = kernel.run(f"{SUBMIT}\ndraw('call')")
+    assert "succeeded" in seen.text and "does not apply" not in seen.text
+    (first, first_order), (second, second_order) = drawn(kernel, "call")
+    assert first == second == kernel.literal("random.random()")
+    assert first_order != second_order
+
+
+@pytest.mark.long
+def test_every_way_to_start_ranks_has_the_seeded_state(kernel):
+    kernel.ok(DRAW, "%lakeshore worker start default")
+    assert "has set no seed" in kernel.run(f"{SUBMIT}\nnumbers()").text
+    cells = {
+        "local": f"{SUBMIT}\n{SEED}def f(): draw('local')\nf()",
+        "whole": f"{SUBMIT} --cell\ndraw('whole')",
+        "yields": f"{SUBMIT} --cell\nyield 1\ndraw('yields')",
+        "swept": f"{SUBMIT}\n[draw(name) for name in ('first', 'swept')]",
+        "retried": f"{SUBMIT} --retries 1\ndraw('retried', 2)",
+        "python": "q = SyncQueue('default')\nq.result(q.submit(thunk(draw, 'python').with_options(ranks=2)))",
+    }
+    for name, cell in cells.items():
+        kernel.ok(cell)
+        assert drawn(kernel, name) == [kernel.literal("numbers()")] * 2, name
+
+
+@pytest.mark.long
+def test_a_script_seeds_its_ranks_unless_their_module_does(kernel):
+    def python(*words):
+        env = {**os.environ, "LAKESHORE_HOME": str(kernel.home)}
+        return subprocess.check_output([sys.executable, *words], cwd=kernel.folder, env=env, timeout=120)
+
+    kernel.ok("%lakeshore worker start gpu")
+    submit = "q = SyncQueue('gpu')\nq.result(q.submit(thunk(draw, 'script').with_options(ranks=2)))\n"
+    expected = json.loads(python("-c", f"{DRAW}{SEED}numbers()\n{submit}print(numbers())"))
+    assert drawn(kernel, "script") == [expected] * 2
+    (kernel.folder / "own.py").write_text(DRAW + "random.seed(int(os.getenv('RANK', 0)))")
+    python(
+        "-m", "lakeshore.cli", "submit", "own:draw", "--queue=gpu", "--ranks=2", "--arg=name=own", "--wait"
+    )
+    first, second = (number for number, _ in drawn(kernel, "own"))
+    assert first != second
+    python("-c", f"from own import *\n{submit}".replace("ranks=2", "ranks=2, transport='ref'"))
+    assert [number for number, _ in drawn(kernel, "script")] == [random.Random(n).random() for n in range(2)]

@@ -180,14 +180,13 @@ def test_a_fitted_model_is_shown_without_a_call_to_rerun_the_cell(notebook):
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("value", "text"),
-    [("Markdown('**sum' + 'mary**')", "summary"), ("Fit(threading.Lock(), 'ke' + 'pt')", "kept")],
+    [("Markdown('**sum' + 'mary**')", "summary"), ("Fit((n for n in [1]), 'ke' + 'pt')", "kept")],
     ids=["rich", "partly stored"],
 )
 def test_a_displayed_result_is_not_repeated(notebook, value, text):
     *_, out = notebook(
-        WORKER
-        + "\nimport threading\nfrom IPython.display import Markdown\nfrom dataclasses import dataclass\n"
-        "@dataclass\nclass Fit:\n    lock: object\n    name: str",
+        WORKER + "\nfrom IPython.display import Markdown\nfrom dataclasses import dataclass\n"
+        "@dataclass\nclass Fit:\n    rows: object\n    name: str",
         f"%%lakeshore submit q --wait\n{value}",
     )
     assert out.count(text) == 1 and "Markdown object" not in out, out

@@ -17,6 +17,7 @@ PICKLED = {
     "cells.arrays": "fill_tensor make_array make_mapped make_tensor make_view",
     "cells.bulks.slices": "load load_array",
     "cells.bulks.transfer": "Loaded load_bulk",
+    "cells.call_values": "load",
     "cells.clients.calls": "Recorded",
     "cells.clients.cursors": "_State create update",
     "cells.clients.idle": "ended_executor",

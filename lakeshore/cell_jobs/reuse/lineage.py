@@ -148,6 +148,12 @@ class Lineage:
         """Return whether the generator of a loaded library was seeded."""
         return name in self.seeded or generators.shows_seed(name)
 
+    def was_ever_seeded(self, name: str) -> bool:
+        """Act like `is_seeded`, but include the statements before a durable kernel's recovery."""
+        resource = generator_resource(name)
+        records = (record for execution in list(self.history.executions) for record in execution.statements)
+        return self.is_seeded(name) or any(resource in record.seeded for record in records)
+
     def note_job(self, job: Job) -> None:
         """Record the running statement as a job."""
         self._job = job

@@ -5,4 +5,6 @@ does not use. Each setting is therefore pickled by itself, and applied once the 
 
 `sender` reads the notebook, and `job` applies the result. Both use `records`, `variables`, `private_file` and
 `log_handlers`. `steps` finds the imports and set-up statements that `replay` repeats.
+
+A job with ranks does get the seeded generators, through `rank_seeds`.
 """

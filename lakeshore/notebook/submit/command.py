@@ -27,6 +27,7 @@ from lakeshore import settings, wire
 from lakeshore.analysis.scopes import as_module, loads
 from lakeshore.base import hooks, posix
 from lakeshore.base.text import age, size, timestamp
+from lakeshore.cells.call_settings.rank_seeds import seeded_states
 from lakeshore.cells.call_settings.sender import variables_digest
 from lakeshore.cells.pickling.picklers import call_digest
 from lakeshore.errors import CaptureTooLarge
@@ -149,7 +150,9 @@ def submit(
 
             fixed_ranks.check_function(calls[0].fn, plan.local.body)
             fixed_ranks.check_names(loads(plan.calls or as_module()), shell.user_ns, plan.local.body)
-        more_hints = [seeds.hint(shell, seeding, states, body)]
+            more_hints = [seeds.hint_for_ranks(shell, seeding, body, calls[0].fn, len(calls))]
+        else:
+            more_hints = [seeds.hint(shell, seeding, states, body)]
         if plan.code is None:
             submitted = as_module(*code.tree.body[: len(plan.local.body) + 1])
             more_hints.append(hints.changed_copies(submitted, shell.user_ns))
@@ -478,6 +481,8 @@ def _submissions(
 def _record_fingerprints(calls: list[Call], ranks: int | None, variables: bytes) -> None:
     """Give each call a fingerprint for detecting duplicates. Each function and argument is hashed once."""
     digests: dict[int, bytes | None] = {}
+    states = seeded_states() if ranks else None
+    of_ranks = [ranks, states] if states else ranks
 
     def digest(value: Any, content: Any = None) -> bytes | None:
         if id(value) not in digests:  # the calls keep their values alive
@@ -492,7 +497,7 @@ def _record_fingerprints(calls: list[Call], ranks: int | None, variables: bytes)
         if variables:
             parts.append(variables)
         if ranks:
-            parts.append(digest(ranks))
+            parts.append(digest(of_ranks))
         if "files" in call.cfg:
             shipment = call.cfg["files"]
             parts.append(digest(shipment, shipment.identity()["files"]))

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from types import CodeType
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
-from lakeshore.analysis.bytecode import suspends
+from lakeshore.analysis.bytecode import identifiers, suspends
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.cells import generators
+from lakeshore.cells.call_settings.rank_seeds import seeded_states
+from lakeshore.functions.source import inner_function
+
+_SPLITS: Final = re.compile(r"\b(random_split|train_test_split|randperm|permutation)\b")
 
 
 class Seeding(Protocol):
@@ -56,3 +61,25 @@ def hint(shell: Any, seeding: Seeding, states: dict[str, Any], source: str) -> s
             "the same numbers. To get different numbers, set another seed"
         )
     return None
+
+
+def hint_for_ranks(shell: Any, seeding: Seeding, source: str, fn: object, n_jobs: int) -> str | None:
+    """Return a hint about the random numbers of jobs with ranks, which get all seeded generators."""
+    function = inner_function(fn)
+    if function is not None:
+        source = " ".join([source, *sorted(identifiers(function.__code__))])
+    states = seeded_states()
+    of_any_job = hint(shell, seeding, states, source)
+    if re.search("seed|random_state", source.lower()):
+        return None
+    if not states and (split := _SPLITS.search(source)):
+        return (
+            f"the notebook has set no seed, so {split[0]} may give each rank another result, and one rank "
+            "may train on the rows that another holds out. Set a seed before you submit the job"
+        )
+    if states and n_jobs > 1:
+        return (
+            f"all {n_jobs} jobs start with the same random state. To get different numbers, set a seed "
+            "inside the function"
+        )
+    return of_any_job

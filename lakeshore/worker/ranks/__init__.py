@@ -18,5 +18,6 @@ The ranks meet twice. No rank calls the function before all have loaded it, and 
 its result only after the others have exited. A job's files therefore include what any rank has written.
 
 In the worker, `environment` prepares the variables, `group` supervises, `conversation` follows one rank,
-`log` merges the output, and `verdict` chooses the outcome. `member` is the part within a rank.
+`log` merges the output, and `verdict` chooses the outcome. `member` is the part within a rank, and
+`alone` refuses a trainer that ignores the other ranks.
 """

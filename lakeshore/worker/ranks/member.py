@@ -11,12 +11,13 @@ from dataclasses import replace
 from typing import Any, Final, Literal, Protocol, cast
 
 from lakeshore import context
+from lakeshore.base import call_hooks
 from lakeshore.base.integrations.features import Feature
 from lakeshore.base.integrations.imports import Patch, patched
 from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.errors import ClaimLost, JobCancelled
 from lakeshore.functions.body import run_body
-from lakeshore.wire import Envelope
+from lakeshore.wire import Envelope, unpack
 from lakeshore.wire.ranks import in_one_rank
 from lakeshore.worker import output
 
@@ -30,6 +31,7 @@ resuming_rank: Final[ContextVar[int]] = ContextVar("lakeshore_resuming_rank", de
 """The rank that is loading a checkpoint, which rank 0 has saved."""
 own_rank: int | None = None
 """The number of this process among the ranks of a job. A program that a rank starts has none."""
+_job: Envelope
 
 
 class _RankSink(Protocol):
@@ -47,12 +49,13 @@ class _RankSink(Protocol):
 
 def become(rank: int, envelope: Envelope) -> Envelope:
     """Make this process a rank, and return the job that it runs. Only rank 0 stores a cell's variables."""
-    global own_rank
+    global own_rank, _job
     own_rank = rank
     cfg = envelope.cfg.copy()
     if rank != 0:
         cfg.pop("keep", None)
-    return replace(envelope, fn=in_one_rank(envelope.fn), cfg=cfg)
+    _job = replace(envelope, fn=in_one_rank(envelope.fn), cfg=cfg)
+    return _job
 
 
 def run_in_rank(
@@ -62,7 +65,8 @@ def run_in_rank(
     sink = cast(_RankSink, output.sink())
     sink.meet("start")
     try:
-        with patched(PATCHES):
+        seeded = _seeded()  # the patches may set a seed, which is not that of the function's module
+        with patched(PATCHES), seeded:
             if own_rank == 0:
                 return _lead(fn, args, kwargs, **options)
             return _follow(sink, fn, args, kwargs, forked=options["forked"])
@@ -71,6 +75,13 @@ def run_in_rank(
             with contextlib.suppress(ClaimLost):  # this is a process that the rank has forked
                 sink.note_failure()
         raise
+
+
+def _seeded() -> contextlib.AbstractContextManager[None]:
+    packed = _job.cfg.get("random_states")
+    if packed is None:
+        return contextlib.nullcontext()
+    return call_hooks.starting_from(unpack(packed), _job.fn.get("kind") == "ref")
 
 
 def _lead(*call: Any, check: Callable[[Any, list[str]], None], **options: Any) -> Any:
@@ -94,7 +105,7 @@ def _wait_for_the_others() -> None:
 
 
 def _follow(sink: _RankSink, *call: Any, forked: Any) -> Any:
-    """Run the function, and discard what it yields, saves, returns and passes to `run.write`."""
+    """Run the function, and discard what it yields, saves and returns. Rank 0 stores its files."""
     job = context.current()
 
     def resume(default: Any) -> Any:
@@ -119,7 +130,8 @@ def _finish() -> None:
     threading._SHUTTING_DOWN = False  # type: ignore[attr-defined]
     concurrent.futures.thread._shutdown = False
     for finish in FINISHES.active():
-        finish()
+        with tolerating("prepare the result for a process without ranks"):
+            finish()
 
 
 def _discard(*values: object) -> None:

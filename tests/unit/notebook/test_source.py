@@ -186,7 +186,7 @@ def test_what_cannot_be_packed_is_kept_as_a_pickle_with_its_text(capsys: pytest.
 
 
 def test_what_cannot_be_pickled_either_is_shown(capsys: pytest.CaptureFixture[str]) -> None:
-    result, _ = run("import threading\nclass Figure:\n    def __init__(self): self.lock = threading.Lock()\n"
+    result, _ = run("class Figure:\n    def __init__(self): self.rows = (n for n in [1])\n"
                     "    def __repr__(self): return 'a figure'\nFigure()")  # fmt: skip
     assert result is None
     said = capsys.readouterr()

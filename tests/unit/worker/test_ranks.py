@@ -8,6 +8,7 @@ import socket
 import pytest
 
 from lakeshore import thunk, udf
+from lakeshore.cells.call_settings.twister import follows_from_seed
 from lakeshore.functions.thunk import Options
 from lakeshore.worker.cores import thread_limits, usable_cores
 from lakeshore.worker.outcome import Done, Failed, Stopped
@@ -127,3 +128,12 @@ def test_the_ranks_divide_their_workers_threads_but_keep_the_users_limit(monkeyp
     for name in thread_limits(2, {}):
         monkeypatch.setenv(name, "12")
     assert set(environment.threads_of_rank(4, 1).values()) == {"3"}
+
+
+@pytest.mark.parametrize("n_draws", [0, 1, 5000])
+@pytest.mark.parametrize("seed", [None, 0, 2**70, "text"])
+def test_the_state_of_random_shows_whether_it_was_seeded(seed, n_draws):
+    generator = random.Random(seed)
+    for _ in range(n_draws):
+        generator.random()
+    assert follows_from_seed(generator.getstate()) == (seed is not None)

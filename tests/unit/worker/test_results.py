@@ -2,8 +2,9 @@
 
 import sqlite3
 import threading
+import weakref
 from collections import namedtuple
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import msgpack
 import pytest
@@ -21,6 +22,12 @@ class Model:
 class Unpicklable:
     def __reduce__(self):
         raise ValueError("bound to this process")
+
+
+def held_lock():
+    lock = threading.Lock()
+    lock.acquire()
+    return lock
 
 
 @pytest.mark.slow
@@ -56,9 +63,9 @@ def test_a_yield_comes_back_as_a_result_does(q, drain, isolation):
 @pytest.mark.parametrize(
     ("make", "path"),
     [
-        (lambda: {"score": 0.9, "lock": threading.Lock()}, r"\['lock'\].* lock"),
+        (lambda: {"score": 0.9, "lock": held_lock()}, r"\['lock'\].* lock"),
         (lambda: [Model([1]), {"parts": (1, Unpicklable())}], r"\[1\]\['parts'\]\[1\].*Unpicklable"),
-        (lambda: Model([2, threading.Lock()]), r"\.weights\[1\].* lock"),
+        (lambda: Model([2, held_lock()]), r"\.weights\[1\].* lock"),
     ],
     ids=["lock", "nested", "within an object"],
 )
@@ -75,6 +82,63 @@ def test_of_a_result_that_cannot_be_stored_the_rest_is_kept(q, drain, isolation,
         [Model([1]), {"parts": (1, "<not stored: Unpicklable>")}],
         Model([2, "<not stored: lock>"]),
     )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("n_items", [3, 1_000_000])
+def test_a_value_that_only_a_cell_could_return_comes_back(q, drain, isolation, n_items):
+    numpy = pytest.importorskip("numpy")
+
+    def job():
+        weights = numpy.zeros(n_items)
+        model = Model([weights, weights[1:], threading.Lock(), lambda: Point(1, 2)])
+        value = {"score": 0.9, "model": model, "weak": weakref.ref(model)}
+        run.resume()
+        run.checkpoint(value)
+        yield value
+        return run.resume()
+
+    id = q.submit(thunk(job))
+    drain(isolation=isolation)
+    for value in (q.result(id), *q.stream(id)):
+        assert type(value["model"]) is Model and value["weak"]() is value["model"]
+        weights, view, lock, function = value["model"].weights
+        view += 1
+        assert (weights.sum(), lock.locked(), function()) == (n_items - 1, False, (1, 2))
+
+
+@pytest.mark.slow
+def test_a_result_outlasts_the_file_that_it_has_open(q, drain, tmp_path):
+    path = tmp_path / "rows.txt"
+    path.write_text("rows")
+    id = q.submit(thunk(lambda: {"score": 0.9, "file": path.open()}))
+    drain(isolation="process")
+    with q.result(id)["file"] as file:
+        assert file.read() == "rows"
+    path.unlink()
+    with pytest.warns(UserWarning, match="rows.txt"):
+        assert q.result(id) == {"score": 0.9, "file": "<not stored: TextIOWrapper>"}
+
+
+@pytest.mark.slow
+def test_the_scores_outlast_a_part_that_does_not_load(q, drain):
+    class Unloadable:
+        def __reduce__(self):
+            return int, (threading.Lock(),)
+
+    id = q.submit(thunk(lambda: {"score": 0.9, "model": Model([Unloadable()])}))
+    drain()
+    with pytest.warns(UserWarning, match="replaced with text"):
+        assert q.result(id) == {"score": 0.9, "model": "<not loaded: Model>"}
+
+
+def test_a_submitter_of_an_earlier_release_gets_what_it_can_load(q, drain):
+    def job():
+        yield [threading.Lock(), 1]
+
+    id = q.submit(envelope=replace(thunk(job).__envelope__(id="old"), accepts=3).to_bytes(), id="old")
+    drain()
+    assert list(q.stream(id)) == [["<not stored: lock>", 1]]
 
 
 def test_rows_of_a_query_come_back(q, drain, isolation):
@@ -109,7 +173,7 @@ def test_the_result_of_a_job_that_forgot_a_key_is_kept(q, drain, isolation, tmp_
 @pytest.mark.slow
 def test_a_yield_with_a_part_that_cannot_be_stored_ends_no_job(q, drain, isolation):
     def epochs():
-        yield {"epoch": 1, "model": Model([threading.Lock(), 0.5])}
+        yield {"epoch": 1, "model": Model([held_lock(), 0.5])}
         return "trained"
 
     job = q.submit(thunk(epochs))
