@@ -8,6 +8,7 @@ A save runs in the kernel's main thread, in short steps. A forked child could no
 `attempt`        Lets a save give way, and keeps it from disturbing the kernel.
 `image`          Turns the process into a parcel and back.
 `packing`        Pickles the values, without `secrets` and without those that crash the process.
+`small_values`   Recognizes the values whose earlier pickles can be used again.
 `key_files`      Finds the files from which the next process can read those secrets again.
 `features`       Has what integrations add. `leftovers` rebuilds pools that have ended.
 `store`          The files: a `head`, an `index` and `pieces`. `history` chooses those that stay.

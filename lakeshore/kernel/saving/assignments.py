@@ -32,7 +32,8 @@ class Assignments:
 
     def _ids(self) -> dict[str, int]:
         """Identify the values without keeping them alive."""
-        return {name: id(value) for name, value in self._namespace.copy().items()}
+        variables = self._namespace.copy()
+        return dict(zip(variables, map(id, variables.values()), strict=True))
 
     async def recording(self, code: CodeType, statement: Awaitable[Any]) -> Any:
         """Run a statement that was compiled to `code`."""
@@ -41,7 +42,9 @@ class Assignments:
             return await statement
         finally:
             with tolerating("record the assignments of a statement"):
-                assigned = dict(self._ids().items() - self._before.items())
+                before = self._before
+                variables = self._namespace.copy()
+                assigned = [name for name in variables if before.get(name) != id(variables[name])]
                 sentence = self._sentence_for(code) if assigned else ""
                 self.sentences |= {name: self._needed_by(code, name) + sentence for name in assigned}
 

@@ -19,6 +19,10 @@ _FIRST_SECONDS: Final = 0.1
 _UNNOTICED_SECONDS: Final = 0.02
 _AUTOMATIC_SECONDS: Final = 0.1
 """A cell that follows another one within this time was not sent by a person."""
+_IDLE_SECONDS: Final = 0.25
+"""The time without a request after which a save starts."""
+_EARLY_SECONDS: Final = 0.02
+"""The same for a short save after a cell, which is then complete before a person sends the next one."""
 _WAIT_SECONDS: Final = 1.0
 """How long a request waits for a save, without which the next cell could not be undone."""
 _MOST_VAIN_WAITS: Final = 3
@@ -74,6 +78,19 @@ class Budget:
         if has_delayed and not self._has_waited:
             self._credit -= seconds
 
+    def _is_just_after_cell(self) -> bool:
+        return time.monotonic() <= self._ended_at + _AUTOMATIC_SECONDS
+
+    def idle_seconds(self) -> float:
+        """Return how long the kernel must now be idle before a save starts."""
+        is_early = self._is_just_after_cell() and self.expected < _IDLE_SECONDS
+        return _EARLY_SECONDS if is_early else _IDLE_SECONDS
+
+    def idle_patience(self, is_wanted: Callable[[], bool]) -> Callable[[], bool]:
+        """Like `patience`, for an idle kernel. An early save gives way to a program's request at once."""
+        is_over = self.patience(is_wanted)
+        return lambda: is_wanted() if self._is_just_after_cell() else is_over()
+
     def patience(self, is_wanted: Callable[[], bool]) -> Callable[[], bool]:
         """Return what tells a save that starts now to give way. `is_wanted` tells that a request waits."""
         due_at = time.monotonic() + self.expected
@@ -93,7 +110,7 @@ class Budget:
 
     def may_wait(self, *, was_queued: bool, is_last: bool) -> bool:
         """Return whether a cell that is about to start has the `patience` for a save."""
-        is_from_person = is_last if was_queued else time.monotonic() > self._ended_at + _AUTOMATIC_SECONDS
+        is_from_person = is_last if was_queued else not self._is_just_after_cell()
         is_promising = self._n_vain_waits < _MOST_VAIN_WAITS and self.expected < 3 * _WAIT_SECONDS
         return is_from_person and is_promising and not self._has_waited
 
@@ -101,7 +118,7 @@ class Budget:
         """Return the seconds that a save may take now, or 0 if it would probably not finish."""
         if every is not None and self._unsaved >= every:
             return math.inf
-        is_automatic = was_queued or time.monotonic() < self._ended_at + _AUTOMATIC_SECONDS
+        is_automatic = was_queued or self._is_just_after_cell()
         seconds = self._credit + (_QUEUED_SECONDS if was_queued else _FIRST_SECONDS)
         if not ((has_loop and was_queued) or (is_automatic and self._unsaved > INTERVAL_SECONDS)):
             seconds /= 3  # the rest is kept for a cell that is more likely to be long

@@ -53,6 +53,7 @@ from lakeshore.kernel.saving.packing import Crashes, WholePacker, WholeTable
 from lakeshore.kernel.saving.process_state import ProcessFacts, ProcessState
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.kernel.saving.shell_state import RESULT, ShellState
+from lakeshore.kernel.saving.small_values import Pickled
 from lakeshore.kernel.saving.store import Store
 from lakeshore.kernel.saving.unloaded import UNLOADED, Unloaded
 from lakeshore.wire.parcel_records import SHELL, Kind, Record, label_of
@@ -175,6 +176,7 @@ class Image:
         self._refusal: str | None = None
         self._unloaded: list[Unloaded] = []
         self._written: dict[str, Versions] = {}
+        self._pickled: dict[str, Pickled] = {}
         self._crashes = Crashes(store.folder / "crashes")
 
     def is_changing(self) -> bool:
@@ -188,14 +190,14 @@ class Image:
         own = [what for each, what in running.items() if not isinstance(each, subprocess.Popen)]
         return dict.fromkeys(own, programs.STILL_RUNNING) | programs.running()
 
-    def packer(self, aspects: Sequence[Aspect]) -> WholePacker:
+    def packer(self, aspects: Sequence[Aspect], pickled: dict[str, Pickled] | None = None) -> WholePacker:
         """Return a packer for one save."""
         check_gpu()
         if self._refusal is not None:
             raise Obstacle(self._refusal)
         self.secrets.read_environment()
         code = self._shell.history_manager.input_hist_raw
-        return WholePacker(self._table(aspects), self._crashes, self.secrets, code)
+        return WholePacker(self._table(aspects), self._crashes, self.secrets, code, pickled)
 
     def _table(self, aspects: Sequence[Aspect]) -> Table:
         return WholeTable(self.namespace, [*aspects, *self._reducers])
@@ -219,14 +221,16 @@ class Image:
             passes.step()
             with losses.noting(name_of(aspect)):
                 values[name_of(aspect)] = aspect.objects()
-        packer = self.packer(aspects)
+        # A thread could change a value while it is being pickled, and change it back unnoticed.
+        packer = self.packer(aspects, None if digests else self._pickled)
         parcel = packer.pack_all(values)
         losses.values |= packer.refused
         self._add_omissions(packer, losses)
         return Packed(parcel, packer, losses, digests)
 
     def _add_omissions(self, packer: WholePacker, losses: Losses) -> None:
-        for name, probe in packer.probes.items():
+        probes = {name: probe for name, probe in packer.probes.items() if name not in packer.small}
+        for name, probe in probes.items():
             if probe.left_behind:
                 losses.parts[name] = f"{min(probe.left_behind)} cannot be pickled"
             try:
@@ -236,7 +240,7 @@ class Image:
                     kind.check_whole(client)
             except Obstacle as obstacle:
                 losses.parts[name] = str(obstacle)
-        variables = filter(Kind.VARIABLE.includes, packer.probes)
+        variables = filter(Kind.VARIABLE.includes, probes)
         computed = ", ".join(name for name in variables if has_graph(packer.objects_of(name)))
         if computed:
             losses.others[GRAPH + computed] = "only the values of tensors are saved"

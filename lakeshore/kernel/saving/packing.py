@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from pathlib import Path
 from types import FunctionType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.base.integrations.facts import Role
@@ -19,7 +19,8 @@ from lakeshore.cells.clients.search import COOKIE
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.deferred import chunks_of
-from lakeshore.cells.pickling.hashers import NoHash
+from lakeshore.cells.pickling.hashers import LEAST_REUSED, NoHash, PartsProbe
+from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.structures import Structures
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.variables import reduce_with
@@ -27,6 +28,7 @@ from lakeshore.functions.nested import sharing_globals
 from lakeshore.functions.pickler import always_loads
 from lakeshore.kernel.saving.features import LEAN_REDUCERS, SINGLETONS
 from lakeshore.kernel.saving.secrets import Secrets
+from lakeshore.kernel.saving.small_values import MOST_BYTES, KnownProbe, Pickled, SmallValue
 from lakeshore.wire.parcel_records import Kind
 
 _MOST_CRASHES: Final = 2
@@ -111,13 +113,29 @@ def _key_of(name: str, value: object) -> bytes:
 
 
 class WholePacker(Packer):
-    """Packs the values of one save."""
+    """Packs the values of one save. It reuses and updates `pickled`, the small values of the previous save.
 
-    def __init__(self, table: Table, crashes: Crashes, secrets: Secrets, code: Iterable[str] = ()) -> None:
+    Attributes
+    ----------
+    small : dict
+        The values that have only plain parts, by name.
+    """
+
+    def __init__(
+        self,
+        table: Table,
+        crashes: Crashes,
+        secrets: Secrets,
+        code: Iterable[str] = (),
+        pickled: dict[str, Pickled] | None = None,
+    ) -> None:
         super().__init__(table, NoHash)
         self._crashes = crashes
         self._secrets = secrets
         self._code = code
+        self._pickled = {} if pickled is None else pickled
+        self._large: list[Probe] = []
+        self.small: dict[str, SmallValue] = {}
         self.originals: Mapping[str, Any] = {}
 
     @sharing_globals()
@@ -125,10 +143,13 @@ class WholePacker(Packer):
         """Return the parcel of the values. `refused` then has those that it lacks."""
         self.originals = values
         self._crashes.open()
+        self._find_small(values)
         first_names: dict[int, str] = {}
         for name, value in values.items():
             first = first_names.setdefault(id(value), name)
-            if first in self.probes:
+            if name in self._pickled:
+                self.probes[name] = cast("Probe", KnownProbe(self.small[name], self._pickled[name]))
+            elif first in self.probes:
                 self.probes[name] = self.probes[first]
             elif first != name:
                 self.refused[name] = self.refused[first]
@@ -141,12 +162,7 @@ class WholePacker(Packer):
         others = {name for name in values if not Kind.VARIABLE.includes(name)} - modules
         while True:
             parcel = self.pack(last=others)
-            private = [
-                each.name
-                for each, parts in parcel.by_record()
-                if self._secrets.are_in(chain.from_iterable(map(chunks_of, parts)))
-                or self._would_lack_credential(each.name)
-            ]
+            private = self._private_in(parcel)
             if not private:
                 self._crashes.reset(self.shared_values())
                 return parcel
@@ -154,6 +170,37 @@ class WholePacker(Packer):
                 self.drop(name)
                 self.refused[name] = "it contains a password or a credential, which is never stored"
             self._table.truncate(1)
+
+    def _private_in(self, parcel: Parcel) -> list[str]:
+        """Return the names of the values that must not be stored."""
+        if not (self._secrets.has_any or self.hidden):
+            return []
+        return [
+            each.name
+            for each, parts in parcel.by_record()
+            if self._secrets.are_in(chain.from_iterable(map(chunks_of, parts)))
+            or self._would_lack_credential(each.name)
+        ]
+
+    def _find_small(self, values: Mapping[str, Any]) -> None:
+        """Find the small values, and forget the pickles of those that have changed."""
+        for name, value in values.items():
+            passes.step()
+            small = SmallValue.read(value, self._table.namespace)
+            if small is not None and not (type(value) is dict and id(value) in self._owners):
+                self.small[name] = small
+        for name, pickled in list(self._pickled.items()):
+            if name not in self.small or self.small[name].outline != pickled.outline:
+                del self._pickled[name]
+
+    def add_probed(self, name: str, probe: Probe) -> None:
+        """Also list the large values, so that each later probe need not search all values for them."""
+        super().add_probed(name, probe)
+        if len(probe.seen) >= LEAST_REUSED:
+            self._large.append(probe)
+
+    def _new_probe(self, limit: float) -> Probe:
+        return PartsProbe(self._table, self._anchors, self._large)
 
     def numbered(self, number: int) -> Any:
         """Return a packed object by its number."""
@@ -166,6 +213,10 @@ class WholePacker(Packer):
                 passes.step()
             if index:
                 yield obj
+
+    def clients_in(self, name: str) -> list[Any]:
+        """Return the clients in a value. A small one has none."""
+        return [] if name in self.small else super().clients_in(name)
 
     def _stored_code(self) -> Iterable[str]:
         return self._code
@@ -182,9 +233,9 @@ class WholePacker(Packer):
 
     def _ranks(self) -> Mapping[str, int]:
         # A value precedes those that contain it, so it loads even if they do not.
-        ranks = {name: len(probe.seen) for name, probe in self.probes.items()}
+        ranks = {name: _rank_of(probe) for name, probe in self.probes.items()}
         # Data comes first, from the oldest variable on, so that a new view leaves its source's bytes alone.
-        data = list(filter(self._is_plain_data, self.probes))
+        data = [name for name in self.probes if name not in self.small and self._is_plain_data(name)]
         return ranks | {name: place - len(data) for place, name in enumerate(data)}
 
     def _is_plain_data(self, name: str) -> bool:
@@ -194,5 +245,60 @@ class WholePacker(Packer):
         return all(always_loads(str(kind.__module__)) for kind in set(map(type, self.objects_of(name))))
 
     def _append(self, parcel: Parcel, name: str, anchors: arrays.Anchors, carriers: set[int]) -> None:
+        small = self.small.get(name)
+        # The pickle of a value that shares a part with an earlier one refers to that part by its number.
+        is_separate = small is not None and self._table.numbers.keys().isdisjoint(small.outline.ids)
+        pickled = self._pickled.get(name)
+        if is_separate and pickled is not None and not self._may_have_credential(pickled.data):
+            self._reuse(parcel, name, pickled)
+            return
+        n_objects = len(self._table.objects)
         with self._crashes.suspecting(name, self.probes[name].root):
             super()._append(parcel, name, anchors, carriers)
+        if is_separate and name in self.probes:
+            self._remember(parcel, name, self._table.objects[n_objects:])
+
+    def _may_have_credential(self, data: bytes) -> bool:
+        """Return whether a text in an earlier pickle may have become known as a credential since."""
+        texts = self.hidden.references if self.hidden else ()
+        return any(not text.isascii() or text.encode() in data for text in texts)
+
+    def _reuse(self, parcel: Parcel, name: str, pickled: Pickled) -> None:
+        for place in pickled.numbered:
+            self._table.add(self.small[name].parts[place])
+        if pickled.references:
+            parcel.renumbered[len(parcel.records)] = {0: 0}
+        parcel.records.append(pickled.record)
+        parcel.parts.append(memoryview(pickled.data))
+        self.references[name] = pickled.references
+
+    def _remember(self, parcel: Parcel, name: str, added: list[Any]) -> None:
+        """Keep the last pickle of a parcel, provided that it depends on nothing but its value."""
+        small = self.small[name]
+        probe = self.probes[name]
+        record = parcel.records[-1]
+        numbered = small.places_of(map(id, added))
+        if probe.bulks or len(record.sizes) > 1 or record.size_bytes > MOST_BYTES:
+            return
+        if (
+            len(numbered) < len(added)
+            or any(self.references[name])
+            or (self.hidden and self.hidden.used[name])
+        ):
+            return
+        present = SmallValue.read(probe.root, self._table.namespace)  # a ``__reduce__`` may have changed it
+        if present is not None and present.outline == small.outline:
+            self._pickled[name] = Pickled(
+                outline=small.outline,
+                pinned=small.immutable_parts(),
+                seen=small.places_of(probe.seen),
+                numbered=numbered,
+                rank=_rank_of(probe),
+                references=self.references[name],
+                record=record,
+                data=bytes(parcel.parts[-1]),
+            )
+
+
+def _rank_of(probe: Probe | KnownProbe) -> int:
+    return probe.rank if isinstance(probe, KnownProbe) else len(probe.seen)

@@ -51,6 +51,7 @@ def index_for(parcel: Parcel, put: Callable[[Source | Deferred], str]) -> Index:
         if record.size_bytes < _SMALL_BYTES and not any(type(part.obj) is Deferred for part in parts):
             identity = b"".join(parts)
             small.append(identity)
+            records.append(record)
             if zlib.crc32(identity) % _SMALL_BYTES < record.size_bytes:
                 put_small()
         else:
@@ -58,7 +59,7 @@ def index_for(parcel: Parcel, put: Callable[[Source | Deferred], str]) -> Index:
             names = list(_put_parts(parts, put))
             pieces += names
             identity = "".join(names).encode()
-        records.append(record._replace(sizes=list(map(size_of_part, parts))))
+            records.append(record._replace(sizes=list(map(size_of_part, parts))))
         digests.append(blake3(identity).digest(16))
     put_small()
     references = [list(parcel.renumbered.get(place, {}).values()) for place in range(len(digests))]

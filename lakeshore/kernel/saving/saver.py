@@ -52,8 +52,6 @@ from lakeshore.operations.stored import SavingReport
 from lakeshore.tracking import accesses, native
 from lakeshore.tracking.patches import reporting_looks
 
-_IDLE_SECONDS: Final = 0.25
-"""The time without a request after which a save starts."""
 _AGAIN_SECONDS: Final = 3.0
 """The least time between two saves without a cell between them, and after a failure."""
 
@@ -75,6 +73,7 @@ class Saver:
     """Saves the variables of a shell in a directory, which may not exist yet."""
 
     def __init__(self, shell: Any, folder: Path, keeper: KeeperLink) -> None:
+        self._shell = shell
         self._keeper = keeper
         self._store = Store(folder)
         self._image = Image(shell, self._store, keeper.note)
@@ -305,20 +304,21 @@ class Saver:
         self._keeper.clear_wanted()
         # A process that has neither restored nor run a cell may be about to resume one.
         if (self._is_changed or self._running or self._pending) and self._number:
-            delay = _IDLE_SECONDS
+            delay = self._budget.idle_seconds()
             if self._has_failed or self._number == self._saved_number:
                 delay = max(delay, self._again_at - time.monotonic())
             self._timer = self._loop.call_later(delay, self._on_idle, context=self._context)
 
     def _on_idle(self) -> None:
-        if self._cell is None:  # the event loop also runs while a cell awaits
+        # The event loop also runs while a cell awaits, and for a moment after ``exit()``.
+        if self._cell is None and not self._shell.exit_now:
             if not self._is_changed:  # a program that has ended is no longer a loss
                 with accesses.unobserved():
                     self._is_changed = self._image.running() != self._running
                 self._is_changed |= self._pending_work() != self._pending
                 self._again_at = time.monotonic() + _AGAIN_SECONDS
             if self._is_changed and not self._keeper.is_wanted():
-                is_impatient = self._budget.patience(self._keeper.is_wanted)
+                is_impatient = self._budget.idle_patience(self._keeper.is_wanted)
                 self._has_begun_code.clear()
                 with Interrupts() as interrupts:  # the keeper aborts the cell that is waiting
                     self._save(

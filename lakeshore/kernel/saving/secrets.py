@@ -37,6 +37,11 @@ class Secrets:
         self.files = KeyFiles()
         self.origins: dict[str, Origin] = {}
 
+    @property
+    def has_any(self) -> bool:
+        """Whether there is a secret that `are_in` could find."""
+        return bool(self._texts)
+
     def recording(self, getpass: Callable[..., str]) -> Callable[..., str]:
         """Return a replacement for the kernel's ``getpass``."""
         return functools.update_wrapper(functools.partial(self._ask, getpass), getpass)

@@ -75,15 +75,18 @@ class ShellState(Aspect):
 
     def variables(self) -> dict[str, Any]:
         """Return the user's variables."""
-        names = dict(self._shell.user_ns)
         hidden = self._shell.user_ns_hidden
+        names = {
+            name: value
+            for name, value in dict(self._shell.user_ns).items()
+            if type(name) is str
+            and not (name in hidden and hidden[name] is value and _OF_IPYTHON.fullmatch(name))
+        }
         generated = generated_in(names)
         return {
             name: value
             for name, value in names.items()
-            if type(name) is str
-            and not (name in generated or _OF_THE_PROCESS.fullmatch(name))
-            and not (name in hidden and hidden[name] is value and _OF_IPYTHON.fullmatch(name))
+            if not (name in generated or _OF_THE_PROCESS.fullmatch(name))
         }
 
     def results(self) -> dict[str, Any]:
@@ -154,7 +157,9 @@ class ShellState(Aspect):
         session = vars(shell).get("_lakeshore_session")  # most kernels never load the extension
         return _Facts(
             inputs=[(redacted(parsed), redacted(raw)) for parsed, raw in texts],
-            sources={file: each._replace(text=redacted(each.text)) for file, each in self.sources.items()},
+            sources={
+                file: CellSource(each.number, redacted(each.text)) for file, each in self.sources.items()
+            },
             flags=shell.compile.flags,
             extensions=sorted(shell.extension_manager.loaded),
             aliases=[(name, redacted(command)) for name, command in shell.alias_manager.aliases],

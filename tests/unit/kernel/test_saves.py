@@ -161,6 +161,20 @@ def test_queued_cells_are_saved_within_their_share():
     assert spent <= 51
 
 
+def test_a_short_save_starts_early_but_delays_no_program(monkeypatch):
+    clock = [0.0]
+    monkeypatch.setattr(time, "monotonic", lambda: clock[0])
+    budget = Budget()
+    usual = budget.idle_seconds()
+    budget.note_cell(0.0)
+    assert budget.idle_seconds() < usual
+    assert budget.idle_patience(lambda: True)()
+    budget.note_save(0.5, is_complete=True, has_delayed=False)
+    assert budget.idle_seconds() == usual
+    clock[0] += usual
+    assert not budget.idle_patience(lambda: True)()
+
+
 def test_a_request_waits_once_for_a_save_that_may_finish(monkeypatch):
     clock = [0.0]
     monkeypatch.setattr(time, "monotonic", lambda: clock[0])
