@@ -124,7 +124,7 @@ def _changeable(kind: Any, objects: list[Any], table: Table) -> list[Any]:
         return [] if has_hash and kind.__setattr__ is not object.__setattr__ else objects
     if has_hash or hasattr(kind, "__get__"):
         return []
-    home = sys.modules.get(kind.__module__, builtins)
+    home = sys.modules.get(getattr(kind, "__module__", ""), builtins)  # some of SWIG's types have none
     return [obj for obj in objects if table.name_in(home, obj) is None]  # the others are pickled by name
 
 
