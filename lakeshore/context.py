@@ -19,7 +19,7 @@ import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar, Token
 from pathlib import Path, PurePath
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 from lakeshore import settings
 from lakeshore.base import hooks
@@ -80,6 +80,24 @@ class _ProgressLimiter:
         self._send_latest()
 
 
+class KeyPaths(Protocol):
+    """Chooses the paths of a job's keys, which are relative to `root`, so that the job keeps its versions."""
+
+    def to_write(self, root: Path, key: str) -> Path:
+        """Return the path at which the job writes a key."""
+
+    def to_read(self, root: Path, key: str) -> Path:
+        """Return the job's own version of a key if it has one, and otherwise the latest."""
+
+
+class _Output(NamedTuple):
+    """A key as it was passed to `run.write`, the path that this call returned, and the root."""
+
+    given: str
+    path: Path
+    root: Path
+
+
 class RunContext:
     """The interface that a running job uses for files, progress, metrics, displays and checkpoints.
 
@@ -107,6 +125,7 @@ class RunContext:
         "_on_missing",
         "_on_resume",
         "_outer",
+        "_paths",
         "_progress",
         "_saved",
         "_stopping",
@@ -134,15 +153,17 @@ class RunContext:
         cancelled: Callable[[], bool] | None = None,
         stopping: Callable[[], bool] | None = None,
         on_log: Callable[[Mapping[Any, Any]], None] | None = None,
+        paths: KeyPaths | None = None,
     ) -> None:
         self.prefix, self.root = prefix, root
+        self._paths = paths
         self.invocation_id, self.attempt, self.fence = invocation_id, attempt, fence
         self._progress = None if on_progress is None else _ProgressLimiter(on_progress)
         self._on_display, self._on_missing, self._on_log = on_display, on_missing, on_log
         self._on_checkpoint, self._on_resume = on_checkpoint, on_resume
         self._cancelled, self._stopping = cancelled, stopping
         self._base = prefix
-        self._written: dict[str, tuple[str, Path]] = {}
+        self._written: dict[str, _Output] = {}
         self._named: dict[str, set[str]] = {}  # maps each spelling of a path to the written keys it refers to
         self._saved: set[str] = set()  # the written keys that appear in a checkpoint
         self._outer: RunContext | None = None
@@ -174,7 +195,8 @@ class RunContext:
     def write(self, key: str, dir: bool = False) -> Path:
         """Create the parent directories of `key`, and return the path to write to.
 
-        The job must return or yield the key.
+        The job must return or yield the key. If another running job writes the same key, this job gets a
+        separate path, so that each job keeps its own version.
 
         Parameters
         ----------
@@ -194,7 +216,8 @@ class RunContext:
                 f"key {key!r} names the job's output directory itself. Pass the name of a file in that "
                 "directory, such as 'model.bin'."
             )
-        path = inside(self.root, full, "key", key)
+        inside(self.root, full, "key", key)
+        path = self._path_to_write(self.root, full)
         try:
             (path if dir else path.parent).mkdir(parents=True, exist_ok=True)
         except (FileExistsError, NotADirectoryError) as error:
@@ -202,17 +225,23 @@ class RunContext:
                 f"cannot write key {key!r}: {error.filename!r} must be a directory, but it is a file. "
                 "Use another key."
             ) from None
-        own(path, self.root)
-        self._add_written(full, str(key), path)
+        own(path, path.parents[full.count("/")])
+        self._add_written(full, _Output(str(key), path, self.root))
         return path
 
-    def _add_written(self, full: str, key: str, path: Path) -> None:
-        self._written[full] = (key, path)
-        for name in self._names_of(full, key):
+    def _path_to_write(self, root: Path, full: str) -> Path:
+        if self._paths is not None:
+            return self._paths.to_write(root, full)
+        hooks.before_writing_key(root, full)
+        return root / full
+
+    def _add_written(self, full: str, output: _Output) -> None:
+        self._written[full] = output
+        for name in self._names_of(full, output.given):
             self._named.setdefault(name, set()).add(full)
 
     def read(self, key: str) -> Path:
-        """Return the path of `key`, which must exist.
+        """Return the path of `key`, which must exist: this job's own version, or else the latest.
 
         If a job on another machine wrote the file, it is first downloaded from the control plane. It is
         downloaded again if the local copy has been modified, so use `write` for files that you change.
@@ -226,6 +255,10 @@ class RunContext:
         """
         full = join(self.prefix, key, "key")
         path = inside(self.root, full, "key", key)
+        if self._paths is not None:
+            path = self._paths.to_read(self.root, full)
+        else:
+            hooks.before_reading_key(self.root, full)
         exists = path.exists()
         if exists and self._on_missing is not None and is_changed(path):
             self._on_missing(full, path)
@@ -259,7 +292,7 @@ class RunContext:
                 if full in self._written
             }
         )
-        return {full: path for full, (_, path) in named.items() if path == self.root / full}
+        return {full: output.path for full, output in named.items() if output.root == self.root}
 
     def read_all(self, manifest: Any) -> Any:
         """Call `read` on each key in a str, list, tuple or dict, and return the paths in that structure."""
@@ -388,7 +421,7 @@ class RunContext:
         if not self._written:
             return
         given = {posixpath.normpath(key) for key in (*strings(result), *yielded)}
-        for full, (key, path) in self._written.items():
+        for full, (key, path, root) in self._written.items():
             if given.isdisjoint(self._names_of(full, key)):
                 if full in self._saved:  # the job may have deleted the file of an earlier checkpoint
                     continue
@@ -415,13 +448,20 @@ class RunContext:
                     f"the job returned key {key!r}, but there is no file at {str(path)!r}. run.write only "
                     "provides the path: create the file there, or remove the run.write call."
                 )
-            inside(path.parents[full.count("/")], full, "key", key)
+            check_links(root, full, path, key)
             if not (path.is_file() or path.is_dir()):
                 raise KeyContractError(
                     f"the job called run.write({key!r}), but the output file {str(path)!r} is a pipe, a "
                     "socket or a device. Write a regular file there. To write a directory, pass dir=True "
                     "to run.write."
                 )
+
+
+def check_links(root: Path, full: str, path: Path, shown: str) -> None:
+    """Raise `KeyContractError` if the path of a key leads outside both the root and the job's own paths."""
+    real = Path(os.path.realpath(path))
+    if not real.is_relative_to(os.path.realpath(path.parents[full.count("/")])):
+        inside(root, str(real), "key", shown)
 
 
 def current() -> RunContext:
@@ -443,8 +483,7 @@ def written_keys() -> list[WrittenKey]:
     """Return the keys that the current job has written."""
     context = current()
     keys = []
-    for full, (given, path) in context._written.copy().items():
-        root = path.parents[full.count("/")]
+    for full, (given, _, root) in context._written.copy().items():
         keys.append(WrittenKey(full, given, None if root == context.root else root))
     return keys
 
@@ -453,7 +492,8 @@ def inherit_keys(keys: Iterable[WrittenKey]) -> None:
     """Count the keys of an earlier attempt as written by the current job."""
     context = current()
     for key in keys:
-        context._add_written(key.full, key.given, (key.root or context.root) / key.full)
+        root = key.root or context.root
+        context._add_written(key.full, _Output(key.given, context._path_to_write(root, key.full), root))
 
 
 class _Run:

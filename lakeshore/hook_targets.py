@@ -9,7 +9,9 @@ if TYPE_CHECKING:
     from lakeshore.cell_jobs.reuse.call_identity import identify
     from lakeshore.cell_jobs.variables import load_on_click
     from lakeshore.cells.call_settings.job import applied
+    from lakeshore.cells.call_settings.rank_seeds import seeded_states, starting_from
     from lakeshore.cells.call_settings.sender import read
+    from lakeshore.cells.call_values import as_variable
     from lakeshore.cells.ending import keeping
     from lakeshore.cells.generators import kept
     from lakeshore.cells.load import variables
@@ -19,15 +21,23 @@ if TYPE_CHECKING:
     from lakeshore.notebook.kernel_workers import ensure_thread, show_worker
     from lakeshore.notebook.panels.live_panel import show_queue, show_stream
     from lakeshore.notebook_jobs.saved import save_notebook
+    from lakeshore.operations.left_files import discard_versions
+    from lakeshore.outputs.writing import before_reading, before_writing
     from lakeshore.planes.base import inherit_public_methods
     from lakeshore.planes.default import fetch_key
     from lakeshore.shipping.own_folders.layout import pruning
     from lakeshore.worker.thread import start_worker
 
     call_hooks.apply_surroundings = applied
+    call_hooks.as_variable = as_variable
     call_hooks.keeping_generators = kept
     call_hooks.read_surroundings = read
+    call_hooks.seeded_states = seeded_states
+    call_hooks.starting_from = starting_from
+    hooks.before_reading_key = before_reading
+    hooks.before_writing_key = before_writing
     hooks.bring_back_files = bring_back_all
+    hooks.discard_versions = discard_versions
     hooks.ensure_thread = ensure_thread
     hooks.fetch_key = fetch_key
     hooks.identify_call = identify

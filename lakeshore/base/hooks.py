@@ -47,7 +47,10 @@ def _lazy(module: str, name: str) -> Any:
     return call
 
 
+before_reading_key: Callable[[Path, str], None] = _lazy("outputs.writing", "before_reading")
+before_writing_key: Callable[[Path, str], None] = _lazy("outputs.writing", "before_writing")
 bring_back_files: Callable[[Any, list[str]], list[str]] = _lazy("cell_jobs.fetch", "bring_back_all")
+discard_versions: Callable[[Any, list[str], bool], None] = _lazy("operations.left_files", "discard_versions")
 ensure_thread: Callable[[Any, str], None] = _lazy("notebook.kernel_workers", "ensure_thread")
 fetch_key: Callable[[str, Path], bool] = _lazy("planes.default", "fetch_key")
 identify_call: Callable[[Any], list[str]] = _lazy("cell_jobs.reuse.call_identity", "identify")

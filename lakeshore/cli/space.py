@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import sys
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 from typer import Argument, Option
 
+from lakeshore import settings
 from lakeshore.base.text import parse_age, plural, size, visible
 from lakeshore.cli import output
 from lakeshore.cli.jobs import Yes, confirm, find_all, read_states
@@ -15,6 +18,8 @@ from lakeshore.cli.options import Ids, Json, States, read_value, with_any_plane,
 from lakeshore.cli.output import FAILED, answer, progress_bar
 from lakeshore.errors import DispatchError
 from lakeshore.operations import space
+from lakeshore.operations.left_files import Expiry, FilePruning
+from lakeshore.operations.prune_progress import ProgressLines
 from lakeshore.operations.summary import summarize_queues
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
@@ -107,13 +112,23 @@ def prune(
             help="Delete no jobs, but the data and files of a database that was renamed or replaced.",
         ),
     ] = False,
+    files: Annotated[
+        bool,
+        Option(
+            "--files",
+            help="Delete the files that deleted jobs wrote with run.write, after showing their size.",
+        ),
+    ] = False,
     dry_run: DryRun = False,
+    yes: Annotated[bool, Option("--yes", "-y", help="With --files, do not ask for confirmation.")] = False,
     json: Json = False,
 ) -> None:
     """Delete old finished jobs, including their values and logs.
 
     Jobs with the tag `keep` stay.
     """
+    if files and (unknown_files or superseded):
+        raise typer.BadParameter("--files cannot be combined with --superseded or --unknown-files.")
     if unknown_files:
         if superseded or state:
             raise typer.BadParameter("--unknown-files cannot be combined with --superseded or --state.")
@@ -127,6 +142,14 @@ def prune(
         answer(data, space.superseded_text(removal, dry_run=dry_run), json=json)
         return
     states = read_states(state, TERMINAL)
+    if files:
+        if state and older_than is None:
+            raise typer.BadParameter("--state requires --older-than, for example --older-than 30d.")
+        expiry = None
+        if older_than is not None:
+            expiry = Expiry(read_value(parse_age, older_than, "--older-than"), states or TERMINAL)
+        _prune_files(plane, expiry, dry_run=dry_run, yes=yes, json=json)
+        return
     if older_than is None and not dry_run:
         raise typer.BadParameter(
             "the prune command requires --older-than, for example --older-than 30d, or --superseded."
@@ -142,8 +165,7 @@ def prune(
             data["would_free_bytes"] = removal.freed_bytes
             text += f"; {size(removal.freed_bytes)} would be freed"
     else:
-        with progress_bar("deleting", quiet=json) as show:
-            pruned = space.prune(plane, age, states, lambda count: show(count, None, f"{count:,} jobs"))
+        pruned = _prune_jobs(plane, Expiry(age, states or TERMINAL), json=json)
         data = {"deleted": pruned.n_jobs}
         text = f"{pruned.n_jobs} {plural(pruned.n_jobs, 'job')} deleted"
         if pruned.freed_bytes:
@@ -151,6 +173,37 @@ def prune(
             text += f"; {size(pruned.freed_bytes)} of large data freed"
     answer(data, text, json=json)
     _report_unknown(plane)
+
+
+def _prune_jobs(plane: Plane, expiry: Expiry, *, json: bool) -> Removal:
+    if not (json or sys.stderr.isatty()):
+        return space.prune(plane, *expiry, ProgressLines(output.note))
+    with progress_bar("deleting", quiet=json) as show:
+        return space.prune(plane, *expiry, lambda count: show(count, None, f"{count:,} jobs"))
+
+
+def _prune_files(plane: Plane, expiry: Expiry | None, *, dry_run: bool, yes: bool, json: bool) -> None:
+    """Show what would be deleted, ask, and then delete the expired jobs and the files of all deleted jobs."""
+    root = Path(settings.read().root or Path.cwd())
+    with progress_bar("measuring files", quiet=json):
+        plan = FilePruning.measure(plane, root, expiry)
+    if dry_run:
+        answer(_data(plan.removal, "deleted", dry_run=True), plan.text(dry_run=True), json=json)
+        return
+    if plan.sizes:
+        typer.echo(plan.text(dry_run=True), err=True)
+        try:
+            if not yes:
+                typer.confirm("Delete these files permanently?", abort=True, err=True)
+        except typer.Abort:
+            raise typer.BadParameter(
+                "nothing was deleted. To delete the files without a confirmation prompt, pass --yes."
+            ) from None
+    if expiry is not None:
+        plan = plan._replace(n_jobs=_prune_jobs(plane, expiry, json=json).n_jobs)
+    with progress_bar("deleting files", quiet=json):
+        plan = plan.delete_files(plane, root)
+    answer(_data(plan.removal, "deleted", dry_run=False), plan.text(dry_run=False), json=json)
 
 
 def _report_unknown(plane: Plane) -> None:

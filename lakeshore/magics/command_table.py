@@ -338,6 +338,11 @@ def _prune(p: Parser) -> None:
         action="store_true",
         help="delete no jobs, but the large variables of cells that have run again since",
     )
+    p.add_argument(
+        "--files",
+        action="store_true",
+        help="delete the files that deleted jobs wrote with run.write, and no jobs without --older-than",
+    )
     p.add_argument("--plane", metavar="PATH|URL", help="store or control plane to prune")
     _deleting(p)
 

@@ -13,15 +13,18 @@ from typing import Any, Final
 from IPython.core.error import UsageError
 
 from lakeshore.base.text import exact_duration, plural, size
+from lakeshore.context import run
 from lakeshore.errors import DispatchError
 from lakeshore.notebook import job_refs, sweep_refs
 from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.notebook.planes import flag, impatient
 from lakeshore.notebook.tables import Count
 from lakeshore.operations import space
+from lakeshore.operations.prune_progress import ProgressLines
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.space import Removal, Space
+from lakeshore.states import TERMINAL
 
 DEFAULT_AGE: Final = 30 * 86400.0
 CHECK_SECONDS: Final = 60.0
@@ -55,6 +58,8 @@ def delete(shell: Any, options: argparse.Namespace, plane: Plane, ids: list[str]
 
 def prune(shell: Any, options: argparse.Namespace, plane: Plane) -> Count:
     """Carry out ``%lakeshore prune``."""
+    if getattr(options, "files", False):  # the parser of a kernel from before an upgrade lacks the flag
+        return _prune_files(shell, options, plane)
     if options.superseded:
         if options.older_than is not None or options.state:
             raise UsageError("--superseded cannot be combined with --older-than or --state.")
@@ -75,7 +80,32 @@ def prune(shell: Any, options: argparse.Namespace, plane: Plane) -> Count:
             return count("would remove", removal)
         if removal.n_jobs and not _agrees(repr(count("Remove", removal))):
             return Count(0, "removed nothing")
-    return count("removed", space.prune(plane, older_than, options.state))
+    return count("removed", space.prune(plane, older_than, options.state, ProgressLines(print)))
+
+
+def _prune_files(shell: Any, options: argparse.Namespace, plane: Plane) -> Count:
+    from lakeshore.operations.left_files import Expiry, FilePruning  # every submit imports this module
+
+    if options.superseded:
+        raise UsageError("--files cannot be combined with --superseded.")
+    if options.state and options.older_than is None:
+        raise UsageError("with --files, --state requires --older-than, for example --older-than 30d.")
+    expiry = None if options.older_than is None else Expiry(options.older_than, options.state or TERMINAL)
+    plan = FilePruning.measure(plane, run.root, expiry)
+    if options.dry_run:
+        return Count(plan.removal.n_jobs, plan.text(dry_run=True))
+    if plan.sizes or plan.n_jobs:
+        print(plan.text(dry_run=True))  # noqa: T201 - output for the user
+        if not (options.yes or can_ask(shell)):
+            raise UsageError(
+                "nothing was deleted, because this front end cannot ask for confirmation. Add --yes."
+            )
+        if not options.yes and input("Delete them permanently? [y/N] ").strip().lower() not in ("y", "yes"):
+            return Count(0, "removed nothing")
+    if expiry is not None:
+        plan = plan._replace(n_jobs=space.prune(plane, *expiry, ProgressLines(print)).n_jobs)
+    plan = plan.delete_files(plane, run.root)
+    return Count(plan.removal.n_jobs, plan.text(dry_run=False))
 
 
 def _agrees(question: str) -> bool:

@@ -20,8 +20,10 @@ from lakeshore.states import TERMINAL
 
 N_LARGEST: Final = 5
 LARGEST_COLUMNS: Final = ("id", "job", "size", "not shared")
+_FEWEST_PRUNED: Final = 125
 _PRUNE_LIMIT: Final = 2000
-"""Maximum number of jobs that one call deletes."""
+"""The number of jobs that one call deletes. It adapts, so that a call takes about `_PRUNE_SECONDS`."""
+_PRUNE_SECONDS: Final = 2.0
 _PAGE_BYTES: Final = 4096
 """Less than a page of the database frees nothing on the disk."""
 
@@ -119,13 +121,18 @@ def prune(
     if before is None and capabilities(plane).remote is not None:
         _check_none_is_kept(plane)
     deleted = 0
-    batch = _PRUNE_LIMIT
+    limit = _FEWEST_PRUNED
     with hooks.pruning_files(plane):
-        while batch == _PRUNE_LIMIT:
-            batch = plane.prune(older_than=older_than, states=states or TERMINAL, limit=_PRUNE_LIMIT)
+        while True:
+            began = time.monotonic()
+            batch = plane.prune(older_than=older_than, states=states or TERMINAL, limit=limit)
             deleted += batch
             if on_progress is not None:
                 on_progress(deleted)
+            if batch < limit:
+                break
+            is_slow = time.monotonic() - began > _PRUNE_SECONDS
+            limit = max(limit // 2, _FEWEST_PRUNED) if is_slow else min(2 * limit, _PRUNE_LIMIT)
     capabilities(plane).compact()
     if before is None:
         return Removal(deleted, 0, {})

@@ -15,6 +15,7 @@ key              content
 ``"ending"``     `Ending`. Written when a cell ends.
 ``"parts"``      The bytes of the parcel that the ending lists. See `lakeshore.cells.stored`.
 ``"keys"``       `KeysReport`. Written by any job that succeeds after it has used `run.write`.
+``"replaced"``   The encoded path, size and time of each file that a call of a sweep has overwritten.
 ===============  ===================================================================================
 """
 
@@ -26,6 +27,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, NotRequired, Required, Self, TypedDict
 
 from lakeshore import wire
+from lakeshore.base.file_version import PortableVersion
 from lakeshore.operations.frames import frames_so_far
 from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
 from lakeshore.tracking.stamps import FileUse
@@ -165,12 +167,18 @@ class WorkspaceReport(TypedDict, total=False):
 
 
 class KeysReport(TypedDict):
-    """Pairs of an encoded key and its size. The empty ``output`` makes earlier releases ignore the value."""
+    """Pairs of an encoded key and its size. The empty ``output`` makes earlier releases ignore the value.
+
+    Old workers omit the job's encoded ``root`` and ``ledger``, and the ``times`` of the files in nanoseconds.
+    """
 
     keys: list[list[Any]]
     more: int
     is_uploaded: bool
     output: list[Any]
+    root: NotRequired[bytes]
+    ledger: NotRequired[bytes]
+    times: NotRequired[list[int]]
 
 
 class Hardware(TypedDict):
@@ -313,6 +321,10 @@ class StoredFacts:
         The number of further keys.
     is_uploaded : bool
         Whether those files were uploaded to a control plane.
+    root, ledger : str or None
+        Their root directory on the worker, and the directory with the versions of its files.
+    key_versions, replaced : dict
+        The versions of those files by key, and those of a sweep's other files by path.
     """
 
     plane: Plane
@@ -339,6 +351,10 @@ class StoredFacts:
     keys: dict[str, int | None] = field(default_factory=dict)
     more_keys: int = 0
     is_uploaded: bool = False
+    root: str | None = None
+    ledger: str | None = None
+    key_versions: dict[str, PortableVersion] = field(default_factory=dict)
+    replaced: dict[str, PortableVersion] = field(default_factory=dict)
     _parts: Any = None
     _is_storing: bool = False
     _cursor: int = -1
@@ -382,6 +398,8 @@ class StoredFacts:
         self.has_lacked_files = False
         self.keys = {}
         self.more_keys = 0
+        self.key_versions = {}
+        self.replaced = {}
 
     def _take(self, value: Any) -> None:
         # Many small parts are stored together, so the whole value may be an item of content.
@@ -393,6 +411,8 @@ class StoredFacts:
             self._take_workspace(value["workspace"])
         elif "keys" in value:  # before "output", which this value also has
             self._take_keys(value)
+        elif "replaced" in value:  # likewise
+            self.replaced = {os.fsdecode(path): PortableVersion(*rest) for path, *rest in value["replaced"]}
         elif "hardware" in value:  # likewise
             self.hardware = value["hardware"]
         elif "modules" in value:  # likewise
@@ -436,6 +456,11 @@ class StoredFacts:
         self.keys = {os.fsdecode(key): size for key, size in report["keys"]}
         self.more_keys = report["more"]
         self.is_uploaded = report["is_uploaded"]
+        self.root = os.fsdecode(report["root"]) if "root" in report else None
+        self.ledger = os.fsdecode(report["ledger"]) if "ledger" in report else None
+        for (key, size), modified_ns in zip(self.keys.items(), report.get("times", ()), strict=False):
+            if size is not None:
+                self.key_versions[key] = PortableVersion(size, modified_ns)
 
     def _events(self) -> Iterator[wire.Event]:
         for seq, frame in frames_so_far(self.plane, self.id + VARIABLES_SUFFIX, self._cursor):

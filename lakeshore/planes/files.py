@@ -13,14 +13,14 @@ import os
 import shutil
 import stat
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, cast
 from urllib.parse import quote, unquote
 
 from lakeshore import context
 from lakeshore.errors import DispatchError, KeyContractError
-from lakeshore.keys import inside, join
+from lakeshore.keys import join
 from lakeshore.planes.blobs import read_parts
 from lakeshore.planes.protocol import FILE, FOLDER
 from lakeshore.shipping.git_trees.archive import Bounds, Entry, Names, pack, unpack
@@ -51,8 +51,10 @@ def job_of(key: str) -> str | None:
     return id if id and not id.startswith("id-") and job_key(id, "") == f"{name}/" else None
 
 
-def publish(plane: RemotePlane, inv_id: str, fence: int, root: Path, keys: Iterable[str]) -> None:
-    """Upload a job's files. Their keys are paths relative to `root`.
+def publish(
+    plane: RemotePlane, inv_id: str, fence: int, root: Path, keys: Iterable[str] | Mapping[str, Path]
+) -> None:
+    """Upload a job's files. Their keys are paths relative to `root`, unless they map to other paths.
 
     Raises
     ------
@@ -66,7 +68,9 @@ def publish(plane: RemotePlane, inv_id: str, fence: int, root: Path, keys: Itera
         If the control plane does not respond.
     """
     for full in keys:
-        with _opened(inside(root, full, "key", full), full) as (file, media):
+        path = keys[full] if isinstance(keys, Mapping) else root / full
+        context.check_links(root, full, path, full)
+        with _opened(path, full) as (file, media):
             size, digest = _measured(file)
             claim = (inv_id, fence)
             plane.put_file(JOBS, job_key(inv_id, full), file, size, digest, media, claim=claim)
@@ -79,11 +83,11 @@ def attach(plane: RemotePlane, inv_id: str, fence: int, path: Path, full: str) -
         plane.put_file(JOBS, job_key(inv_id, full), file, *_measured(file), FILE, claim=(inv_id, fence))
 
 
-def put(plane: RemotePlane, path: Path, key: str) -> None:
+def put(plane: RemotePlane, path: Path, key: str, *, claim: tuple[str, int] | None = None) -> None:
     """Upload a file or directory under a key, for `run.read`. This raises the same errors as `publish`."""
     full = join("", key, "key")
     with _opened(path, full) as (file, media):
-        plane.put_file(FILES, full, file, *_measured(file), media)
+        plane.put_file(FILES, full, file, *_measured(file), media, claim=claim)
 
 
 def bring(plane: RemotePlane, full: str, path: Path) -> bool:
@@ -150,6 +154,8 @@ def fetch(plane: RemotePlane, storage: str, key: str, target: Path, *, copy: boo
                 unpack(file, begun / "folder", _FOLDER_BOUNDS)
         stamp = context.stamped(begun / ("folder" if media == FOLDER else "file")) if copy else None
         if media != FOLDER:
+            if copy and target.exists():  # a job has written the key during the download
+                return True
             (begun / "file").replace(target)
         else:
             if not copy:  # a copy is fetched if it is missing, and another rank may be reading one by now

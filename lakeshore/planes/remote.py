@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Iterable, Mapping
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, NamedTuple, Protocol, Self
 
@@ -77,6 +77,9 @@ class RemotePlane(Plane, Protocol):
 
     def push_tree(self, folder: Path) -> Pushed | None:
         """Upload the git working tree that contains `folder`."""
+
+    def free_left_files(self, dry_run: bool, expiry: tuple[float, Iterable[str]] | None) -> int:
+        """Have the server delete the files of deleted jobs, and return their size."""
 
     def put_file(
         self,

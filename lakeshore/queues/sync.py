@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -15,11 +14,10 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Never
 
-from lakeshore import settings, wire
+from lakeshore import wire
 from lakeshore.base import hooks
-from lakeshore.context import current
 from lakeshore.errors import Detached, DispatchError, UnpackError, job_not_found
-from lakeshore.keys import KeyNotFound, inside, join
+from lakeshore.keys import join
 from lakeshore.operations.wait import packed_result
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import (
@@ -237,6 +235,8 @@ class SyncQueue:
     def fetch(self, id: str, key: str, dest: str | os.PathLike[str] | None = None) -> Path:
         """Return the path of a file or directory that a job wrote with `run.write`, downloading it if needed.
 
+        The result is this job's version, even if other jobs have written the same key.
+
         Parameters
         ----------
         id : str
@@ -245,12 +245,13 @@ class SyncQueue:
             The key that the job returned, relative to the scope in which the job was submitted.
         dest : path, optional
             The destination. If it is an existing directory or ends with a slash, the file is put inside it.
-            By default, a download goes to LAKESHORE_HOME, and a file on a local plane is not copied.
+            By default, a download goes to LAKESHORE_HOME, and a file on a local plane is not copied. A later
+            job may then write to the returned path, so pass `dest` for a file that must not change.
 
         Raises
         ------
         KeyNotFound
-            If nothing is stored under this key. This error is also a `FileNotFoundError`.
+            If the job has no file with this key, or its version is gone. This is also a `FileNotFoundError`.
         UnknownInvocation
             If no job has this id.
         PlaneUnavailable
@@ -258,28 +259,14 @@ class SyncQueue:
         ValueError
             If a parent of `dest` is a file.
         """
-        from lakeshore.planes import files  # only a control plane needs it
+        from lakeshore.queues.fetching import fetch  # few programs need it
 
         data = self.plane.envelope(check_id(id))
         if data is None:
             raise job_not_found(id, "fetch")
         envelope = stored_envelope(data)
         prefix = "" if envelope is None else envelope.prefix
-        full = join(prefix, key, "key")
-        remote = capabilities(self.plane).remote
-        if remote is None:
-            return _fetch_local(id, key, full, dest)
-        target = files.home_of(settings.read().home, id, full) if dest is None else _target_of(dest, full)
-        if not files.fetch(remote, files.JOBS, files.job_key(id, full), target):
-            row = self.plane.get(id)
-            state = "gone" if row is None else row["state"]
-            raise KeyNotFound(
-                f"job {id!r} ({state}) has no stored file with the key {key!r}. A job's output files are "
-                "uploaded when the job succeeds. A file is uploaded earlier only if the job function yields "
-                "its key. Check that the key is correct and that the job's worker is connected to this "
-                "server."
-            )
-        return target
+        return fetch(self.plane, id, key, join(prefix, key, "key"), dest)
 
     def notebook(self, id: str, file: str | os.PathLike[str], *, html: bool = False) -> Path:
         """Save the executed notebook of a `notebook_job`, including partial output, and return its path.
@@ -753,40 +740,3 @@ class SyncQueue:
 
     def _ipython_display_(self) -> None:
         hooks.show_queue(self)
-
-
-def _fetch_local(inv_id: str, key: str, full: str, dest: str | os.PathLike[str] | None) -> Path:
-    root = current().root
-    path = inside(root, full, "key", key)
-    if not path.exists():
-        raise KeyNotFound(
-            f"output file {key!r} of job {inv_id!r} not found at {str(path)!r}. Without a control plane, "
-            "output files stay in the worker's root directory. If the worker uses a different root "
-            "directory than this process, call fetch() inside `with scope('', root=WORKER_ROOT):`, where "
-            "WORKER_ROOT is the worker's root directory."
-        )
-    if dest is None:
-        return path
-    target = _target_of(dest, full)
-    if target.exists() and target.samefile(path):
-        return target
-    if path.is_dir():
-        shutil.copytree(path, target, dirs_exist_ok=True)
-    else:
-        target.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(path, target)
-    return target
-
-
-def _target_of(dest: str | os.PathLike[str], full: str) -> Path:
-    """Return the target path for `dest`, which names either the file itself or its directory."""
-    text = os.fspath(dest)
-    path = Path(text).expanduser().absolute()
-    target = path / Path(full).name if text.endswith(("/", os.sep)) or path.is_dir() else path
-    lowest = next(folder for folder in target.parents if folder.exists())
-    if not lowest.is_dir():
-        raise ValueError(
-            f"fetch: cannot write to the destination {text!r}, because {str(lowest)!r} is a file. Choose "
-            "another path."
-        )
-    return target

@@ -41,11 +41,12 @@ def hash_names(*names: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ObjectKey:
-    """Identifies a file by its namespace, storage name and key."""
+    """Identifies a file by its namespace, storage name and key. `writer` is the job that is writing it."""
 
     ns: str
     storage: str
     name: str
+    writer: str | None = None
 
     @property
     def folder(self) -> str:
@@ -122,7 +123,13 @@ class FileStore:
 
     def _write(self, key: ObjectKey, size: int, digest: str, media: str, check: Check) -> FileRecord:
         record = FileRecord(digest, size, media, time.time())
-        fields = {"ns": key.ns, "storage": key.storage, "key": key.name, **asdict(record)}
+        fields = {
+            "ns": key.ns,
+            "storage": key.storage,
+            "key": key.name,
+            "writer": key.writer,
+            **asdict(record),
+        }
         with self.blobs.scratch() as file:
             file.write_text(json.dumps(fields), "utf-8")
             check()

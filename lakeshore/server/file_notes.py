@@ -14,7 +14,7 @@ from typing import Final
 
 from lakeshore.planes.contract import LONGEST_SPAN
 from lakeshore.planes.files import JOBS, job_of
-from lakeshore.planes.store.engine import RESERVED, Transaction
+from lakeshore.planes.store.engine import RESERVED, Row, Transaction
 from lakeshore.server.blobs import FileStore, ObjectKey, hash_names
 from lakeshore.server.namespaces import NamespaceStore
 
@@ -46,12 +46,19 @@ class FileNotes:
 
         self._plane._write(work, durable=False)
 
+    def jobs(self) -> set[str]:
+        """Return the jobs that have a note."""
+        return {json.loads(note.stem)[0] for note in self._notes()}
+
+    def _notes(self) -> list[Row]:
+        bounds = {"notes": RESERVED, "low": f"{self._prefix}-", "high": f"{self._prefix}."}  # "." follows "-"
+        return self._plane._read(lambda tx: tx.rows("notes_between", bounds))
+
     def sweep(self, files: FileStore) -> set[str]:
         """Remove the files of deleted jobs, and unreferenced content. Return the unknown jobs with files."""
-        bounds = {"notes": RESERVED, "low": f"{self._prefix}-", "high": f"{self._prefix}."}  # "." follows "-"
         noted_at: dict[str, float] = {}
         spent = []
-        for note in self._plane._read(lambda tx: tx.rows("notes_between", bounds)):
+        for note in self._notes():
             id, at = json.loads(note.stem)
             noted_at[id] = at
             if at < time.time() - _SWEPT_SECONDS and self._plane.holder(id) is None:

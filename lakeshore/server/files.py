@@ -459,7 +459,8 @@ class FileRoutes(Routes):
         return StreamingResponse(body(part), status, headers)
 
     async def _put(self, request: Request, files: FileStore, grant: Grant) -> Response:
-        headers, key, use_storage = request.headers, grant.key, self._context.use_storage
+        headers, use_storage = request.headers, self._context.use_storage
+        key = grant.key if grant.claim is None else replace(grant.key, writer=grant.claim[0])
         check = functools.partial(self._check_grant, request, grant)
         await self._context.read(check)
         if "if-match" in headers or "if-none-match" in headers:  # RFC 9110, 13.1: check before any write

@@ -8,11 +8,11 @@ import time
 from collections import defaultdict
 from collections.abc import Set
 from functools import cached_property
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
-from lakeshore.planes.files import JOBS, job_of
+from lakeshore.planes.files import FILES, JOBS, job_of
 from lakeshore.planes.space import JobSize
-from lakeshore.server.blobs import BlobStore, ObjectKey
+from lakeshore.server.blobs import BlobStore, ObjectKey, hash_names
 
 _LINK_SECONDS: Final = 60.0
 """The longest time between the touch of a content and the write of a new key that refers to it."""
@@ -24,6 +24,13 @@ class _File(NamedTuple):
     key: ObjectKey
     job: str | None
     at: float
+    is_old: bool
+    """Whether it is from a release that did not record the `ObjectKey.writer`."""
+
+    @property
+    def label(self) -> str:
+        """The name of the blob that has the writer of an old key. Rewriting the key might undo an upload."""
+        return f"{self.key.folder}/writers/{hash_names(self.key.name, repr(self.at))}"
 
 
 class JobFiles:
@@ -40,10 +47,33 @@ class JobFiles:
         for name in blobs.names(folder):
             with contextlib.suppress(FileNotFoundError):  # it was removed meanwhile
                 record = json.loads(blobs.read(f"{folder}/{name}"))
-                key = ObjectKey(ns, record["storage"], record["key"])
+                key = ObjectKey(ns, record["storage"], record["key"], record.get("writer"))
                 job = job_of(key.name) if key.storage == JOBS else None
-                self._by_digest[record["digest"]].append(_File(key, job, record["at"]))
+                self._by_digest[record["digest"]].append(
+                    _File(key, job, record["at"], "writer" not in record)
+                )
                 self._size_of[record["digest"]] = record["size"]
+
+    def with_latest_versions(self) -> Self:
+        """Count the keys for `run.read` as files of the jobs that have written them. Call this first."""
+        for files in self._by_digest.values():
+            twins = _jobs_by_key(files)
+            for n, file in enumerate(files):
+                if file.key.storage == FILES:
+                    files[n] = file._replace(job=self._writer_of(file, twins))
+        return self
+
+    def _writer_of(self, file: _File, twins: dict[str, str]) -> str | None:
+        if not file.is_old or self._blobs is None:
+            return file.key.writer
+        with contextlib.suppress(FileNotFoundError):
+            return twins.get(file.key.name) or str(json.loads(self._blobs.read(file.label)))
+        return None  # it may be from `lakeshore put`
+
+    def jobs_with_own_keys(self) -> set[str]:
+        """Return the jobs that have files for `fetch`."""
+        every = (file for files in self._by_digest.values() for file in files)
+        return {file.job for file in every if file.job and file.key.storage == JOBS}
 
     @property
     def size_bytes(self) -> int:
@@ -80,11 +110,32 @@ class JobFiles:
         if self._blobs is None:
             return
         for files in self._by_digest.values():
+            twins = _jobs_by_key(files)
             for file in files:
                 if file.job in ids:
-                    self._blobs.remove(file.key.record, 0.0)
+                    _remove_key(self._blobs, file)
+                elif file.is_old and file.key.storage == FILES and twins.get(file.key.name) in ids:
+                    with self._blobs.scratch() as draft:
+                        draft.write_text(json.dumps(twins[file.key.name]))
+                        self._blobs.put(file.label, draft)
         for digest in self._only_of(ids):
             last = max(self._by_digest[digest], key=lambda file: file.at)
             # A content that was touched after its last key may have a new key that this listing lacks.
             since = max(last.at, self._listed_at - _LINK_SECONDS)
             self._blobs.remove(last.key.content(digest), time.time() - since)
+
+
+def _jobs_by_key(files: list[_File]) -> dict[str, str]:
+    """Map each key that has this content to a job that has written it."""
+    return {
+        file.key.name.partition("/")[2]: file.job for file in files if file.job and file.key.storage == JOBS
+    }
+
+
+def _remove_key(blobs: BlobStore, file: _File) -> None:
+    """Remove a key, unless it has been written again since it was listed."""
+    with contextlib.suppress(FileNotFoundError):
+        if json.loads(blobs.read(file.key.record))["at"] == file.at:
+            blobs.remove(file.key.record, 0.0)
+    if file.is_old:
+        blobs.remove(file.label, 0.0)

@@ -149,6 +149,9 @@ class NamespaceStore(Store):
     def _freeing_space(self) -> AbstractContextManager[None]:
         return self._engine._freeing_space()
 
+    def _after_deleting(self, ids: list[str], *, is_last: bool) -> None:
+        """Do nothing. The routes for space remove the files of jobs."""
+
     def compact(self) -> None:
         """Compact the engine."""
         self._engine.compact()
@@ -545,6 +548,25 @@ class RequestMetadata:
 
     def _at(self, journal: str, seq: int) -> bytes | None:
         return dict(self._rows.next_frames(journal, seq - 1)[0]).get(seq)
+
+
+class PruningStore(NamespaceStore):
+    """A namespace that deletes jobs in the way of its engine, and lists them in `deleted`."""
+
+    def __init__(self, engine: Store, ns: str) -> None:
+        super().__init__(engine, ns)
+        self._prune_batch = engine._prune_batch
+        self.deleted: list[str] = []
+
+    def _prune_rows(self, tx: Transaction, rows: list[Row], cut: float) -> int:
+        # PostgreSQL deletes a whole batch with one statement, instead of six for each job.
+        return type(self._engine)._prune_rows(self, tx, rows, cut)
+
+    def _prune_rest(self, older_than: float) -> None:
+        self._engine._prune_rest(older_than)
+
+    def _after_deleting(self, ids: list[str], *, is_last: bool) -> None:
+        self.deleted += ids
 
 
 class SystemStore(NamespaceStore):

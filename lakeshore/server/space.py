@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import functools
 import time
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from concurrent.futures import Future
+from typing import Any, Final, NamedTuple, TypeVar
 
 from lakeshore.base import hooks
 from lakeshore.errors import PlaneUnavailable
+from lakeshore.operations.left_files import Expiry, deleted_among
 from lakeshore.operations.space import N_LARGEST
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.deadline import in_thread
 from lakeshore.planes.space import Removal, Space
 from lakeshore.server.cache import QueryCache
 from lakeshore.server.context import PRODUCERS, WORKERS, Call, Routes, ServerContext, serves
 from lakeshore.server.fields import Fields, choice, flag, invocation_id, nested, seconds, several, whole
+from lakeshore.server.file_removal import FileRemover
 from lakeshore.server.files import FileRoutes
 from lakeshore.server.job_files import JobFiles
-from lakeshore.server.namespaces import COUNT_SHARE, NamespaceStore
+from lakeshore.server.namespaces import COUNT_SHARE, PruningStore
 from lakeshore.server.openapi import content_of
 from lakeshore.states import TERMINAL
 
@@ -29,6 +34,8 @@ _QUICK_SECONDS: Final = 0.05
 """A measurement that takes longer than this is cached."""
 _PATIENCE_SECONDS: Final = 1.5
 """How long a report of the space waits for the listing of files, before it leaves the files out."""
+_ANSWER_SECONDS: Final = 5.0
+"""How long a request waits for the removal of files, which then continues in the background."""
 _LISTING_SECONDS: Final = 3600.0
 """How long the listing of an object store may take."""
 _AGE: Final = seconds("Only jobs that finished at least this many seconds ago.")
@@ -47,6 +54,12 @@ UNKNOWN_FILES: Final = Fields(
     dry_run=_DRY_RUN,
     quick=flag("Whether to leave out an object store, which is slow to list.", default=False),
 )
+LEFT_FILES: Final = Fields(
+    dry_run=_DRY_RUN,
+    older_than=seconds("In a dry run, count the jobs of this age as deleted.", default=None),
+    states=_STATES,
+)
+_FREED: Final = content_of(is_done=flag("Whether the server has finished."), freed_bytes=whole())
 SPACE: Final = Fields(n_jobs=whole("How many of the largest jobs to list.", 0, 100, default=5))
 _REMOVAL: Final = content_of(n_jobs=whole(), freed_bytes=whole(), refused=nested(Fields()))
 _SIZES: Final = content_of(
@@ -58,6 +71,13 @@ _SIZES: Final = content_of(
 )
 
 
+class _Freeing(NamedTuple):
+    """The work of a request to delete files, and the time by which its client must have asked again."""
+
+    work: Future[int]
+    wanted_until: float
+
+
 class SpaceRoutes(Routes):
     """The handlers of the routes for space."""
 
@@ -65,6 +85,8 @@ class SpaceRoutes(Routes):
         super().__init__(context)
         self._files = files
         self._shown = functools.cache(lambda ns: _cached(lambda: self._measure(ns, N_LARGEST)))
+        self._remover = functools.cache(lambda ns: FileRemover(context.plane(ns), lambda: self._list(ns)))
+        self._freeing: dict[tuple[str, bool, Expiry | None], _Freeing] = {}
         self._listings = functools.cache(lambda ns: _cached(lambda: self._list(ns)))
 
     @serves(protocol.SPACE, body=SPACE, answers=_SIZES)
@@ -90,21 +112,48 @@ class SpaceRoutes(Routes):
     @serves(protocol.PRUNE, PRODUCERS | WORKERS, body=PRUNE, answers=content_of(count=whole()))
     async def prune(self, call: Call) -> dict[str, Any]:
         """Delete old finished jobs."""
-        known = await self._jobs_with_files(call)
-        count = await self._context.write(_prune, call.plane, **call.body)
+        plane = PruningStore(self._context.engine, call.ns)
+        count = await self._context.write(_prune, plane, **call.body)
+        is_last = count != call.body["limit"]
+        removal = self._remover(call.ns).remove_jobs(plane.deleted, is_last=is_last)
+        if is_last:
+            await asyncio.wait([asyncio.wrap_future(removal)], timeout=_ANSWER_SECONDS)
         if count:
-            await self._in_storage(
-                lambda: self._list(call.ns).remove(_absent(call.plane, known)), default=None
-            )
             await self._context.write(call.plane.compact)
         return {"count": count}
 
+    @serves(protocol.LEFT_FILES, PRODUCERS, body=LEFT_FILES, answers=_FREED)
+    async def delete_left(self, call: Call) -> dict[str, Any]:
+        """Delete the files that deleted jobs have left for later jobs. Repeat the request until `is_done`."""
+        is_dry_run = call.body["dry_run"]
+        expiry = None
+        if is_dry_run and call.body["older_than"] is not None:
+            expiry = Expiry(call.body["older_than"], frozenset(call.body["states"]))
+        remover = self._remover(call.ns)
+
+        def free() -> int:
+            return remover.free_left(self._files.blobs(is_local_only=False), expiry, dry_run=is_dry_run)
+
+        request = (call.ns, is_dry_run, expiry)
+        now = time.monotonic()
+        # The result of a request that its client has abandoned would be out of date.
+        self._freeing = {key: each for key, each in self._freeing.items() if now < each.wanted_until}
+        work = (
+            self._freeing[request].work if request in self._freeing else in_thread(free, "lakeshore-storage")
+        )
+        self._freeing[request] = _Freeing(work, now + 3 * _ANSWER_SECONDS)
+        await asyncio.wait([asyncio.wrap_future(work)], timeout=_ANSWER_SECONDS)
+        if not work.done():
+            return {"is_done": False, "freed_bytes": 0}
+        self._freeing.pop(request, None)
+        return {"is_done": True, "freed_bytes": work.result()}
+
     async def _jobs_with_files(self, call: Call) -> set[str]:
-        """Return the existing jobs that have files. Other files may belong to a replaced database."""
+        """Return the call's existing jobs that have files. Other files may be of a replaced database."""
 
         def find() -> set[str]:
-            ids = set(self._list(call.ns).sizes)
-            return ids - _absent(call.plane, ids)
+            ids = self._list(call.ns).sizes.keys() & set(call.body["ids"])
+            return ids - deleted_among(call.plane, ids)
 
         return await self._in_storage(find, default=set())
 
@@ -113,16 +162,13 @@ class SpaceRoutes(Routes):
         """Return the number of jobs that a prune would delete, and the bytes that it would free."""
         plane = call.plane
         removal = await self._context.read(plane.prunable, call.body["older_than"], call.body["states"])
-        before = time.time() - call.body["older_than"]
-
-        def is_old(id: str) -> bool:
-            row = plane.listed(id)
-            return row is not None and row["state"] in call.body["states"] and row["finished_at"] <= before
+        expiry = Expiry(call.body["older_than"], call.body["states"])
 
         def measure_files() -> int:
             files = self._list(call.ns)
-            old = set(filter(is_old, files.sizes))
-            return files.freed_by(old - plane.delete(old, dry_run=True).refused.keys())
+            return files.freed_by(
+                deleted_among(plane, files.sizes, expiry) - deleted_among(plane, files.sizes)
+            )
 
         return _with_files(removal, await self._in_storage(measure_files, default=0))
 
@@ -132,12 +178,12 @@ class SpaceRoutes(Routes):
         is_dry_run = call.body["dry_run"]
         known = await self._jobs_with_files(call)
         removal = await self._context.write(call.plane.delete, call.body["ids"], dry_run=is_dry_run)
-        ids = known.intersection(call.body["ids"]) - removal.refused.keys()
+        ids = known - removal.refused.keys()
 
         def free_files() -> int:
             files = self._list(call.ns)
             if not is_dry_run:
-                files.remove(_absent(call.plane, ids))
+                files.remove(deleted_among(call.plane, ids))
             return files.freed_by(ids)
 
         file_bytes = await self._in_storage(free_files, default=0)
@@ -159,7 +205,7 @@ class SpaceRoutes(Routes):
 
         def free_files() -> int:
             files = JobFiles(self._files.blobs(is_local_only=call.body["quick"]), call.ns)
-            ids = _absent(call.plane, files.written_before(time.time() - older_than))
+            ids = deleted_among(call.plane, files.written_before(time.time() - older_than))
             if not is_dry_run:
                 files.remove(ids)
             return files.freed_by(ids)
@@ -183,10 +229,6 @@ class SpaceRoutes(Routes):
 def _prune(plane: Plane, **options: Any) -> int:
     with hooks.pruning_files(plane):
         return plane.prune(**options)
-
-
-def _absent(plane: NamespaceStore, ids: set[str]) -> set[str]:
-    return {id for id in ids if plane.row_of(id) is None}
 
 
 def _cached(query: Callable[[], T]) -> QueryCache[T]:

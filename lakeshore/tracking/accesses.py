@@ -64,8 +64,10 @@ _REDIRECTION: Final = re.compile(
     r"""(?P<operator>>>|>|\btee\s+(?:-a|--append)\s|\btee\s)\s*(?P<word>"[^"]+"|'[^']+'|[^\s;|&<>()'"]+)""",
     re.ASCII,
 )
-_OWN_RECORDS: Final = re.compile(r"/lakeshore-(attempts|copies)-")
-"""Matches the private directories that a job's process writes to: those of its programs and its copies."""
+_OWN_RECORDS: Final = re.compile(r"/lakeshore-(attempts|copies)-|/\.lakeshore-outputs/")
+"""Matches the private directories that a job's process writes to: those of its programs, copies and keys."""
+_VERSIONS: Final = re.compile(r"lakeshore-outputs/(?:\w+/)?jobs/\w+/(?:own|fetched)/")
+"""Matches the paths that `run.write` and `q.fetch` return if jobs share a key. They are the user's files."""
 _PATH_MAX: Final = 4096
 _NAME_MAX: Final = 255
 _SHARED_MEMORY: Final = "/dev/shm/"  # noqa: S108 - people keep data sets there
@@ -454,7 +456,7 @@ def is_users_file(path: str) -> bool:
     """Return whether a file may be the user's data or code, rather than a system, package or cache file."""
     if not _can_be_path(path) or "/__pycache__" in path:
         return False
-    if path.startswith(_SHARED_MEMORY):
+    if path.startswith(_SHARED_MEMORY) or _VERSIONS.search(path):
         return True
     path = path.rpartition(OWN_TREE)[2] + os.sep
     if path.startswith(("/proc/", "/sys/", "/dev/")) or _OWN_RECORDS.search(path):

@@ -5,13 +5,14 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from types import ModuleType
 from typing import Any, Final
 
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.base.integrations.features import Feature
 from lakeshore.base.integrations.imports import Patch, patched
+from lakeshore.base.locks import Lock
 from lakeshore.base.patching import Patches
 from lakeshore.tracking import accesses
 
@@ -78,6 +79,25 @@ def _patch_subprocess(patches: Patches, module: ModuleType) -> None:
     patches.add(lambda: module.Popen, "_handle_exitstatus", _after_exit)
 
 
-def reporting() -> contextlib.AbstractContextManager[None]:
+_lock = Lock()
+_patches = contextlib.ExitStack()
+_blocks: set[object] = set()
+"""The running `reporting` blocks. Those of jobs on threads overlap, and share the patches."""
+
+
+@contextlib.contextmanager
+def reporting() -> Iterator[None]:
     """Report each call of these functions in the block as if it had raised an audit event."""
-    return patched(_OPENERS, {"pexpect.pty_spawn": _patch_pexpect, "subprocess": _patch_subprocess})
+    block = object()
+    try:
+        with _lock:
+            _blocks.add(block)
+            if len(_blocks) == 1:
+                programs = {"pexpect.pty_spawn": _patch_pexpect, "subprocess": _patch_subprocess}
+                _patches.enter_context(patched(_OPENERS, programs))
+        yield
+    finally:
+        with _lock:
+            _blocks.discard(block)
+            if not _blocks:
+                _patches.close()

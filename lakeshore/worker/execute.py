@@ -33,6 +33,7 @@ from lakeshore.functions.logs import logs_as
 from lakeshore.metrics.logged import Logger
 from lakeshore.planes.contract import Claimed
 from lakeshore.queues.notice import KIND as NOTICE
+from lakeshore.wire import readers
 from lakeshore.worker import display, job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children.outdated import OutdatedProcess
@@ -41,9 +42,11 @@ from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import Done, Failed, Outcome, Stopped, failed, user_traceback
 from lakeshore.worker.output import Sink
 from lakeshore.worker.programs.attempt import Attempt
+from lakeshore.worker.reporting.plain_writes import PlainWrites
 from lakeshore.worker.reporting.written_keys import record_keys
 from lakeshore.worker.running import loading
 from lakeshore.worker.running.folders import Folders
+from lakeshore.worker.running.outputs import JobOutputs
 from lakeshore.worker.running.packing import Packer
 from lakeshore.worker.running.results import Results
 from lakeshore.worker.running.resuming import Checkpointer
@@ -102,6 +105,7 @@ def perform(
         # As in a kernel, the next cell may use the programs of one that has failed. A retry ends them first.
         if not isinstance(outcome, Failed) or (attempt.has_programs and "process" not in envelope.cfg):
             attempt.close(keeps_programs=isinstance(outcome, Done))
+        run.outputs.close()  # after the programs, which may have been writing
 
 
 def _outcome_of(state: RunState, results: Results, value: object, exc: BaseException | None) -> Outcome:
@@ -125,7 +129,8 @@ class _Run:
     def __init__(self, state: RunState, may_move: bool) -> None:
         self._state = state
         self._may_move = may_move
-        self._uploads = Uploads(state)
+        self.outputs = JobOutputs(state)
+        self._uploads = Uploads(state, self.outputs)
         packer = Packer(state)
         self.results = Results(state, packer, self._uploads)
         self._checkpointer = Checkpointer(state, packer, self._uploads, self.results)
@@ -136,6 +141,8 @@ class _Run:
         """Run the function. A process that the function forked exits here, as it would after a script."""
         patches.renew()
         output.current.set(self._state.sink)
+        if self._state.envelope.accepts < readers.VARIABLES:
+            readers.loads_variables.set(False)
         process = self._state.sink.process
         try:
             outcome = Folders(self._state, self._uploads, self._call).call_inside()
@@ -207,8 +214,15 @@ class _Run:
 
             call = run_in_rank
         with context as run, logs_as(setup) if isinstance(setup, dict) else nullcontext():
+            self.outputs.begin(run.root)
             in_settings = _NO_CONTEXT if project is None else project.settings
-            with self._keeping_variables(), spares, in_settings, self._observed(fn, args, kwargs):
+            with (
+                self._keeping_variables(),
+                spares,
+                in_settings,
+                self._observed(fn, args, kwargs),
+                self._reporting_writes(),
+            ):
                 value = call(
                     fn,
                     args,
@@ -218,12 +232,21 @@ class _Run:
                     forked=os_process.end,
                     manifest=self.results.manifest,
                 )
-            if rules.remote is not None:
-                self._uploads.publish(run)
-            record_keys(self._state.sink, run.written(), is_uploaded=rules.remote is not None)
+            written = self._uploads.publish_all(run, value)
         if move_back is not None:
             value = move_back(value)
-        return self.results.finish(value)
+        record_keys(self._state.sink, run.root, written, is_uploaded=rules.remote is not None)
+        done = self.results.finish(value)
+        merged = self.outputs.close(has_succeeded=not self._state.cancel.stopping())
+        self._uploads.share(run.root, merged)
+        return done
+
+    def _reporting_writes(self) -> AbstractContextManager[object]:
+        """Return a context that reports the files which a call of a sweep replaces."""
+        cfg = self._state.envelope.cfg
+        if "sweep" not in cfg or "process" in cfg:  # the cells of a sweep have their own directories
+            return _NO_CONTEXT
+        return PlainWrites(self._state.sink, self.outputs.is_key).watching()
 
     def _context(self) -> AbstractContextManager[RunContext]:
         """Return the context in which `lakeshore.run` refers to this job."""
@@ -245,6 +268,7 @@ class _Run:
             cancelled=self._state.cancel.stopping,
             stopping=self._state.cancel.is_draining,
             on_log=self._log,
+            paths=self.outputs,
         )
 
     def _observed(self, fn: Any, args: Any, kwargs: Any) -> AbstractContextManager[object]:

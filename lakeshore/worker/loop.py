@@ -22,13 +22,13 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import ClaimSpec, Plane
 from lakeshore.planes.default import require_own_workers
 from lakeshore.planes.holders import Holder
+from lakeshore.planes.store_names import store_of
 from lakeshore.planes.workers import Share, has_died, id_prefix, traceable_id
 from lakeshore.states import State
 from lakeshore.worker import os_process
 from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.heartbeat import Heartbeat, RunningJob
 from lakeshore.worker.options import Event, Rules, WorkerOptions
-from lakeshore.worker.programs.attempt import store_of
 from lakeshore.worker.reporting.journals import Flusher
 from lakeshore.worker.slot import CLAIM_WAIT, Runner, Shared, Slot
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
@@ -111,7 +111,7 @@ class RemoteFiles:
             yield mount
 
     def publish(
-        self, inv_id: str, fence: int, root: Path, keys: Collection[str], stopping: Callable[[], bool]
+        self, inv_id: str, fence: int, root: Path, keys: Mapping[str, Path], stopping: Callable[[], bool]
     ) -> None:
         """Upload the files that a job wrote, if the control plane stores files. Retry during an outage.
 
@@ -128,6 +128,10 @@ class RemoteFiles:
                 files.publish(self._client(), inv_id, fence, root, keys)
 
         self._upload(inv_id, store, stopping)
+
+    def share(self, inv_id: str, fence: int, path: Path, full: str) -> None:
+        """Upload a file for `run.read` only, without retries. This raises the errors of `files.publish`."""
+        files.put(self._client(), path, full, claim=(inv_id, fence))
 
     def attach(self, inv_id: str, fence: int, path: Path, full: str, stopping: Callable[[], bool]) -> None:
         """Upload a file that a job wrote without `run.write`. This raises the same errors as `publish`."""
@@ -147,6 +151,17 @@ class RemoteFiles:
         channel = self._client()
         return retry_while_unavailable(
             lambda: channel.keeps_files and files.bring(channel, full, path),
+            f"reading the key {full!r}",
+            _never,
+        )
+
+    def fetch_own(self, inv_id: str, full: str, path: Path) -> bool:
+        """Download a key that an earlier attempt of a job wrote. Return False if it does not exist."""
+        channel = self._client()
+        return retry_while_unavailable(
+            lambda: (
+                channel.keeps_files and files.fetch(channel, files.JOBS, files.job_key(inv_id, full), path)
+            ),
             f"reading the key {full!r}",
             _never,
         )

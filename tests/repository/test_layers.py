@@ -18,7 +18,7 @@ LAYERS = {
     0: "base states settings version shipping.hidden",
     1: "analysis ids inventory wire context keys metrics patching base.same_files",
     2: "tracking charts shipping.git_trees",
-    3: "planes",
+    3: "planes outputs",
     4: "operations",
     5: "shipping queues server conformance",
     6: "functions",

@@ -49,6 +49,7 @@ from lakeshore.notebook.render.values import (
 from lakeshore.operations.best_values import ExtremesReader
 from lakeshore.operations.rewinds import Redraws
 from lakeshore.operations.saving import Saving, is_cell, may_have_snapshots
+from lakeshore.operations.shared_paths import SharedPaths
 from lakeshore.operations.status import is_present, limits_text, origin_of, queue_limits
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import listed_envelope
@@ -651,6 +652,7 @@ class GroupFeed:
         self._extremes = ExtremesReader(impatient(plane))
         self._sweep = Sweep(impatient(plane), ids)
         self._wait_notes = WaitNotes(plane)
+        self._shared_paths = SharedPaths(impatient(plane))
         self.panel = SweepState(name, rank=rank)
         self.ended = not ids
         self.news: object = None
@@ -686,7 +688,7 @@ class GroupFeed:
         changed = changed or self._lacks_extremes
         self._read_extremes(EXTREMES_SECONDS)
         self.ended = not self._sweep.unfinished and not self._lacks_extremes
-        notes = self._notes()
+        notes = self._notes() + self._shared_paths.notes(self.panel.jobs, has_ended=self.ended)
         changed = changed or notes != self.panel.notes
         self.panel.notes = notes
         self.news = hash(tuple((job.state, job.cursor, job.seconds(time.time())) for job in self.panel.jobs))

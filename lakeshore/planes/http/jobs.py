@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any, Final, cast
 
@@ -220,6 +220,19 @@ class HttpJobs(HttpBase):
     def _delete_unknown_files(self, older_than: float, dry_run: bool, quick: bool) -> int:
         body = {"older_than": older_than, "dry_run": dry_run, "quick": quick}
         return self._removal("delete_unknown_files", protocol.UNKNOWN_FILES, body).freed_bytes
+
+    def free_left_files(self, dry_run: bool, expiry: tuple[float, Iterable[str]] | None) -> int:
+        """Have the server delete the files of deleted jobs, and return their size.
+
+        A dry run also counts the jobs that `prune` would delete with the age and the states in `expiry`.
+        """
+        body: dict[str, Any] = {"dry_run": dry_run}
+        if expiry is not None:
+            body |= {"older_than": expiry[0], "states": sorted(expiry[1])}
+        while True:
+            response = self._request("prune --files", protocol.LEFT_FILES, body).body
+            if self._client.read_field("prune --files", response, "is_done", bool):
+                return self._client.read_field("prune --files", response, "freed_bytes", int)
 
     def _removal(self, method: str, route: Route, body: Mapping[str, Any]) -> Removal:
         response = self._request(method, route, body).body

@@ -27,7 +27,7 @@ class ChangeStore(StoreBase):
                 continue
             if size >= ANSWER_BYTES:
                 return found._replace(is_all=False)
-            row = self._get(id)
+            row = self._get(id) if version else None
             if row is not None and rows[id] is None:
                 row["envelope"] = self._small_envelope(id)
             found.rows[id] = version, row
@@ -90,7 +90,7 @@ Span = tuple[int | None, int, int, bool]
 def _version(row: Row) -> int:
     """Return a checksum of a row of ``row_states``, without its id."""
     values = [value for column, value in row._asdict().items() if column != "id"]
-    return zlib.crc32(repr(values).encode())
+    return zlib.crc32(repr(values).encode()) or 1  # 0 means that there is no job
 
 
 def span(since: int, journal: Row, *, in_attempt: bool = False) -> Span:

@@ -796,6 +796,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
 
     def _prune(self, older_than: float, states: list[str], limit: int | None) -> int:
         cut, most, removed = self._now() - older_than, ALL if limit is None else limit, 0
+        chosen: list[str] = []
         with self._freeing_space():
             for state in states:
                 while removed < most:
@@ -805,6 +806,10 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
                     if not rows:
                         break
                     removed += sum(self._in_batches(rows, lambda some, tx: self._prune_rows(tx, some, cut)))
+                    chosen += [row.id for row in rows]
+            if removed < len(chosen):  # some have been requeued or protected meanwhile
+                chosen = list(set(chosen) - {row.id for row in self._of_jobs("listed_obstacles", chosen)})
+            self._after_deleting(chosen, is_last=removed < most)
             self.content_store.prune()  # on a full disk, this makes room for the rest
             if TERMINAL.issubset(states) and removed < most:
                 while self._write(lambda tx: self._prune_topics(tx, cut)):

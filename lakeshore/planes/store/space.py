@@ -12,6 +12,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, Final, TypeVar
 
+from lakeshore.base import hooks
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.blobs import free_bytes
 from lakeshore.planes.contract import LONGEST_SPAN
@@ -89,7 +90,12 @@ class SpaceStore(StoreWithContent):
             for obstacles in self._in_batches(chosen, self._delete_rows):
                 refused |= obstacles
             self.content_store.prune()
+            self._after_deleting([id for id in chosen if id not in refused], is_last=True)
         return removal._replace(n_jobs=len(rows) - len(refused))
+
+    def _after_deleting(self, ids: list[str], *, is_last: bool) -> None:
+        """Delete what these jobs have outside the store. Unless `is_last`, more jobs may follow."""
+        hooks.discard_versions(self, ids, is_last)
 
     def _delete_rows(self, ids: list[str], tx: Transaction) -> dict[str, str]:
         """Delete jobs, and return the obstacles of those that have been requeued or protected meanwhile."""

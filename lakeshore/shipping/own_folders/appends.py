@@ -9,8 +9,8 @@ from collections import Counter, defaultdict
 from pathlib import Path, PurePosixPath
 from typing import Final, Literal
 
+from lakeshore.base import copying
 from lakeshore.planes.place import short_id
-from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.own_folders.layout import JobFolder, discard
 
 MOST_BYTES: Final = 256 * 1024 * 1024

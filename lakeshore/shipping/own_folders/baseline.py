@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
 from lakeshore import settings
+from lakeshore.base import copying
 from lakeshore.base.file_version import FileVersion, PortableVersion
 from lakeshore.base.text import some
 from lakeshore.shipping.credentials import is_credential, may_be_credential
-from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.own_folders.layout import Area, Placed, discard, read_data, write_data
 from lakeshore.shipping.returned import LINK_PREFIX
 from lakeshore.tracking.places import ENVIRONMENTS, is_shared
@@ -34,7 +34,9 @@ _PER_FILE_BYTES: Final = 16 * 1024
 _OPEN_BYTES: Final = 256 * 1024 * 1024
 """A file up to this size is copied once if the notebook has it open, and may write to it at any time."""
 _CREDENTIAL_BYTES: Final = 64 * 1024
-_OF_TOOLS: Final = frozenset({".git", ".hg", ".svn", "node_modules", ".ipynb_checkpoints"})
+_OF_TOOLS: Final = frozenset(
+    {".git", ".hg", ".svn", "node_modules", ".ipynb_checkpoints", ".lakeshore-outputs"}
+)
 
 
 class Entry(NamedTuple):

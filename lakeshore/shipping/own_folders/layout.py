@@ -26,11 +26,10 @@ from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
 from lakeshore import settings
-from lakeshore.base import posix
+from lakeshore.base import copying, posix
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.cluster_sharing import STATE
-from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.returned import LINK_PREFIX
 from lakeshore.tracking.accesses import OWN_TREE
 

@@ -8,12 +8,12 @@ import os
 from collections.abc import Collection
 from pathlib import Path
 
+from lakeshore.base import copying
 from lakeshore.base.file_version import FileVersion
 from lakeshore.base.text import some
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.host_files import OwnFiles
-from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.own_folders.baseline import Baseline
 from lakeshore.shipping.own_folders.layout import KEPT_DAYS, Area, Change, JobFolder, Placed, discard
 from lakeshore.shipping.own_folders.publishing import is_vacant, publish

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from lakeshore.shipping.own_folders import copying
+from lakeshore.base import copying
 from lakeshore.shipping.own_folders.layout import Change, JobFolder, Placed, discard
 from lakeshore.shipping.own_folders.tree import Tree
 from lakeshore.shipping.returned import ABSENT, LINK_PREFIX, noting_problem, state_of

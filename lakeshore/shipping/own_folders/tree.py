@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base import copying
 from lakeshore.base.file_version import FileVersion, PortableVersion
 from lakeshore.base.text import some
-from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.own_folders.appends import Appends, Use
 from lakeshore.shipping.own_folders.baseline import Baseline, Entry, is_private, is_users_name
 from lakeshore.shipping.own_folders.layout import Change, JobFolder, discard

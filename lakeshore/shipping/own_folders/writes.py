@@ -9,9 +9,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
+from lakeshore.base import copying
 from lakeshore.base.locks import RLock
 from lakeshore.shipping.kernel_guard import is_placeholder
-from lakeshore.shipping.own_folders import copying
 from lakeshore.shipping.own_folders.appends import RESULTS, Use
 from lakeshore.shipping.own_folders.baseline import is_private
 from lakeshore.shipping.own_folders.callers import callers

@@ -63,6 +63,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore import settings, wire
 from lakeshore.base import posix
 from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.planes.store_names import store_of
 from lakeshore.wire import Envelope, ranks
 from lakeshore.wire.job_config import JobConfig
 from lakeshore.worker.children.child_process import ChildProcess
@@ -80,7 +81,7 @@ from lakeshore.worker.outcome import (
     Stopped,
 )
 from lakeshore.worker.programs import ending
-from lakeshore.worker.programs.attempt import Attempt, store_of
+from lakeshore.worker.programs.attempt import Attempt
 from lakeshore.worker.reporting.journals import Flusher, Journals
 from lakeshore.worker.time_limit import Saves
 

@@ -18,8 +18,7 @@ from lakeshore.base import posix
 from lakeshore.base.locks import RLock
 from lakeshore.base.patching import tolerating
 from lakeshore.base.processes.identity import pid_namespace, unique_name
-from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.planes.contract import Claimed
 from lakeshore.planes.place import short_id
 from lakeshore.tracking.accesses import unobserved
 from lakeshore.worker.programs import ending
@@ -126,14 +125,6 @@ def keep_present_programs() -> None:
         attempt.close(keeps_programs=True)
         attempt.fence += 1
         attempt.has_programs = attempt.is_over = False
-
-
-def store_of(plane: Plane) -> str:
-    """Return a name of the plane's store. The copy of a store has the same job ids, but another name."""
-    own = capabilities(plane)
-    variables = own.variables()
-    place = own.path or settings.without_password(variables.get("LAKESHORE_URL", ""))
-    return short_id(str(place or (os.getpid(), id(plane))), variables.get("LAKESHORE_NAMESPACE", ""))
 
 
 def export_marks() -> None:

@@ -8,10 +8,9 @@ from dataclasses import replace
 from typing import Any, Final
 
 from lakeshore import wire
-from lakeshore.context import current
+from lakeshore.context import current, written_keys
 from lakeshore.errors import ClaimLost, DispatchError, KeyContractError, PackError
 from lakeshore.functions.yields import Yields, is_key_manifest
-from lakeshore.keys import strings
 from lakeshore.metrics.numbers import numbers_in
 from lakeshore.planes.contract import RESULT_SUFFIX
 from lakeshore.wire.content import Split
@@ -50,10 +49,7 @@ class Results:
         """Write one yielded value."""
         self._state.check_process("yield")
         self._state.stop_if_affected()
-        if self._state.rules.remote is not None:
-            self._uploads.publish(
-                current(), strings(value)
-            )  # a reader of the stream may open the file immediately
+        self._uploads.publish(current(), value)  # a reader of the stream may open the file immediately
         try:
             frames = self._frames_of(value)
         except (DispatchError, PackError) as exc:
@@ -88,6 +84,8 @@ class Results:
 
         The result of such a job is saved as the last value of its stream.
         """
+        if "process" in self._state.envelope.cfg:  # a `run` cell gives back variables instead of a result
+            yielded = [*yielded, *(key.given for key in written_keys())]
         try:
             current().check_keys(result, frozenset(yielded))
         except KeyContractError as exc:

@@ -39,7 +39,7 @@ class Checkpointer:
         self._state.check_process("run.checkpoint")
         self._state.stop_if_affected()
         self._state.sink.has_own_checkpoints = True
-        self._uploads.publish(current(), keys)
+        self._uploads.publish(current(), value, keys)
         split = Split(self._packer.splits)
         packed, names = self._packer.pack_into(split, wire.pack_apart, value), tuple(split.parts)
         is_last = self._state.cancel.is_draining()

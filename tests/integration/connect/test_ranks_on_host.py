@@ -125,3 +125,17 @@ def test_the_advice_for_too_few_gpus_works_and_cancel_ends_all_ranks(connected, 
     assert len(programs.running("held")) == 2
     connected.ok("%lakeshore cancel held")
     programs.ended("held")
+
+
+@pytest.mark.long
+def test_each_job_has_its_files_on_the_host_until_they_are_pruned(connected, lab):
+    each = "def each(name):\n    run.write(f'part-{rank()}').write_text(name)\n    return 'part-0'\n"
+    connected.ok(f"{SUBMIT} -w\n{each}jobs = [each(name) for name in 'xy']")
+    connected.ok("from lakeshore import SyncQueue")
+    assert connected.value("[SyncQueue('ranks').fetch(job, 'part-1').read_text() for job in jobs]") == [
+        "x",
+        "y",
+    ]
+    assert "part-1" in lab.run("find . -name 'part-?'")
+    connected.ok("%lakeshore prune --files --older-than 0s --yes")
+    assert not lab.run("find . -name 'part-?'")

@@ -335,8 +335,9 @@ def test_a_local_plane_fetches_from_the_root(tmp_path: Path) -> None:
         with scope("", root=tmp_path / "root"):
             assert q.fetch(inv, "out/notes.txt") == tmp_path / "root/out/notes.txt"
             assert (q.fetch(inv, "tree", tmp_path / "copy") / "sub/leaf").read_text() == "leaf"
-        with pytest.raises(FileNotFoundError, match="out/notes.txt.*scope"):
-            q.fetch(inv, "out/notes.txt")
+        assert q.fetch(inv, "out/notes.txt").read_text() == "notes"  # the job has reported its root
+        with pytest.raises(FileNotFoundError, match="out/other.txt.*scope"):
+            q.fetch(inv, "out/other.txt")
 
 
 @pytest.mark.parametrize("remote", [True, False], ids=["remote", "local"])

@@ -138,6 +138,7 @@ def test_every_request_takes_effect_once_though_its_response_is_lost(lossy, conn
     assert plane.prunable(0).n_jobs == store.prunable(0).n_jobs > 0
     assert plane.drop_superseded().n_jobs == 0
     assert plane.delete_unknown_files(0) == 0
+    assert plane.free_left_files(False, None) == 0
     assert plane.delete(["o", "m"]).refused.keys() == {"m"}
     assert store.get("o") is None
 

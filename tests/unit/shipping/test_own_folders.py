@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 from support.long_form import LONG
 
+from lakeshore.base import copying
 from lakeshore.errors import TransportError
 from lakeshore.operations.members import Members
-from lakeshore.shipping.own_folders import baseline, copying
+from lakeshore.shipping.own_folders import baseline
 from lakeshore.shipping.own_folders.loading import compare
 from lakeshore.shipping.own_folders.publishing import publish_live
 from lakeshore.shipping.own_folders.running import SweptJob, current, own_folder, tree_for

@@ -20,6 +20,8 @@ def clone(source: str, target: str) -> bool:
     """Make a copy that takes no space, as APFS, Btrfs and XFS can. Return whether that was possible."""
     if sys.platform == "darwin":
         return bool(_libc().clonefile(os.fsencode(source), os.fsencode(target), 0) == 0)
+    if sys.platform == "win32":
+        return False
     import fcntl  # Windows has none
 
     try:

@@ -1,0 +1,75 @@
+"""Add what a job has appended at its own path to the shared file, since jobs may keep one log together."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+from pathlib import Path
+from typing import Any, Final
+
+from lakeshore.outputs.layout import Ledger
+from lakeshore.outputs.location import hashed
+from lakeshore.tracking import accesses
+
+_TABLES: Final = (".csv", ".tsv")
+_NUMBER: Final = re.compile(rb"(?:^|[,;\t])\s*[-+.]?\d")
+_HEADER_BYTES: Final = 1 << 20
+
+
+class Appends:
+    """For each own file that a job appends to, the offset of the data that the shared file lacks."""
+
+    def __init__(self, ledger: Ledger, job: str) -> None:
+        self._root = ledger.root
+        self._own = ledger.base_of(job, is_own=True)
+        self._offsets = ledger.folder_of(job) / "appended"
+        self._overwritten: set[str] = set()
+
+    def watch(self, stack: contextlib.ExitStack) -> None:
+        """Notice how this process opens the job's own files, until `stack` is closed."""
+        stack.enter_context(accesses.watching_events(self._on_open, ("open",)))
+        accesses.skip_reads(self._on_open)
+
+    def _on_open(self, _: str, arguments: tuple[Any, ...]) -> None:
+        given, _, flags = arguments
+        if isinstance(given, int) or not flags & accesses.WRITING:
+            return
+        path = Path(accesses.absolute(given))
+        if not path.is_relative_to(self._own):
+            return
+        name = path.relative_to(self._own).as_posix()
+        with accesses.unobserved():
+            if flags & os.O_TRUNC:
+                self._overwritten.add(name)
+                (self._offsets / hashed(name)).unlink(missing_ok=True)
+            elif flags & os.O_APPEND and not self.has(name):
+                if name not in self._overwritten:
+                    self._set(name, path.stat().st_size if path.exists() else 0)
+                elif name.endswith(_TABLES):  # a job that finds no table begins one with a header
+                    self._set(name, 0)
+
+    def _set(self, name: str, offset: int) -> None:
+        self._offsets.mkdir(exist_ok=True)
+        (self._offsets / hashed(name)).write_text(str(offset))
+
+    def has(self, name: str) -> bool:
+        """Return whether the job has appended to a file instead of replacing it."""
+        return (self._offsets / hashed(name)).exists()
+
+    def merge(self, name: str) -> None:
+        """Append the job's new data to the shared file, without repeating the header of a table."""
+        offset = int((self._offsets / hashed(name)).read_text() or 0)
+        (self._root / name).parent.mkdir(parents=True, exist_ok=True)
+        with (self._own / name).open("rb") as own, (self._root / name).open("a+b") as shared:
+            if offset == 0 and name.endswith(_TABLES):
+                shared.seek(0)
+                first = shared.readline(_HEADER_BYTES)
+                if own.readline(_HEADER_BYTES) == first and not _NUMBER.search(first):
+                    offset = len(first)
+            own.seek(offset)
+            shared.seek(0, os.SEEK_END)
+            shutil.copyfileobj(own, shared)
+            end = own.tell()
+        self._set(name, end)

@@ -1,0 +1,68 @@
+"""File locks that end with their process, and that also exclude the other threads of that process."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO, Final
+
+_FIRST_PAUSE: Final = 0.0005
+_LONGEST_PAUSE: Final = 0.05
+
+if sys.platform == "win32":
+    import msvcrt
+
+    def try_lock(file: BinaryIO) -> bool:
+        """Lock a file, or return False if it is locked."""
+        try:
+            msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
+        except PermissionError:
+            return False
+        return True
+
+    def release(file: BinaryIO) -> None:
+        """Unlock and close a file."""
+        with file, contextlib.suppress(OSError):
+            msvcrt.locking(file.fileno(), msvcrt.LK_UNLCK, 1)
+
+else:
+    import fcntl
+
+    def try_lock(file: BinaryIO) -> bool:
+        """Lock a file, or return False if it is locked. A file system without locks raises `OSError`."""
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False
+        return True
+
+    def release(file: BinaryIO) -> None:
+        """Unlock and close a file. Closing is not enough, since a forked process may have it open too."""
+        with file, contextlib.suppress(OSError):
+            fcntl.flock(file, fcntl.LOCK_UN)
+
+
+def is_locked(path: Path) -> bool:
+    """Return whether a process holds the lock of a file."""
+    file = path.open("ab", buffering=0)
+    try:
+        return not try_lock(file)
+    finally:
+        release(file)
+
+
+@contextlib.contextmanager
+def locked(path: Path) -> Iterator[None]:
+    """Hold the lock of a file. This polls, because a job cannot be cancelled within a system call."""
+    file = path.open("ab", buffering=0)
+    try:
+        pause = _FIRST_PAUSE
+        while not try_lock(file):
+            time.sleep(pause)
+            pause = min(2 * pause, _LONGEST_PAUSE)
+        yield
+    finally:
+        release(file)

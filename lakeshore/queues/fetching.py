@@ -1,0 +1,139 @@
+"""`q.fetch`: get a job's version of a file, from a control plane or from the worker's root directory."""
+
+from __future__ import annotations
+
+import logging
+import os
+import shutil
+from pathlib import Path
+from typing import Final
+
+from lakeshore import settings
+from lakeshore.context import current
+from lakeshore.keys import KeyNotFound, inside
+from lakeshore.operations.stored import StoredFacts
+from lakeshore.outputs import finding
+from lakeshore.outputs.entries import Entry, scan
+from lakeshore.outputs.layout import Ledger
+from lakeshore.outputs.writing import before_writing
+from lakeshore.planes import files
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import JobRow, Plane
+
+_log = logging.getLogger("lakeshore.files")
+_CLOCK_SECONDS: Final = 2.0
+"""How far the times of files may be ahead of those of the store."""
+
+
+def fetch(plane: Plane, id: str, key: str, full: str, dest: str | os.PathLike[str] | None) -> Path:
+    """Carry out `SyncQueue.fetch`. `full` is the key relative to the root."""
+    remote = capabilities(plane).remote
+    if remote is None:
+        return _fetch_local(plane, id, key, full, dest)
+    target = files.home_of(settings.read().home, id, full) if dest is None else _target_of(dest, full)
+    if not files.fetch(remote, files.JOBS, files.job_key(id, full), target):
+        row = plane.get(id)
+        state = "gone" if row is None else row["state"]
+        raise KeyNotFound(
+            f"job {id!r} ({state}) has no stored file with the key {key!r}. A job's output files are "
+            "uploaded when the job succeeds. A file is uploaded earlier only if the job function yields "
+            "its key. Check that the key is correct and that the job's worker is connected to this "
+            "server."
+        )
+    return target
+
+
+def _fetch_local(plane: Plane, id: str, key: str, full: str, dest: str | os.PathLike[str] | None) -> Path:
+    path = _path_of(plane, id, key, full)
+    if dest is None:
+        return path
+    target = _target_of(dest, full)
+    if target.exists() and target.samefile(path):
+        return target
+    for root in target.parents:  # the destination may be the only copy of another job's version
+        before_writing(root, target.relative_to(root).as_posix())
+    copied = None
+    while copied != path:  # the path changes if another job has taken the key during the copy
+        _copy(path, target)
+        copied = path
+        path = _path_of(plane, id, key, full)
+    return target
+
+
+def _copy(path: Path, target: Path) -> None:
+    if target.exists() and target.samefile(path):
+        return
+    if path.is_dir():
+        shutil.copytree(path, target, dirs_exist_ok=True)
+    else:
+        target.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(path, target)
+
+
+def _path_of(plane: Plane, id: str, key: str, full: str) -> Path:
+    root = current().root
+    inside(root, full, "key", key)
+    if path := finding.find(Ledger(root), id, full):
+        return path
+    stored = StoredFacts.of(plane, id)
+    if stored.root is not None and stored.ledger is not None:
+        ledger = Ledger(Path(stored.root), Path(stored.ledger))
+        if not ledger.root.exists():  # the project may have moved to another disk
+            ledger = Ledger(root, ledger.folder)
+        if path := finding.find(ledger, id, full):
+            return path
+    path = root / full
+    if not path.exists():
+        raise KeyNotFound(
+            f"output file {key!r} of job {id!r} not found at {str(path)!r}. Without a control plane, "
+            "output files stay in the worker's root directory. If the worker uses a different root "
+            "directory than this process, call fetch() inside `with scope('', root=WORKER_ROOT):`, where "
+            "WORKER_ROOT is the worker's root directory."
+        )
+    row = plane.get(id)
+    if row is not None:
+        _check_unrecorded(row, stored, root, key, full)
+    return path
+
+
+def _check_unrecorded(row: JobRow, stored: StoredFacts, root: Path, key: str, full: str) -> None:
+    """Raise if a file that the root has no record of is known not to be the job's, and warn if it may not be.
+
+    The job ran under an earlier release, or wrote the file without `run.write`, or only passed its key on.
+    """
+    id = row["id"]
+    path = root / full
+    version = stored.key_versions.get(full) or stored.replaced.get(str(path))
+    if version is not None and row["finished_at"]:
+        if not Entry(full, "file", *version).is_at(path):
+            raise finding.gone(id, key, path)
+        return
+    if stored.keys.get(full) not in (None, path.stat().st_size):
+        raise finding.gone(id, key, path)
+    modified_at = max((entry.modified_ns / 1e9 for entry in scan(root, full)), default=0.0)
+    is_newer = modified_at > (row["finished_at"] or modified_at)
+    if finding.is_recorded(root, full):
+        is_returned = full in stored.keys or key.encode() in bytes(row.get("result") or b"")
+        if is_newer or not is_returned:
+            raise KeyNotFound(
+                f"job {id!r} ({row['state']}) has no version of {key!r}: the file {str(path)!r} is the "
+                f"output of another job. To get the latest version of any job, call run.read({key!r})."
+            )
+    elif is_newer and modified_at > (row["finished_at"] or 0.0) + _CLOCK_SECONDS:
+        _log.warning(
+            "%s was changed after job %s had finished, so it may not be that job's version", path, id
+        )
+
+
+def _target_of(dest: str | os.PathLike[str], full: str) -> Path:
+    """Return the target path for `dest`, which names either the file itself or its directory."""
+    text = os.fspath(dest)
+    path = Path(text).expanduser().absolute()
+    target = path / Path(full).name if text.endswith(("/", os.sep)) or path.is_dir() else path
+    lowest = next(folder for folder in target.parents if folder.exists())
+    if not lowest.is_dir():
+        raise ValueError(
+            f"fetch: cannot write to the destination {text!r}, because {str(lowest)!r} is a file. Choose "
+            "another path."
+        )
+    return target

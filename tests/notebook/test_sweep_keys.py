@@ -1,0 +1,90 @@
+"""The jobs of a notebook's sweep write the same file."""
+
+import pytest
+from support.projects import project
+
+
+@pytest.fixture(scope="module")
+def kernel(tmp_path_factory):
+    with project(tmp_path_factory.mktemp("keys")) as start:
+        kernel = start()
+        kernel.ok(
+            "import os\nfrom pathlib import Path\nfrom lakeshore import SyncQueue, run\nq = SyncQueue('gpu')"
+        )
+        kernel.ok("%lakeshore worker start gpu --process", "%lakeshore worker start threads")
+        yield kernel
+
+
+def sweep(kernel, body, queue="gpu"):
+    lines = "".join(f"    {line}\n" for line in body.splitlines())
+    cell = f"%%lakeshore submit {queue} --wait\ndef train(lr):\n{lines}jobs = [train(lr) for lr in (1, 2, 3)]"
+    seen = kernel.run(cell)
+    assert seen.error is None, seen.text
+    return str(seen.messages)
+
+
+@pytest.mark.parametrize("queue", ["gpu", "threads"])
+def test_the_panel_names_only_the_paths_that_the_calls_overwrite(kernel, queue):
+    body = """run.write('model.pt').write_text(str(lr))
+Path(f'own-{lr}.txt').write_text('own')
+print(lr, file=open('all.txt', 'a'), flush=True)
+Path(f'{lr}.tmp').write_text(str(lr) * lr)
+os.replace(f'{lr}.tmp', 'plain.pt')
+return 'model.pt'"""
+    assert "3 jobs wrote the same path, plain.pt, so" in sweep(kernel, body, queue)
+    assert kernel.value("[q.fetch(job, 'model.pt').read_text() for job in jobs]") == ["1", "2", "3"]
+    assert "is gone" in kernel.run("[q.fetch(job, 'plain.pt') for job in jobs]").error_text
+
+
+@pytest.mark.long
+def test_the_panel_notices_torch_save(kernel):
+    pytest.importorskip("torch")
+    assert "the same path, weights.pt, so" in sweep(kernel, "import torch\ntorch.save(lr, 'weights.pt')")
+
+
+def test_the_magic_shows_the_size_of_the_files_before_it_deletes_them(kernel):
+    sweep(kernel, "run.write('large.pt').write_bytes(bytes(2**20))\nreturn 'large.pt'")
+    asked = kernel.run("%lakeshore prune --files --older-than 0s --dry-run")
+    assert "3.0 MiB of jobs' files would be deleted" in asked.text + str(asked.value)
+    assert kernel.value("os.path.exists('large.pt')")
+    kernel.ok("%lakeshore prune --files --older-than 0s --yes")
+    assert not kernel.value("os.path.exists('large.pt')")
+
+
+@pytest.mark.long
+def test_the_cells_of_a_sweep_keep_their_versions(kernel):
+    kernel.ok("%lakeshore worker start cells --process", "lr = 0")
+    cell = """%%lakeshore run cells --grid lr=1,2,3
+run.write('cell.pt').write_text(str(lr))
+'cell.pt'"""
+    kernel.ok(cell, "jobs = sorted(row['id'] for row in SyncQueue('cells').invocations())")
+    kernel.ok("[q.result(job, timeout=90) for job in jobs]")
+    assert kernel.value("[q.fetch(job, 'cell.pt').read_text() for job in jobs]") == list("123")
+
+
+@pytest.mark.variants("True")
+@pytest.mark.parametrize("is_held", [False, True])
+def test_a_resumed_cell_continues_its_own_file(tmp_path, is_held):
+    with project(tmp_path) as start:
+        kernel = start(LAKESHORE_SNAPSHOT_EVERY="0")
+        kernel.ok("import os, time\nfrom lakeshore import SyncQueue, run", "%lakeshore worker start other")
+        holder = """%%lakeshore submit other -q
+def hold():
+    run.write('rows').write_text('other')
+    time.sleep(600)
+job = hold()"""
+        if is_held:
+            kernel.ok(holder)
+            kernel.wait_for("rows")
+        cell = """%%lakeshore run
+path = run.write('rows')
+for n in range(5):
+    with path.open('a') as file:
+        file.write(str(n))
+    if n == 3 and run.fence == 1:
+        os.kill(os.getppid(), 9)
+        os.kill(os.getpid(), 9)
+    time.sleep(0.3)
+id, fence = run.invocation_id, run.fence"""
+        assert kernel.literal(cell, "SyncQueue('-').fetch(id, 'rows').read_text(), fence") == ("01234", 2)
+        assert (tmp_path / "project/rows").read_text() == ("other" if is_held else "01234")
