@@ -115,6 +115,8 @@ class CellPrinter:
             # The panel of a job is updated on behalf of whichever cell is the latest.
             if id in self._display_ids or not id.startswith("lakeshore-"):
                 self._updates[id] = message
+        elif (widget := self._widgets.redrawn_in(message)) and not self.streams["stdout"].file.isatty():
+            self._updates[widget] = message
         elif message.kind in ("display_data", "execute_result"):
             self._display_ids.add(content.get("transient", {}).get("display_id"))
             self._display(message)

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+import re
+from typing import Final
+
+from lakeshore.cli.output import log_text
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.text.widgets import Widgets
+
+_DRAWN_BAR: Final = re.compile(r"[━█╸╺]{5} +\d")
 
 
 class WidgetLog:
@@ -13,6 +19,13 @@ class WidgetLog:
         self._widgets = Widgets()
         self._printed: dict[str, str] = {}  # for each displayed widget
         self._changed: dict[str, None] = {}  # since then, in the order of their displays
+        self._capturing: str | None = None
+
+    def redrawn_in(self, message: Message) -> str | None:
+        """If a display is one frame of a bar that is drawn as text, return its Output widget."""
+        is_frame = self._capturing is not None and message.kind == "display_data"
+        text = message.content["data"].get("text/plain", "") if is_frame else ""
+        return self._capturing if _DRAWN_BAR.search(log_text(text, colours=False)) else None
 
     def display(self, id: str) -> str | None:
         """Return the text to print for a new display, or None for a widget that is not followed."""
@@ -32,6 +45,8 @@ class WidgetLog:
         id = self._widgets.note(message)
         if id is None:
             return []
+        if "msg_id" in (state := message.widget_update()):
+            self._capturing = id if state["msg_id"] else None
         *inner, outer = self._widgets.around(id)
         if (is_old or id in self._widgets.counters) and self._widgets.has_bar(outer):
             self._printed.setdefault(outer, "")  # its display is not sent again

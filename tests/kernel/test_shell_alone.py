@@ -150,6 +150,10 @@ bar.update(10);"""
     stored = kernel("output", path).stdout
     assert "100% 30/30" in stored
     assert data["result"] in stored
+    drawn = kernel(
+        "run", path, "-c", "import rich.progress\nfor _ in rich.progress.track(range(3)): pass"
+    ).stdout
+    assert (drawn.count("%"), drawn.count("100%")) == (1, 1)
 
 
 @pytest.mark.long

@@ -20,7 +20,7 @@ def text_of_bundle(data: dict[str, Any]) -> str:
     if not (is_address or _OF_IPYTHON.fullmatch(plain)):
         return plain
     html = str(data.get("text/html", ""))
-    if html and (is_address or _LAID_OUT.search(html)):
+    if html and (is_address or data.get("text/plain") == "" or _LAID_OUT.search(html)):
         return text_of_html(html) or plain
     if "application/json" in data:
         plain = json.dumps(data["application/json"], ensure_ascii=False)

@@ -15,6 +15,7 @@ SPANS = """<style>td {color: red}</style><table><caption>Scores</caption>
         ("<__main__.Report at 0x7f>", "<h1>A</h1><pre>b\n  c</pre>", "A\nb\n  c"),
         ("<__main__.Map at 0x7f>", "<script>draw()</script>", "<__main__.Map at 0x7f>"),
         ("<IPython.core.display.HTML object>", "<table><td>1", "1"),
+        ("", "<pre></pre>", ""),
         ("its own text", SPANS, "its own text"),
     ],
 )
