@@ -31,6 +31,7 @@ from lakeshore.agent.slurm.messages import REPORT, Report
 from lakeshore.agent.workers import Demand, Workers
 from lakeshore.base.locks import Lock
 from lakeshore.errors import LakeshoreError
+from lakeshore.outputs import cluster
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.sqlite import Dispatch, one_machine
 from lakeshore.planes.ssh import protocol
@@ -92,6 +93,8 @@ class Agent(Routes):
             auth=False, storage=str(layout.folder("storage")), body_limit=MAX_BYTES, content_limit=sys.maxsize
         )
         app = create_app(store, options)
+        app.context.workers_root = layout.folder("work")
+        cluster.prepare(layout.folder("work"))
         super().__init__(app.context)
         app.routes += self.routes() + job_file_routes(app.context)
         self._server = run.server_of(app)

@@ -9,7 +9,8 @@ import shutil
 from pathlib import Path
 from typing import BinaryIO, NamedTuple, Self
 
-from lakeshore.outputs import locks
+from lakeshore import settings
+from lakeshore.outputs import cluster, locks
 from lakeshore.outputs.entries import covering, parents_of
 from lakeshore.outputs.records import Author
 
@@ -119,13 +120,18 @@ class Attempt:
 
     def enter(self) -> BinaryIO:
         """Return a locked file that shows that this process is alive."""
-        file = (self.folder / f"alive-{os.urandom(4).hex()}").open("ab", buffering=0)
+        name = f"alive-{os.urandom(4).hex()}@{settings.allocation() or ''}"
+        file = (self.folder / name).open("ab", buffering=0)
         locks.try_lock(file)
         return file
 
     def is_alive(self) -> bool:
         """Return whether one of the attempt's processes may still write."""
-        return any(map(locks.is_locked, self.folder.glob("alive-*")))
+        ledger = self.folder.parents[1]
+        return any(
+            cluster.is_other_and_active(ledger, file.name.partition("@")[2]) or locks.is_locked(file)
+            for file in self.folder.glob("alive-*")
+        )
 
     def remove(self) -> None:
         """Release the keys."""

@@ -23,7 +23,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from lakeshore.base import copying
-from lakeshore.outputs import location, locks
+from lakeshore.outputs import cluster, location, locks
 from lakeshore.outputs.attempts import Attempt
 from lakeshore.outputs.entries import Entry
 from lakeshore.outputs.location import hashed
@@ -58,7 +58,7 @@ class Ledger:
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
         """Hold the lock. The files that the block uses do not count as those of a cell."""
-        with unobserved(), locks.locked(self.folder / "lock"):
+        with unobserved(), locks.locked(self.folder / "lock"), cluster.excluding_others(self.folder):
             yield
 
     def attempts(self) -> list[Attempt]:

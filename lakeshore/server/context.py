@@ -16,6 +16,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Any, Final, TypeVar
 from urllib.parse import unquote_to_bytes
 
@@ -109,6 +110,8 @@ class ServerContext:
         self.bodies = Bodies(options, self._decode_in_thread)
         self.moved: str | None = None
         self.started_at = time.time()
+        self.workers_root: Path | None = None
+        """The root directory of an agent's workers. Users run no commands there, so the server prunes it."""
         self.chores: list[Callable[[], Awaitable[object]]] = [
             functools.partial(self.write, self.notes.forget, older_than=_FORGET_SECONDS)
         ]

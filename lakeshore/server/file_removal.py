@@ -5,8 +5,8 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
+from pathlib import Path
 
-from lakeshore import settings
 from lakeshore.base.locks import Lock
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.operations.left_files import Expiry, deleted_among
@@ -22,7 +22,10 @@ from lakeshore.server.namespaces import NamespaceStore
 class FileRemover:
     """The removals of one namespace, of which one runs at a time."""
 
-    def __init__(self, plane: NamespaceStore, list_files: Callable[[], JobFiles]) -> None:
+    def __init__(
+        self, plane: NamespaceStore, list_files: Callable[[], JobFiles], workers_root: Path | None
+    ) -> None:
+        self._workers_root = workers_root
         self._plane = plane
         self._list_files = list_files
         self._turn = Lock()
@@ -54,7 +57,8 @@ class FileRemover:
             absent = deleted_among(plane, files.sizes)
             # Without a note, a job that still has files of its own may belong to a replaced database.
             unknown = (absent & files.jobs_with_own_keys()) - FileNotes(plane).jobs()
-            ids = (absent if expiry is None else deleted_among(plane, files.sizes, expiry)) - unknown
+            expired = set() if expiry is None else plane.expired(*expiry)
+            ids = (absent - unknown) | expired
             n_bytes = files.freed_by(ids)
             if not dry_run:
                 files.remove(ids)
@@ -62,11 +66,12 @@ class FileRemover:
                 # The workers of all namespaces have this root, but a note names only the jobs of this one.
                 ours = ids | FileNotes(plane).jobs()
                 n_bytes += freeing.free(
-                    ledger, None, lambda jobs: deleted_among(plane, jobs & ours, expiry), dry_run=dry_run
+                    ledger, None, lambda jobs: deleted_among(plane, jobs & ours) | expired, dry_run=dry_run
                 )
         return n_bytes
 
     def _ledger(self) -> Ledger | None:
-        """Return the ledger of the workers on a connected host, where users run no commands themselves."""
-        ledger = Ledger(settings.read().home / "agent" / "work")
+        if self._workers_root is None:
+            return None
+        ledger = Ledger(self._workers_root)
         return ledger if ledger.exists() else None

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import cached_property
@@ -41,6 +41,7 @@ from lakeshore.planes.store.engine import CLOSED, RESERVED, Row, Transaction
 from lakeshore.planes.store.holders import QueueHolders
 from lakeshore.planes.store.inventories import Inventories
 from lakeshore.planes.store.jobs import Store
+from lakeshore.planes.store.lists import ALL
 from lakeshore.planes.store.sentinels import BATCHED
 from lakeshore.server.cache import QueryCache
 from lakeshore.states import TERMINAL
@@ -151,6 +152,13 @@ class NamespaceStore(Store):
 
     def _after_deleting(self, ids: list[str], *, is_last: bool) -> None:
         """Do nothing. The routes for space remove the files of jobs."""
+
+    def expired(self, older_than: float, states: Iterable[str]) -> set[str]:
+        """Return the jobs that `prune` would delete."""
+        params = {"ns": self._ns, "cut": self._now() - older_than, "limit": ALL}
+        return self._read(
+            lambda tx: {row.id for state in states for row in tx.rows("prunable", params | {"state": state})}
+        )
 
     def compact(self) -> None:
         """Compact the engine."""

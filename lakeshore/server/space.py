@@ -85,7 +85,9 @@ class SpaceRoutes(Routes):
         super().__init__(context)
         self._files = files
         self._shown = functools.cache(lambda ns: _cached(lambda: self._measure(ns, N_LARGEST)))
-        self._remover = functools.cache(lambda ns: FileRemover(context.plane(ns), lambda: self._list(ns)))
+        self._remover = functools.cache(
+            lambda ns: FileRemover(context.plane(ns), lambda: self._list(ns), context.workers_root)
+        )
         self._freeing: dict[tuple[str, bool, Expiry | None], _Freeing] = {}
         self._listings = functools.cache(lambda ns: _cached(lambda: self._list(ns)))
 
@@ -162,13 +164,10 @@ class SpaceRoutes(Routes):
         """Return the number of jobs that a prune would delete, and the bytes that it would free."""
         plane = call.plane
         removal = await self._context.read(plane.prunable, call.body["older_than"], call.body["states"])
-        expiry = Expiry(call.body["older_than"], call.body["states"])
 
         def measure_files() -> int:
             files = self._list(call.ns)
-            return files.freed_by(
-                deleted_among(plane, files.sizes, expiry) - deleted_among(plane, files.sizes)
-            )
+            return files.freed_by(plane.expired(**call.body)) if files.sizes else 0
 
         return _with_files(removal, await self._in_storage(measure_files, default=0))
 

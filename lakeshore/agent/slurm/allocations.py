@@ -25,6 +25,7 @@ from lakeshore.agent.workers import Demand
 from lakeshore.base.locks import Lock
 from lakeshore.base.retry import poll_until
 from lakeshore.base.text import duration, one_line
+from lakeshore.outputs.cluster import forget_ended_writers
 from lakeshore.planes.kernel_queues import is_group, kernel_of
 from lakeshore.planes.sqlite import Dispatch
 from lakeshore.planes.ssh.protocol import SlurmOptions, known_fields, options_of
@@ -342,6 +343,7 @@ class Allocations:
             del self._reports[id]
         self._finished &= active
         forget_ended(self._layout.folder("work"), active)
+        forget_ended_writers(self._layout.folder("work"), active)
 
     def _is_dying_of_memory(self, id: str) -> bool:
         """Return True before the final state, because freeing much memory can take longer than a lease."""

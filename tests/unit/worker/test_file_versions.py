@@ -13,11 +13,12 @@ import pytest
 from support.long_form import LONG, new_seeds
 from support.small_disk import mounted
 
-from lakeshore import Dispatch, HttpDispatch, SyncQueue, run, run_worker, thunk
+from lakeshore import Dispatch, HttpDispatch, SyncQueue, run, run_worker, settings, thunk
 from lakeshore.cli.app import run as cli
 from lakeshore.errors import DispatchError
 from lakeshore.keys import KeyNotFound
 from lakeshore.operations.left_files import FilePruning
+from lakeshore.outputs import cluster
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
 
@@ -262,6 +263,21 @@ def test_a_retry_that_has_saved_a_path_waits_for_it(lab):
     retrying.join()
     assert content(lab.root / "model") == "mine"
     assert [job.end().fetch(), other.fetch()] == ["mine", "other"]
+
+
+def test_the_job_of_another_slurm_node_holds_its_key_until_its_allocation_ends(lab, monkeypatch):
+    cluster.prepare(lab.root)
+    monkeypatch.setattr(settings, "allocation", lambda: "1")
+    first = lab.job().write("1")
+    for alive in lab.root.glob(".lakeshore-outputs/attempts/*/alive-*"):
+        alive.unlink()
+        alive.touch()  # as on Lustre with `localflock`, the other node sees no lock
+    monkeypatch.setattr(settings, "allocation", lambda: "2")
+    second = lab.job().write("2").end()
+    assert content(lab.root / "model") == "1"
+    cluster.forget_ended_writers(lab.root, ["2"])
+    assert content(run.read("model")) == "2"
+    assert [first.fail().fetch(), second.fetch()] == ["1", "2"]
 
 
 def test_a_retry_respects_that_the_user_has_deleted_its_file(lab):
