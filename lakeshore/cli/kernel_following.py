@@ -102,5 +102,7 @@ def _message(run: ShellRun, command: str | None, *, has_shown_error: bool) -> st
         return errors[0]
     n_aborted = statuses.count("aborted")
     if n_aborted:
-        return f"{n_aborted} {plural(n_aborted, 'cell')} did not run, after an error or an interrupt."
+        text = f"{n_aborted} {plural(n_aborted, 'cell')} did not run, after an error or an interrupt."
+        position = next(cell.position for cell in run.cells.values() if cell.status != "ok")
+        return text if position is None else f"{text} To continue, begin --cells at {position}."
     return None

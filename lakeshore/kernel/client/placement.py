@@ -39,6 +39,10 @@ class _File:
         for index, cell in self.cells.items():
             self._twins[cell.code].append(index)
 
+    def twins_of(self, run: CellRun) -> list[int]:
+        """Return the indexes of the cells that have the code of a run."""
+        return self._twins[run.code]
+
     def has_code_of(self, run: CellRun, index: int) -> bool:
         """Return whether a cell still has the code that has run."""
         return index in self._twins[run.code]
@@ -136,7 +140,14 @@ def fill(notebook: Json, runs: list[CellRun]) -> None:
         elif not file.has_dropped(run):
             unplaced[_cell_of(run)] = run
 
-    others = set(unplaced.values())
+    order = {run: n for n, run in enumerate(runs)}
+
+    def is_superseded(run: CellRun) -> bool:
+        """Return whether each cell that a shell's run may belong to has run with it, or after it."""
+        rivals = [latest.get(index) for index in file.twins_of(run)]
+        return all(each and (each.session == run.session or order[each] > order[run]) for each in rivals)
+
+    others = {run for run in unplaced.values() if run.reference is None or not is_superseded(run)}
     for index, run in latest.items():
         if file.has_code_of(run, index):
             cells[index].update(outputs=run.outputs, execution_count=run.count)

@@ -35,6 +35,8 @@ class SentCell:
     result: str | None = None
     error: str | None = None
     is_idle: bool = False
+    position: int | None = None
+    """Its number in the notebook, as ``--cells`` counts."""
 
     @property
     def has_ended(self) -> bool:

@@ -47,7 +47,9 @@ def code_in(file: str) -> str:
             data = data.decode("utf-16").encode()
         return decode_source(data)
     except OSError as error:
-        raise ValueError(f"cannot read {name} ({error.strerror}).") from None
+        raise ValueError(
+            f"cannot read {name} ({error.strerror}). To run code instead of a file, pass -c."
+        ) from None
     except (SyntaxError, UnicodeError, LookupError):
         raise ValueError(
             f"cannot decode {name}. Use UTF-8, or name the encoding in a first line such as "
@@ -66,7 +68,7 @@ def cells_in(notebook: str, choice: str) -> list[SentCell]:
         ) from None
     parts = choice.replace("all", "1-").split(",")
     indexes = [number - 1 for part in parts for number in _numbers(part, len(cells))]
-    return [SentCell(saved[index].code, saved[index].reference) for index in indexes if index in saved]
+    return [SentCell(*saved[index], position=index + 1) for index in indexes if index in saved]
 
 
 def _numbers(text: str, n_cells: int) -> range:

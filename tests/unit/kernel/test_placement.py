@@ -50,6 +50,7 @@ class History:
         pytest.param("A X B X", "X B X A X", "X B7 X8 A5 X6", id="no ids"),
         pytest.param("A X A X", "A X A X", "A5 X6 A7 X8", id="no ids and equal neighbors"),
         pytest.param("A X B X", "X A B", "X A5 B7 X6 X8", id="no ids and ambiguous"),
+        pytest.param("A X B X", "A B X", "A5 B7 X8", id="no ids and deleted"),
     ],
 )
 def test_the_cells_of_a_shell_get_their_latest_output(before, after, expected):
