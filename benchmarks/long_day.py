@@ -38,8 +38,9 @@ CELLS = (
 
 
 class Sample(NamedTuple):
-    """The seconds of one cell in each kernel, and the CPU time of the durable one until then."""
+    """The pause before a cell, its seconds in each kernel, and the CPU time of the durable one until then."""
 
+    pause: float
     plain: float
     durable: float
     cpu: float
@@ -59,21 +60,27 @@ def day(n_cells: int, *, has_pauses: bool) -> list[Sample]:
             n, kind = divmod(index, len(CELLS))
             code = CELLS[kind].format(n=n)
             is_measured = not WINDOW <= index < n_cells - WINDOW
-            if has_pauses and (is_measured or kind == 0):
-                time.sleep(pauses.choice(PAUSES))
+            pause = pauses.choice(PAUSES) if has_pauses and (is_measured or kind == 0) else 0.0
+            time.sleep(pause)
             taken = seconds(durable, code)
-            samples.append(Sample(seconds(plain, code), taken, sum(process.cpu_times()[:2])))
+            samples.append(Sample(pause, seconds(plain, code), taken, sum(process.cpu_times()[:2])))
     return samples
 
 
 def figures(samples: list[Sample]) -> dict[str, float]:
     """Return the seconds that describe a window."""
-    plain, durable, cpu = zip(*samples, strict=True)
+    pauses, plain, durable, cpu = zip(*samples, strict=True)
+    after = {
+        pause: [each.durable for each in samples if each.pause == pause]
+        for pause in PAUSES
+        if pause in pauses
+    }
     return {
         "plain, median": statistics.median(plain),
         "plain, 95th percentile": statistics.quantiles(plain, n=20)[-1],
         "durable, median": statistics.median(durable),
         "durable, 95th percentile": statistics.quantiles(durable, n=20)[-1],
+        **{f"  after a pause of {pause} s": statistics.quantiles(after[pause], n=20)[-1] for pause in after},
         "durable, CPU time per cell": (cpu[-1] - cpu[0]) / (len(cpu) - 1),
     }
 

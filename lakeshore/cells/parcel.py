@@ -267,6 +267,8 @@ class Packer:
         """The values of variables, by the `id` of their ``__dict__``."""
         owners = {}
         for value in list(self._table.namespace.values()):
+            if type(value) is str:  # IPython adds one for each cell
+                continue
             with contextlib.suppress(Exception):  # the ``__dict__`` of a proxy may raise anything
                 if type(value).__dictoffset__ and not issubclass(type(value), DEFINITIONS):
                     owners[id(object.__getattribute__(value, "__dict__"))] = value
