@@ -53,11 +53,11 @@ class Attempt:
         self._read_bytes = 0
 
     @classmethod
-    def create(cls, parent: Path, author: Author) -> Self:
-        """Begin an attempt without keys."""
+    def create(cls, parent: Path, author: Author, places: list[Place]) -> Self:
+        """Begin an attempt. It exists only once it has an author, so a kill cannot lose inherited places."""
         folder = parent / os.urandom(8).hex()
         folder.mkdir(parents=True)
-        (folder / "places").touch()
+        (folder / "places").write_text("\n".join(map(json.dumps, places)))
         (folder / "author").write_text(json.dumps(author))
         return cls(folder)
 

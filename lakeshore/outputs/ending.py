@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from pathlib import Path
 from typing import Final
@@ -30,8 +31,12 @@ def end(
 ) -> set[str]:
     """Write an attempt's record, and release its keys. Return the result of `publish_pending`."""
     job = attempt.author.job
+    earlier = ledger.record_of(job)
+    if earlier is not None and attempt.author.precedes(earlier.author):  # its worker has lost the claim
+        attempt.remove()
+        return publishing.publish_pending(ledger)
     gather(ledger, attempt)
-    entries = _entries_of(ledger, attempt)
+    entries = _entries_of(ledger, attempt, earlier)
     keys = {key: attempt.is_own(key) for key in attempt.places}
     unconfirmed = [key for key, place in attempt.places.items() if not (has_succeeded or place.is_confirmed)]
     stale = [key for key, place in attempt.places.items() if place.is_stale]
@@ -54,6 +59,13 @@ def end(
     return publishing.publish_pending(ledger, newer=newer)
 
 
+def is_new(ledger: Ledger, attempt: Attempt, entry: Entry, base: Path) -> bool:
+    """Return whether an attempt's job has written an entry below `base`, instead of finding it."""
+    if entry.id not in attempt.found:
+        return True
+    return ledger.versions.differs_from_copy(entry, base / entry.name, was_found=True)
+
+
 def gather(ledger: Ledger, attempt: Attempt) -> None:
     """Complete each own directory with the files in it that the job had begun at their shared paths."""
     own = ledger.base_of(attempt.author.job, is_own=True)
@@ -71,11 +83,10 @@ def _outermost(attempt: Attempt) -> list[Place]:
     ]
 
 
-def _entries_of(ledger: Ledger, attempt: Attempt) -> list[Entry]:
+def _entries_of(ledger: Ledger, attempt: Attempt, earlier: Record | None) -> list[Entry]:
     job = attempt.author.job
     versions = ledger.versions
     found = attempt.found
-    earlier = ledger.record_of(job)
     inherited = set() if earlier is None else {entry.id for entry in earlier.entries}
     scanned = [
         (place, entry)
@@ -89,10 +100,11 @@ def _entries_of(ledger: Ledger, attempt: Attempt) -> list[Entry]:
         version = entry._replace(is_made=not was_found)
         if entry.kind == "file":
             path = ledger.base_of(job, is_own=place.is_own) / entry.name
-            if entry.id in taken or versions.differs_from_copy(entry, path, was_found=was_found):
-                version = _made_distinct(versions, entry, path)
-            if entry.name == place.key and entry.size_bytes <= _CHECKSUM_BYTES:
-                version = version._replace(checksum=checksum_of(path))
+            with contextlib.suppress(PermissionError, FileNotFoundError):  # one file must not block the root
+                if entry.id in taken or versions.differs_from_copy(entry, path, was_found=was_found):
+                    version = _made_distinct(versions, entry, path)
+                if entry.name == place.key and entry.size_bytes <= _CHECKSUM_BYTES:
+                    version = version._replace(checksum=checksum_of(path))
         entries.append(version)
     return entries
 

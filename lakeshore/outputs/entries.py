@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
 import os
 import stat
@@ -69,10 +70,11 @@ def checksum_of(path: Path) -> int:
 def scan(base: Path, key: str) -> list[Entry]:
     """Return the entries of ``base/key``, each directory before its contents. A missing key has none."""
     try:
-        status = (base / key).stat()
-    except (FileNotFoundError, NotADirectoryError):
-        return []
-    return list(_entries(str(base / key), key, status))
+        return list(_entries(str(base / key), key, (base / key).stat()))
+    except OSError as error:
+        if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EACCES):
+            return []
+        raise
 
 
 def _entries(path: str, name: str, status: os.stat_result) -> Iterator[Entry]:

@@ -19,8 +19,10 @@ from lakeshore.outputs.records import Record
 _log = logging.getLogger("lakeshore.files")
 
 
-def find(ledger: Ledger, job: str, key: str) -> Path | None:
+def find(ledger: Ledger, job: str, fence: int, key: str) -> Path | None:
     """Return the path of a job's version, or None if the job is not known to have used the key here.
+
+    `fence` is that of the job's latest attempt. A higher one is from a store that has been replaced.
 
     Raises
     ------
@@ -33,10 +35,13 @@ def find(ledger: Ledger, job: str, key: str) -> Path | None:
         with contextlib.suppress(OSError):  # the root may be read-only for this user
             stack.enter_context(ledger.locked())
             ending.end_dead_attempts(ledger)
-        for attempt in ledger.attempts():
-            if attempt.author.job == job and (place := attempt.place_of(key)):
-                return _in_progress(ledger, attempt, key, place)
         record = ledger.record_of(job)
+        if record is not None and record.author.fence > fence:
+            record = None
+        for attempt in sorted(ledger.attempts(), key=lambda attempt: -attempt.author.fence):
+            is_outdated = record is not None and attempt.author.precedes(record.author)
+            if attempt.author.job == job and not is_outdated and (place := attempt.place_of(key)):
+                return _in_progress(ledger, attempt, key, place)
         if record is None:
             return None
         if record.output(key):
@@ -51,9 +56,7 @@ def _in_progress(ledger: Ledger, attempt: Attempt, key: str, place: Place) -> Pa
     base = ledger.base_of(job, is_own=attempt.is_own(key))
     path = base / key
     for entry in scan(base, key):
-        if place.is_confirmed or entry.id not in attempt.found:
-            return path
-        if ledger.versions.differs_from_copy(entry, base / entry.name, was_found=True):
+        if place.is_confirmed or ending.is_new(ledger, attempt, entry, base):
             return path
     raise KeyNotFound(f"job {job!r} has not written {key!r} yet. Wait for the job, and fetch the file again.")
 

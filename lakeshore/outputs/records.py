@@ -21,6 +21,10 @@ class Author(NamedTuple):
     store: str
     fence: int
 
+    def precedes(self, other: Author) -> bool:
+        """Return whether this is an earlier attempt of the same job."""
+        return (self.job, self.store) == (other.job, other.store) and self.fence < other.fence
+
 
 @dataclass(frozen=True)
 class Record:

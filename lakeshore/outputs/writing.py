@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from lakeshore.base import copying
+from lakeshore.base.text import some
 from lakeshore.errors import DispatchError
 from lakeshore.outputs import ending, locks, publishing
 from lakeshore.outputs.appends import Appends
@@ -154,8 +155,7 @@ class Writer:
             if other.author == self._author:
                 self._enter(other)
                 return None
-            is_earlier = other.author._replace(fence=self._author.fence) == self._author
-            if (is_earlier and other.author.fence < self._author.fence) or not other.is_alive():
+            if other.author.precedes(self._author) or not other.is_alive():
                 ending.end(ledger, other)
         record = ledger.record_of(self._author.job) if self._may_continue else None
         places = []
@@ -168,9 +168,7 @@ class Writer:
             stale = set(record.keys if record.author.fence < self._author.fence - 1 else record.stale)
             places = [place._replace(is_stale=place.key in stale) for place in self._inherit(record)]
             self._is_pinned |= record.is_pinned
-        created = Attempt.create(ledger.running, self._author)
-        for place in places:
-            created.add(place)
+        created = Attempt.create(ledger.running, self._author, places)
         self._enter(next(each for each in ledger.attempts() if each.folder == created.folder))
         return None
 
@@ -279,7 +277,16 @@ class Writer:
                 return set()
             if not has_succeeded and attempt.is_alive():
                 return set()
+            if has_succeeded and (unchanged := _unchanged(self._ledger, attempt)):
+                self._note(f"the job has not changed {some(unchanged)}, which it found in its root directory")
             return ending.end(self._ledger, attempt, has_succeeded=has_succeeded, is_uploaded=is_uploaded)
+
+
+def _unchanged(ledger: Ledger, attempt: Attempt) -> list[str]:
+    """Return the keys whose file is still the one from before the job, which may be another job's result."""
+    keys = [key for key, place in attempt.places.items() if place.found and not attempt.is_own(key)]
+    files = [entry for key in keys if (ledger.root / key).is_file() for entry in scan(ledger.root, key)]
+    return [entry.name for entry in files if not ending.is_new(ledger, attempt, entry, ledger.root)]
 
 
 def _is_displaced(ledger: Ledger, left: list[Entry], *, has_others: bool) -> bool:

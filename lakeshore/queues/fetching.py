@@ -10,6 +10,7 @@ from typing import Final
 
 from lakeshore import settings
 from lakeshore.context import current
+from lakeshore.errors import job_not_found
 from lakeshore.keys import KeyNotFound, inside
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.outputs import finding
@@ -73,14 +74,17 @@ def _copy(path: Path, target: Path) -> None:
 def _path_of(plane: Plane, id: str, key: str, full: str) -> Path:
     root = current().root
     inside(root, full, "key", key)
-    if path := finding.find(Ledger(root), id, full):
+    row = plane.get(id)
+    if row is None:
+        raise job_not_found(id, "fetch")
+    if path := finding.find(Ledger(root), id, row["fence"], full):
         return path
     stored = StoredFacts.of(plane, id)
     if stored.root is not None and stored.ledger is not None:
         ledger = Ledger(Path(stored.root), Path(stored.ledger))
         if not ledger.root.exists():  # the project may have moved to another disk
             ledger = Ledger(root, ledger.folder)
-        if path := finding.find(ledger, id, full):
+        if path := finding.find(ledger, id, row["fence"], full):
             return path
     path = root / full
     if not path.exists():
@@ -90,9 +94,7 @@ def _path_of(plane: Plane, id: str, key: str, full: str) -> Path:
             "directory than this process, call fetch() inside `with scope('', root=WORKER_ROOT):`, where "
             "WORKER_ROOT is the worker's root directory."
         )
-    row = plane.get(id)
-    if row is not None:
-        _check_unrecorded(row, stored, root, key, full)
+    _check_unrecorded(row, stored, root, key, full)
     return path
 
 

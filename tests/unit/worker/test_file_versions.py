@@ -19,6 +19,9 @@ from lakeshore.errors import DispatchError
 from lakeshore.keys import KeyNotFound
 from lakeshore.operations.left_files import FilePruning
 from lakeshore.outputs import cluster
+from lakeshore.outputs.records import Author
+from lakeshore.outputs.writing import Writer
+from lakeshore.planes.store_names import store_of
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
 
@@ -280,6 +283,16 @@ def test_the_job_of_another_slurm_node_holds_its_key_until_its_allocation_ends(l
     assert [first.fail().fetch(), second.fetch()] == ["1", "2"]
 
 
+def test_a_worker_that_has_lost_its_claim_does_not_replace_the_version_of_the_retry(lab):
+    job = lab.job().fail().retry().write("retry").end()
+    author = Author(job.id, store_of(lab.q.plane), 1)
+    late = Writer(lab.root, author, may_continue=False, is_pinned=False, note=print)
+    late.place("model").write_text("late")
+    assert job.fetch() == "retry"
+    late.close(has_succeeded=True, is_uploaded=False)
+    assert job.fetch() == "retry"
+
+
 def test_a_retry_respects_that_the_user_has_deleted_its_file(lab):
     job = lab.job().write("damaged").fail()
     (lab.root / "model").unlink()
@@ -379,6 +392,7 @@ def test_deleting_a_job_frees_its_copy_unless_another_job_has_returned_that_vers
     lab.q.delete([first.id, second.id, last.id])
     assert [lab.copies_of(text) for text in ("first", "second", "last")] == [0, 1, 1]
     assert cached.fetch() == "second"
+    assert "has not changed model" in str(list(lab.q.logs(cached.id)))
 
 
 @pytest.mark.slow
