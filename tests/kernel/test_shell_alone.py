@@ -60,6 +60,8 @@ def test_two_shells_start_one_kernel_which_follows_the_notebook(path, notebook):
     assert exported(path) == ["", "3", "", "4", "5"]
     assert notebook().ok("len(rows)") == "5"
     assert len(all_records()) == 1
+    write(path, "1 / 0", "rows")
+    assert "begin --cells at 6" in kernel("run", path, "--cells", "5-").stderr
 
 
 @pytest.mark.parametrize(
