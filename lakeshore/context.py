@@ -254,11 +254,11 @@ class RunContext:
             If the file does not exist. This is both a `KeyContractError` and a `FileNotFoundError`.
         """
         full = join(self.prefix, key, "key")
-        path = inside(self.root, full, "key", key)
+        inside(self.root, full, "key", key)
         if self._paths is not None:
             path = self._paths.to_read(self.root, full)
         else:
-            hooks.before_reading_key(self.root, full)
+            path = hooks.before_reading_key(self.root, full)
         exists = path.exists()
         if exists and self._on_missing is not None and is_changed(path):
             self._on_missing(full, path)

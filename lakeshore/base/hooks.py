@@ -47,7 +47,7 @@ def _lazy(module: str, name: str) -> Any:
     return call
 
 
-before_reading_key: Callable[[Path, str], None] = _lazy("outputs.writing", "before_reading")
+before_reading_key: Callable[[Path, str], Path] = _lazy("outputs.writing", "before_reading")
 before_writing_key: Callable[[Path, str], None] = _lazy("outputs.writing", "before_writing")
 bring_back_files: Callable[[Any, list[str]], list[str]] = _lazy("cell_jobs.fetch", "bring_back_all")
 discard_versions: Callable[[Any, list[str], bool], None] = _lazy("operations.left_files", "discard_versions")

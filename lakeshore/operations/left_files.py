@@ -20,6 +20,7 @@ from lakeshore.planes.space import Removal
 from lakeshore.planes.store_names import store_of
 
 _log = logging.getLogger("lakeshore.files")
+_NAMES_SHOWN: Final = 20
 _JOBS_AT_ONCE: Final = 500
 _ON_SERVER: Final = "the control plane's storage"
 
@@ -59,13 +60,15 @@ def deleted_among(plane: Plane, ids: Iterable[str], expiry: Expiry | None = None
     return deleted
 
 
-def _free_files(plane: Plane, root: Path, *, dry_run: bool, expiry: Expiry | None = None) -> dict[str, int]:
+def _free_files(
+    plane: Plane, root: Path, *, dry_run: bool, expiry: Expiry | None = None
+) -> dict[str, freeing.Freed]:
     """Delete the files of deleted jobs on this machine and on a server. Return their size in each place."""
     assert dry_run or expiry is None
     sizes = {}
     remote = capabilities(plane).remote
     if remote is not None:
-        sizes[_ON_SERVER] = remote.free_left_files(dry_run, expiry)
+        sizes[_ON_SERVER] = freeing.Freed(remote.free_left_files(dry_run, expiry), [])
     for ledger in known_ledgers(root):
         try:
             sizes[str(ledger.root)] = freeing.free(
@@ -75,14 +78,14 @@ def _free_files(plane: Plane, root: Path, *, dry_run: bool, expiry: Expiry | Non
             raise DispatchError(
                 f"cannot free the files in {ledger.root} ({exc}). Check the permissions of that directory."
             ) from None
-    return {place: n_bytes for place, n_bytes in sizes.items() if n_bytes}
+    return {place: freed for place, freed in sizes.items() if freed.n_bytes or freed.names}
 
 
 class FilePruning(NamedTuple):
     """What ``prune --files`` deletes: the number of jobs if an age was given, and the bytes in each place."""
 
     n_jobs: int | None
-    sizes: dict[str, int]
+    sizes: dict[str, freeing.Freed]
 
     @classmethod
     def measure(cls, plane: Plane, root: Path, expiry: Expiry | None) -> Self:
@@ -99,12 +102,18 @@ class FilePruning(NamedTuple):
     @property
     def removal(self) -> Removal:
         """The totals."""
-        return Removal(self.n_jobs or 0, sum(self.sizes.values()), {})
+        return Removal(self.n_jobs or 0, sum(freed.n_bytes for freed in self.sizes.values()), {})
 
     def text(self, *, dry_run: bool) -> str:
-        """Return a line for the jobs, and one for each place."""
+        """Return a line for the jobs, and one for each place. A dry run also names the first files."""
         verb = "would be deleted" if dry_run else "deleted"
-        lines = [f"{size(n)} of jobs' files {verb} from {visible(place)}" for place, n in self.sizes.items()]
+        lines = []
+        for place, freed in self.sizes.items():
+            lines.append(f"{size(freed.n_bytes)} of jobs' files {verb} from {visible(place)}")
+            names = freed.names if dry_run else []
+            lines += [f"  {visible(name)}" for name in names[:_NAMES_SHOWN]]
+            if len(names) > _NAMES_SHOWN:
+                lines.append(f"  and {len(names) - _NAMES_SHOWN:,} more")
         lines = lines or ["deleted jobs have left no files"]
         if self.n_jobs is not None:
             lines.insert(0, f"{self.n_jobs:,} {plural(self.n_jobs, 'job')} {verb}")

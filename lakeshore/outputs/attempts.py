@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import shutil
+from collections.abc import Sequence
 from pathlib import Path
 from typing import BinaryIO, NamedTuple, Self
 
@@ -28,6 +29,8 @@ class Place(NamedTuple):
         Whether the job has yielded or saved the key. The file then is its output, even if it is unchanged.
     is_stale : bool
         Whether the files are those of an attempt after which another one has run elsewhere.
+    of_user : sequence of str
+        The names of the files that were there before, and that may have data from outside any job.
     """
 
     key: str
@@ -35,6 +38,7 @@ class Place(NamedTuple):
     found: list[str]
     is_confirmed: bool = False
     is_stale: bool = False
+    of_user: Sequence[str] = ()
 
 
 class Attempt:
@@ -48,6 +52,7 @@ class Attempt:
         """The `Place.found` of all keys."""
         self._own: set[str] = set()
         self._parents_of_own: set[str] = set()
+        self._folders_of_own: set[str] = set()
         self._held: set[str] = set()
         self._parents_of_held: set[str] = set()
         self._read_bytes = 0
@@ -75,7 +80,9 @@ class Attempt:
         self.places[place.key] = place
         self.found.update(place.found)
         if place.is_own:
+            self._held.discard(place.key)
             self._own.add(place.key)
+            self._folders_of_own.add(place.key.rpartition("/")[0])
             self._parents_of_own.update(parents_of(place.key))
         else:
             self._held.add(place.key)
@@ -99,6 +106,10 @@ class Attempt:
     def has_own_within(self, key: str) -> bool:
         """Return whether a directory contains a key that is at the job's own path."""
         return key in self._parents_of_own
+
+    def has_own_beside(self, key: str) -> bool:
+        """Return whether a key is in the same directory as one at the job's own path."""
+        return key.rpartition("/")[0] in self._folders_of_own
 
     def begun_shared(self) -> list[str]:
         """Return the held keys whose directory has since become one of the job's own."""

@@ -36,14 +36,19 @@ def end(
         attempt.remove()
         return publishing.publish_pending(ledger)
     gather(ledger, attempt)
+    if has_succeeded:
+        _add_sidecars(ledger, attempt)
     entries = _entries_of(ledger, attempt, earlier)
+    of_user = {name for place in attempt.places.values() for name in place.of_user}
+    made = [entry for entry in entries if entry.is_made and entry.real_name == entry.name]
+    ledger.versions.created.add({entry.id for entry in made if entry.name not in of_user})
     keys = {key: attempt.is_own(key) for key in attempt.places}
     unconfirmed = [key for key, place in attempt.places.items() if not (has_succeeded or place.is_confirmed)]
     stale = [key for key, place in attempt.places.items() if place.is_stale]
     record = Record(attempt.author, keys, entries, unconfirmed, stale, attempt.is_pinned(), is_uploaded)
     own = [place.key for place in _outermost(attempt) if place.is_own]
     if not is_uploaded:
-        ledger.versions.need({entry.id for entry in entries if entry.kind == "file"})
+        ledger.versions.needed.add({entry.id for entry in entries if entry.kind == "file"})
     if is_uploaded and not own:
         ledger.retire(record)
     else:
@@ -77,6 +82,14 @@ def gather(ledger: Ledger, attempt: Attempt) -> None:
                 copying.put(ledger.root / entry.name, own / entry.name)
 
 
+def _add_sidecars(ledger: Ledger, attempt: Attempt) -> None:
+    """Make keys of the files that a library has written beside the job's own keys, as ONNX does."""
+    for entry in scan(ledger.folder_of(attempt.author.job), "own"):
+        name = entry.name.removeprefix("own/")
+        if entry.kind != "folder" and attempt.place_of(name) is None:
+            attempt.add(Place(name, True, []))
+
+
 def _outermost(attempt: Attempt) -> list[Place]:
     return [
         place for key, place in attempt.places.items() if attempt.places.keys().isdisjoint(parents_of(key))
@@ -93,16 +106,22 @@ def _entries_of(ledger: Ledger, attempt: Attempt, earlier: Record | None) -> lis
         for place in _outermost(attempt)
         for entry in scan(ledger.base_of(job, is_own=place.is_own), place.key)
     ]
-    taken = versions.needed_among({entry.id for _, entry in scanned} - found - inherited)
+    unlinked = {entry.id for _, entry in scanned if entry.real_name == entry.name}
+    taken = versions.needed.among(unlinked - found - inherited)
+    scanned.sort(key=lambda pair: pair[1].real_name != pair[1].name)
     entries = []
+    distinct_ns: dict[str, int] = {}  # a file and a link to it have the same id
     for place, entry in scanned:
         was_found = entry.id in found
         version = entry._replace(is_made=not was_found)
         if entry.kind == "file":
             path = ledger.base_of(job, is_own=place.is_own) / entry.name
             with contextlib.suppress(PermissionError, FileNotFoundError):  # one file must not block the root
-                if entry.id in taken or versions.differs_from_copy(entry, path, was_found=was_found):
+                if entry.id in distinct_ns:
+                    version = entry._replace(modified_ns=distinct_ns[entry.id], is_made=True)
+                elif entry.id in taken or versions.differs_from_copy(entry, path, was_found=was_found):
                     version = _made_distinct(versions, entry, path)
+                    distinct_ns[entry.id] = version.modified_ns
                 if entry.name == place.key and entry.size_bytes <= _CHECKSUM_BYTES:
                     version = version._replace(checksum=checksum_of(path))
         entries.append(version)
@@ -116,6 +135,6 @@ def _made_distinct(versions: Versions, entry: Entry, path: Path) -> Entry:
         spread_ns = int.from_bytes(os.urandom(2))  # all jobs of a sweep may have copied one time
         os.utime(path, ns=(first.modified_ns, first.modified_ns + step_ns + spread_ns))
         entry = entry._replace(modified_ns=path.stat().st_mtime_ns, is_made=True)
-        if entry.id != first.id and not versions.needed_among([entry.id]):
+        if entry.id != first.id and not versions.needed.among([entry.id]):
             break
     return entry

@@ -23,7 +23,7 @@ class Entry(NamedTuple):
     name : str
         The path relative to the root.
     target : str
-        The text of a link.
+        The text of a link. For a file whose key is a link, the name of the real file.
     checksum : int or None
         The CRC-32 of a small file, by which the file is recognized in a copy of the project.
     is_made : bool
@@ -39,9 +39,15 @@ class Entry(NamedTuple):
     is_made: bool = False
 
     @property
+    def real_name(self) -> str:
+        """The name under which other keys may refer to the same file."""
+        return self.target if self.target and self.kind == "file" else self.name
+
+    @property
     def id(self) -> str:
         """The name of this version. `ending` makes sure that different contents have different ids."""
-        text = f"{self.name}\0{self.kind} {self.size_bytes} {self.modified_ns} {self.target}"
+        content = self.target if self.kind == "link" else f"{self.size_bytes} {self.modified_ns}"
+        text = f"{self.real_name}\0{self.kind} {content}"
         return hashlib.blake2b(os.fsencode(text), digest_size=12).hexdigest()
 
     def is_at(self, path: Path) -> bool:
@@ -50,7 +56,7 @@ class Entry(NamedTuple):
             if self.kind == "folder":
                 return path.is_dir()
             if self.kind == "link":
-                return str(path.readlink()) == self.target
+                return _target_of(path, self.name) == self.target
             status = path.stat()
             if self.checksum is not None:
                 return status.st_size == self.size_bytes and checksum_of(path) == self.checksum
@@ -70,18 +76,33 @@ def checksum_of(path: Path) -> int:
 def scan(base: Path, key: str) -> list[Entry]:
     """Return the entries of ``base/key``, each directory before its contents. A missing key has none."""
     try:
-        return list(_entries(str(base / key), key, (base / key).stat()))
+        entries = list(_entries(str(base / key), key, (base / key).stat()))
     except OSError as error:
         if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EACCES):
             return []
         raise
+    if not (base / key).is_symlink() or not (base / key).resolve().is_relative_to(base.resolve()):
+        return entries
+    real = (base / key).resolve().relative_to(base.resolve()).as_posix()
+    return [
+        entry._replace(target=real + entry.name.removeprefix(key)) if entry.kind == "file" else entry
+        for entry in entries
+    ]
+
+
+def _target_of(link: Path, name: str) -> str:
+    """Return the text of a link. It is relative within its top directory, so that it works in a copy."""
+    target = link.readlink()
+    if "/" in name and target.is_relative_to(link.parents[name.count("/") - 1]):
+        return os.path.relpath(target, link.parent)
+    return str(target)
 
 
 def _entries(path: str, name: str, status: os.stat_result) -> Iterator[Entry]:
     if stat.S_ISREG(status.st_mode):
         yield Entry(name, "file", *FileVersion.of(status).portable)
     elif stat.S_ISLNK(status.st_mode):
-        yield Entry(name, "link", target=str(Path(path).readlink()))
+        yield Entry(name, "link", target=_target_of(Path(path), name))
     elif stat.S_ISDIR(status.st_mode):
         yield Entry(name, "folder")
         with os.scandir(path) as items:

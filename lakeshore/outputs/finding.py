@@ -71,7 +71,7 @@ def _recorded(ledger: Ledger, record: Record, key: str) -> Path:
     if not is_held and all(entry.is_at(base / entry.name) for entry in entries):
         names = {entry.name for entry in entries}
         added = [entry.id for entry in scan(base, key) if entry.name not in names]
-        if written_as is None or not ledger.versions.needed_among(added):  # the user may add files
+        if written_as is None or not ledger.versions.needed.among(added):  # the user may add files
             return base / key
     if os.access(ledger.folder, os.W_OK):
         view = ledger.fetched_of(job)
@@ -115,4 +115,4 @@ def is_recorded(root: Path, key: str) -> bool:
     ledger = Ledger(root)
     if any(attempt.holds(key) for attempt in ledger.attempts()):
         return True
-    return bool(ledger.versions.needed_among(entry.id for entry in scan(root, key)))
+    return bool(ledger.versions.needed.among(entry.id for entry in scan(root, key)))

@@ -6,11 +6,19 @@ import contextlib
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Set
 from pathlib import Path
+from typing import NamedTuple
 
 from lakeshore.outputs import ending
 from lakeshore.outputs.entries import Entry, scan
 from lakeshore.outputs.layout import Ledger, listed, name_of
 from lakeshore.outputs.records import Record, read_record
+
+
+class Freed(NamedTuple):
+    """The size of deleted files, and the names of those that were at shared paths."""
+
+    n_bytes: int
+    names: list[str]
 
 
 def discard(ledger: Ledger, jobs: Iterable[str], store: str | None, *, is_last: bool) -> None:
@@ -41,8 +49,8 @@ def discard(ledger: Ledger, jobs: Iterable[str], store: str | None, *, is_last: 
 
 def free(
     ledger: Ledger, store: str | None, deleted_among: Callable[[set[str]], set[str]], *, dry_run: bool
-) -> int:
-    """Delete all that deleted jobs have written, unless it has changed or is in use. Return its size."""
+) -> Freed:
+    """Delete all that deleted jobs have written, unless it has changed or is in use."""
     known = _records_in(ledger.records) | _records_in(ledger.former)
     authors = {record.author for record in known.values() if store in (None, record.author.store)}
     deleted = deleted_among({author.job for author in authors})  # a server may be slow, so not under the lock
@@ -64,7 +72,8 @@ def free(
             for path, record in spent.items():
                 _remove_job(ledger, path, record)
             ledger.versions.need_only(needed)
-    return n_bytes
+            ledger.versions.created.retain(needed | _needed(ledger, _records_in(ledger.former).values()))
+    return Freed(n_bytes, sorted(entry.name for entry in shared if entry.kind != "folder"))
 
 
 def _records_in(folder: Path) -> dict[Path, Record]:
@@ -81,12 +90,15 @@ def _unused(ledger: Ledger, records: Iterable[Record], needed: Set[str]) -> Iter
     """Yield the shared files that are as these jobs have made them, and that no other job has returned."""
     attempts = ledger.attempts()
     root = ledger.root.resolve()
-    made = {entry.id: entry for record in records for entry in record.entries if entry.is_made}
-    for id, entry in made.items():
+    made = {entry: entry.id for record in records for entry in record.entries if entry.is_made}
+    created = ledger.versions.created.among(made.values())
+    for entry, id in made.items():
         path = root / entry.name
-        if id in needed or any(attempt.holds(entry.name) for attempt in attempts):
+        if not path.is_relative_to(root):
             continue
-        if not entry.is_at(path) or not path.parent.resolve().is_relative_to(root):
+        if id in needed or id not in created or any(attempt.holds(entry.name) for attempt in attempts):
+            continue
+        if not entry.is_at(path) or path.parent.resolve() != path.parent:  # a link may lead to any files
             continue
         # A file with an equal checksum may be another job's.
         if entry.kind != "file" or [each.id for each in scan(root, entry.name)] == [id]:

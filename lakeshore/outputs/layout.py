@@ -10,7 +10,7 @@
 ``jobs/JOB/fetched/``   The kept versions under their names, as `fetch` returns them.
 ``pending/JOB``         The keys that the job has yet to publish.
 ``untidy``              Exists if records were deleted, but not yet their copies.
-``needed/``, ``kept/``  The `Versions`.
+``needed/``, ``kept/``  The `Versions`, with ``created/``.
 ======================  =============================================================================
 """
 
@@ -43,7 +43,7 @@ class Ledger:
         self.former = self.folder / "former"
         self.pending = self.folder / "pending"
         self.running = self.folder / "attempts"
-        self.versions = Versions(self.folder / "needed", self.folder / "kept")
+        self.versions = Versions(self.folder)
         self._attempts: dict[str, Attempt] = {}
 
     def exists(self) -> bool:
@@ -100,7 +100,7 @@ class Ledger:
     def source_of(self, job: str, entry: Entry) -> Path | None:
         """Return a path that has a job's version of a file, or None if that version is gone."""
         own = self.base_of(job, is_own=True) / entry.name
-        paths = (own, self.versions.kept / entry.id, self.root / entry.name)
+        paths = (own, self.versions.kept / entry.id, self.root / entry.name, self.root / entry.real_name)
         return next(filter(entry.is_at, paths), None)
 
     def restore(self, job: str, entries: Iterable[Entry], base: Path, *, may_link: bool = False) -> None:

@@ -9,11 +9,14 @@ import os
 import shutil
 import time
 from collections.abc import Set
+from dataclasses import replace
+from pathlib import Path
 from typing import NamedTuple
 
 from lakeshore.base import copying, posix
+from lakeshore.outputs import links
 from lakeshore.outputs.appends import Appends
-from lakeshore.outputs.entries import Entry, is_within, scan
+from lakeshore.outputs.entries import Entry, covering, is_within, scan
 from lakeshore.outputs.layout import Ledger, listed, name_of
 from lakeshore.outputs.records import Record
 
@@ -85,7 +88,14 @@ def _publish(ledger: Ledger, record: Record, key: str, latest: Set[str]) -> bool
     """Publish a key. Return whether the job's data was added to the shared path instead of replacing it."""
     appends = Appends(ledger, record.author.job)
     entries = [entry for entry in record.within(key) if entry.name in latest or appends.has(entry.name)]
+    own = ledger.base_of(record.author.job, is_own=True)
+    if entries and (ledger.root / key).is_symlink():
+        ledger.versions.keep(ledger.root, scan(ledger.root, key))
     ledger.versions.keep(ledger.root, [old for new in entries for old in _replaced_by(ledger, new)])
+    if (own / key).is_symlink():
+        if key in latest:
+            links.publish(ledger.root, own, key)
+        return False
     for entry in entries:
         _put(ledger, record, entry, appends)
     return (ledger.root / key).is_dir() or appends.has(key)
@@ -118,15 +128,29 @@ def _remove_own(ledger: Ledger, record: Record) -> None:
         ledger.retire(record)
 
 
-def add_missing(ledger: Ledger, key: str) -> None:
-    """Publish the pending files that a reader would otherwise miss, although their key is held."""
+def path_to_read(ledger: Ledger, key: str) -> Path:
+    """Return a path with the pending files of a key: their job's own, if the holder has taken their names."""
+    shared = ledger.root / key
+    may_be_own = True
     for pending in reversed(_all_pending(ledger)):
         if not any(is_within(key, other) or is_within(other, key) for other in pending.keys):
             continue
         record = ledger.record_of(pending.job)
-        if record is None:
+        if record is None or not record.within(key):
             continue
         appends = Appends(ledger, pending.job)
+        files = [entry for entry in record.within(key) if entry.kind == "file"]
+        is_whole = may_be_own and covering(key, pending.keys) is not None
+        if is_whole and files and all(_is_taken(ledger, entry, appends) for entry in files):
+            replace(record, is_pinned=True).write(ledger.records / name_of(pending.job))  # the path must last
+            return ledger.base_of(pending.job, is_own=True) / key
+        may_be_own = False
         for entry in record.within(key):
             if not os.path.lexists(ledger.root / entry.name):
                 _put(ledger, record, entry, appends)
+    return shared
+
+
+def _is_taken(ledger: Ledger, entry: Entry, appends: Appends) -> bool:
+    shared = ledger.root / entry.name
+    return shared.exists() and not entry.is_at(shared) and not appends.has(entry.name)

@@ -2,49 +2,45 @@
 
 from __future__ import annotations
 
-import contextlib
 import filecmp
-from collections import defaultdict
 from collections.abc import Iterable, Set
 from pathlib import Path
 
-from lakeshore.base import copying, posix
+from lakeshore.base import copying
 from lakeshore.outputs.entries import Entry
+from lakeshore.outputs.id_sets import IdSet
 
 
 class Versions:
-    """The set of needed ids, in a file for each pair of first digits, and a directory of copies by id."""
+    """The versions of one root.
 
-    def __init__(self, needed: Path, kept: Path) -> None:
-        self._needed = needed
-        self.kept = kept
+    Attributes
+    ----------
+    needed : IdSet
+        Those that a record refers to.
+    created : IdSet
+        Those that only jobs have written. ``prune --files`` deletes no others.
+    kept : Path
+        The directory of the copies, which are named by their ids.
+    """
 
-    def needed_among(self, ids: Iterable[str]) -> set[str]:
-        """Return those of the ids that a record refers to."""
-        needed: set[str] = set()
-        for digits, group in _grouped(ids).items():
-            with contextlib.suppress(FileNotFoundError):
-                needed |= group.intersection((self._needed / digits).read_text("latin-1").split())
-        return needed
-
-    def need(self, ids: Set[str]) -> None:
-        """Add ids to the set."""
-        self._needed.mkdir(exist_ok=True)
-        for digits, group in _grouped(ids - self.needed_among(ids)).items():
-            with (self._needed / digits).open("ab") as file:
-                file.write(_lines(group))
+    def __init__(self, folder: Path) -> None:
+        self.needed = IdSet(folder / "needed")
+        self.created = IdSet(folder / "created")
+        self.kept = folder / "kept"
 
     def need_only(self, ids: Set[str]) -> None:
-        """Remove all other ids from the set, and delete their copies."""
+        """Delete the copies of all other versions."""
         for copy in self.kept.glob("*"):
             if copy.name not in ids:
                 copy.unlink()
-        groups = _grouped(self.needed_among(ids))
-        for path in self._needed.glob("??"):
-            if path.name in groups:
-                posix.write_atomically(path, _lines(groups[path.name]))
-            else:
-                path.unlink()
+        self.needed.retain(ids)
+
+    def of_user(self, entries: Iterable[Entry]) -> list[str]:
+        """Return the names of the entries that are not `created`."""
+        ids = {entry.name: entry.id for entry in entries}
+        created = self.created.among(ids.values())
+        return [name for name, id in ids.items() if id not in created]
 
     def copy_of(self, entry: Entry) -> Path | None:
         """Return the intact copy of a file's version, if there is one."""
@@ -54,7 +50,7 @@ class Versions:
     def keep(self, root: Path, entries: Iterable[Entry]) -> None:
         """Copy the needed files among `entries`. The next writer would truncate a hard link."""
         files = {entry.id: entry for entry in entries if entry.kind == "file"}
-        for id in self.needed_among(files):
+        for id in self.needed.among(files):
             if self.copy_of(files[id]) is None:
                 copying.put((root / files[id].name).resolve(), self.kept / id)
 
@@ -72,14 +68,3 @@ class Versions:
             return False
         filecmp.clear_cache()  # it trusts sizes and times
         return not filecmp.cmp(path, copy, shallow=False)
-
-
-def _grouped(ids: Iterable[str]) -> dict[str, set[str]]:
-    groups = defaultdict(set)
-    for id in ids:
-        groups[id[:2]].add(id)
-    return groups
-
-
-def _lines(ids: Iterable[str]) -> bytes:
-    return "".join(f"\n{id}" for id in ids).encode()

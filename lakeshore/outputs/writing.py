@@ -14,7 +14,7 @@ from typing import BinaryIO, Final
 from lakeshore.base import copying
 from lakeshore.base.text import some
 from lakeshore.errors import DispatchError
-from lakeshore.outputs import ending, locks, publishing
+from lakeshore.outputs import ending, links, locks, publishing
 from lakeshore.outputs.appends import Appends
 from lakeshore.outputs.attempts import Attempt, Place
 from lakeshore.outputs.entries import Entry, covering, scan
@@ -104,9 +104,14 @@ class Writer:
             return Place(key, attempt.is_own(key), [])
         if attempt.has_own_within(key) or self._holder_of(key) is not None:
             return Place(key, True, [])
+        shared = self._ledger.root / key
+        if attempt.has_own_beside(key) and (shared.is_symlink() or not shared.exists()):
+            return Place(key, True, [])  # it may refer to its neighbor, as ``latest.pt`` does
         found = [entry for entry in scan(self._ledger.root, key) if attempt.place_of(entry.name) is None]
         self._ledger.versions.keep(self._ledger.root, found)
-        return Place(key, False, [entry.id for entry in found])
+        # A link may lead to a file that this job has already written.
+        ids = [entry.id for entry in found if attempt.place_of(entry.real_name) is None]
+        return Place(key, False, ids, of_user=self._ledger.versions.of_user(found))
 
     def _holder_of(self, key: str) -> str | None:
         """Return another running job that holds a key."""
@@ -203,12 +208,15 @@ class Writer:
         is_displaced = _is_displaced(ledger, record.within(key), has_others=bool(foreign))
         if is_held or (is_displaced and not record.is_pinned):
             ledger.restore(job, left.values(), ledger.base_of(job, is_own=True))
-            return Place(key, True, [id for id, entry in left.items() if not entry.is_made], is_confirmed)
+            found = [id for id, entry in left.items() if not entry.is_made]
+            return Place(key, True, found, is_confirmed, of_user=ledger.versions.of_user(left.values()))
         ledger.versions.keep(ledger.root, foreign)
         if is_displaced:
             ledger.restore(job, left.values(), ledger.root)
         found = [entry.id for entry in (*foreign, *left.values()) if not entry.is_made]
-        return Place(key, False, found, is_confirmed)
+        return Place(
+            key, False, found, is_confirmed, of_user=ledger.versions.of_user([*present, *left.values()])
+        )
 
     def take_uploaded(self, key: str, download: Callable[[Path], bool]) -> None:
         """Begin a key with the version of an attempt on another machine, if `download` finds one."""
@@ -231,7 +239,7 @@ class Writer:
                         (target / entry.name).mkdir(parents=True, exist_ok=True)
                     elif self.lacks(entry.name):  # this attempt may have written a file in the directory
                         copying.put(Path(folder, entry.name), target / entry.name, may_link=True)
-                attempt.add(Place(key, is_own, place.found, is_confirmed=True))
+                attempt.add(place._replace(is_own=is_own, is_confirmed=True, is_stale=False))
                 ending.gather(self._ledger, attempt)
 
     def lacks(self, key: str) -> bool:
@@ -246,8 +254,10 @@ class Writer:
         if not keys:
             return {}
         with self._locked() as attempt:
-            places = [attempt.places[key] for key in keys]
-            for place in places:
+            own = self._ledger.base_of(self._author.job, is_own=True)
+            for key in keys:
+                links.mend(self._ledger.root, own, attempt, key)
+                place = attempt.places[key]
                 if attempt.found and not place.is_confirmed:
                     attempt.add(place._replace(is_confirmed=True))
             ending.gather(self._ledger, attempt)
@@ -306,18 +316,21 @@ def before_writing(root: Path, key: str) -> None:
         # The ledger may be another user's.
         with contextlib.suppress(OSError), _stopping_if_full(ledger, key), ledger.locked():
             ending.end_dead_attempts(ledger)
-            ledger.versions.keep(root, scan(root, key))
+            entries = scan(root, key)
+            ledger.versions.keep(root, entries)
+            ledger.versions.created.remove(entry.id for entry in entries)
 
 
-def before_reading(root: Path, key: str) -> None:
-    """Make sure that the shared path of a key has the files of all jobs that have succeeded."""
+def before_reading(root: Path, key: str) -> Path:
+    """Return the path of a key's latest version, including the files that jobs have yet to publish."""
     ledger = Ledger(root)
     with contextlib.suppress(OSError), unobserved():  # as above
         if listed(ledger.pending):
             with ledger.locked():
                 ending.end_dead_attempts(ledger)
                 publishing.publish_pending(ledger)
-                publishing.add_missing(ledger, key)
+                return publishing.path_to_read(ledger, key)
+    return root / key
 
 
 @contextlib.contextmanager

@@ -67,7 +67,7 @@ class FileRemover:
                 ours = ids | FileNotes(plane).jobs()
                 n_bytes += freeing.free(
                     ledger, None, lambda jobs: deleted_among(plane, jobs & ours) | expired, dry_run=dry_run
-                )
+                ).n_bytes
         return n_bytes
 
     def _ledger(self) -> Ledger | None:

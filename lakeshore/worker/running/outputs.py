@@ -82,7 +82,7 @@ class JobOutputs:
             path = writer.path_of(key)
             if path is not None and path.exists():
                 return path
-            before_reading(root, key)
+            return before_reading(root, key)
         return root / key
 
     def _download_earlier(self, root: Path, key: str) -> None:

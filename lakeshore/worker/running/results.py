@@ -86,6 +86,7 @@ class Results:
         """
         if "process" in self._state.envelope.cfg:  # a `run` cell gives back variables instead of a result
             yielded = [*yielded, *(key.given for key in written_keys())]
+        self._uploads.outputs.mentioned_in([result, yielded], current())  # this mends links between keys
         try:
             current().check_keys(result, frozenset(yielded))
         except KeyContractError as exc:

@@ -24,12 +24,12 @@ class Uploads:
 
     def __init__(self, state: RunState, outputs: JobOutputs) -> None:
         self._state = state
-        self._outputs = outputs
+        self.outputs = outputs
         self._published: dict[str, str] = {}  # the `stamp_of` each uploaded file, by key
 
     def publish(self, run: RunContext, value: object, keys: Iterable[str] | None = None) -> None:
         """Upload the files that a yielded or saved value names. `keys` are those of `run`, if known."""
-        named = self._outputs.mentioned_in(value, run)
+        named = self.outputs.mentioned_in(value, run)
         if self._state.rules.remote is not None:
             self._upload(run.root, run.written(strings(value) if keys is None else keys), named)
 
@@ -39,7 +39,7 @@ class Uploads:
             return {}
         # The job may have deleted the file of an earlier checkpoint.
         written = {full: path for full, path in run.written().items() if path.exists()}
-        others = self._outputs.mentioned_in(result, run) | self._outputs.of_all_ranks()
+        others = self.outputs.mentioned_in(result, run) | self.outputs.of_all_ranks()
         self._upload(run.root, written, others)
         return written | others
 

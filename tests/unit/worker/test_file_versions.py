@@ -226,6 +226,78 @@ def test_the_files_of_a_finished_job_can_be_read_while_another_job_has_their_dir
     slow.end("out")
 
 
+@both_planes
+def test_a_reader_gets_the_file_of_a_finished_job_instead_of_one_that_is_being_written(lab):
+    slow = lab.job().write("half")
+    lab.job().write("whole").end()
+    path = run.read("model")
+    slow.end()
+    assert content(path) == "whole"
+
+
+@both_planes
+@pytest.mark.parametrize("is_absolute", [False, True])
+@pytest.mark.parametrize("name", ["step", "step-{}"])
+def test_a_link_to_a_checkpoint_leads_to_the_version_of_its_job(lab, name, is_absolute):
+    def link(n):
+        target = run.write(name.format(n))
+        run.write("latest").unlink(missing_ok=True)
+        run.write("latest").symlink_to(target if is_absolute else target.name)
+
+    jobs = {}
+    for numbers in ("0", "1", "23", "4"):
+        jobs |= {n: lab.job().write(n, name.format(n)) for n in numbers}
+        for n in reversed(numbers):
+            jobs[n].do(lambda n=n: link(n))
+        for n in numbers:
+            jobs[n].end([name.format(n), "latest"])
+        assert ((lab.root / "latest").is_symlink(), content(lab.root / "latest")) == (True, n)
+    lab.job().write("through the link", "latest").end("latest")
+    assert [job.fetch("latest") + job.fetch(name.format(n)) for n, job in jobs.items()] == [
+        2 * n for n in jobs
+    ]
+
+
+@both_planes
+def test_a_link_at_the_shared_path_leads_to_the_jobs_own_file(lab):
+    other, job = lab.job().write("other"), lab.job()
+    job.do(lambda: run.write("latest").symlink_to("model"))
+    job.write("mine").end(["latest", "model"])
+    assert [job.fetch("latest"), other.end().fetch()] == ["mine", "other"]
+
+
+def test_an_absolute_link_stays_within_a_fetched_directory(lab):
+    job = lab.job().fill(a="1")
+    (lab.root / "out/link").symlink_to(lab.root / "out/a")
+    job.end("out")
+    lab.job().fill(a="2").end("out")
+    assert job.fetch("out") == {"a": "1", "link": "1"}
+
+
+def test_a_file_beside_a_key_reaches_the_root(lab):
+    first, second = lab.job().write("1"), lab.job().write("2")
+    second.do(lambda: run.write("model").with_name("data").write_text("2"))
+    second.end()
+    first.end()
+    assert content(lab.root) == {"model": "1", "data": "2"}
+
+
+@pytest.mark.slow
+@both_planes
+def test_prune_spares_the_users_files_that_jobs_have_extended_or_linked(lab, capsys):
+    (lab.root / "data").mkdir()
+    for name in ("rows", "data/a"):
+        (lab.root / name).write_text("0")
+    for text in "12":
+        lab.job().write(text, "rows", "a").write(text).end(["rows", "model"])
+    job = lab.job()
+    job.do(lambda: run.write("link").symlink_to("data"))
+    job.end("link")
+    assert lab.prune("--files", "--older-than", "0s", "--yes") == 0
+    assert "\n  model" in capsys.readouterr().err
+    assert content(lab.root) == {"rows": "012", "data": {"a": "0"}, "link": {"a": "0"}}
+
+
 def test_a_directory_includes_the_keys_within_it(lab):
     other = lab.job().write("2", "out/b")
     job = lab.job().write("1", "out/a").fill(b="1").write("1", "out/c").end(["out", "out/a", "out/c"])
