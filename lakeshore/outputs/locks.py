@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import sys
 import time
 from collections.abc import Iterator
@@ -13,12 +14,18 @@ _FIRST_PAUSE: Final = 0.0005
 _LONGEST_PAUSE: Final = 0.05
 
 if sys.platform == "win32":
-    import msvcrt
+
+    def _lock_first_byte(file: BinaryIO, *, is_release: bool) -> None:
+        try:
+            import msvcrt
+        except ImportError:
+            raise OSError(errno.ENOLCK, "this Python has no file locks") from None
+        msvcrt.locking(file.fileno(), msvcrt.LK_UNLCK if is_release else msvcrt.LK_NBLCK, 1)
 
     def try_lock(file: BinaryIO) -> bool:
         """Lock a file, or return False if it is locked."""
         try:
-            msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
+            _lock_first_byte(file, is_release=False)
         except PermissionError:
             return False
         return True
@@ -26,7 +33,7 @@ if sys.platform == "win32":
     def release(file: BinaryIO) -> None:
         """Unlock and close a file."""
         with file, contextlib.suppress(OSError):
-            msvcrt.locking(file.fileno(), msvcrt.LK_UNLCK, 1)
+            _lock_first_byte(file, is_release=True)
 
 else:
     import fcntl
