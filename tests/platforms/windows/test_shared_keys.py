@@ -5,9 +5,11 @@ from support.windows_python import needs_windows, run_python
 pytestmark = needs_windows
 
 SCRIPT = """
-import time
+import _winapi, time
 from pathlib import Path
 from lakeshore import SyncQueue, run, thunk
+
+vars(_winapi).pop("CopyFile2", None)  # Wine 8 lacks it, and `shutil` can do without
 
 def train(text):
     run.write("out/model").write_text(text)
