@@ -54,7 +54,8 @@ _NOT_VARIABLES: Final = re.compile(rf"(?!{LAZY_MODULES})__\w+__|get_ipython|exit
 
 def generated_in(namespace: Mapping[str, Any]) -> dict[str, Any]:
     """Return the globals that `torch.compile` has added to a namespace."""
-    return {name: value for name, value in namespace.items() if re.fullmatch(_OF_TORCH_COMPILE, str(name))}
+    pattern = re.compile(_OF_TORCH_COMPILE)
+    return {name: value for name, value in namespace.items() if pattern.fullmatch(str(name))}
 
 
 def variables_in(namespace: Mapping[str, Any]) -> dict[str, Any]:

@@ -36,9 +36,8 @@ class Kind(enum.Enum):
 
     def includes(self, name: str) -> bool:
         """Return whether a name in a parcel is of this kind."""
-        if self is Kind.VARIABLE:
-            return ":" not in name
-        return name.startswith(self.value)
+        prefix: str = self._value_  # `value` is a slow property, and a save asks many times for each name
+        return name.startswith(prefix) if prefix else ":" not in name
 
 
 UPDATES: Final = Kind.CELL.name_for("updates")

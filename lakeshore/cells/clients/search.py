@@ -95,8 +95,11 @@ def keys_in(probes: Mapping[str, Any]) -> set[str]:
     for name, probe in probes.items():
         named.append((name, probe.root))
         for _, obj in islice(probe.seen.values(), _MOST_HOLDERS):
-            if _is_configuration(obj):
-                entries = obj if issubclass(type(obj), dict) else dict(libraries.attributes_of(obj))
+            kind = type(obj)
+            if kind is list or kind is tuple or kind is FunctionType:  # common, and without named items
+                continue
+            if kind is dict or _is_configuration(obj):
+                entries = obj if issubclass(kind, dict) else dict(libraries.attributes_of(obj))
                 named += list(islice(dict.items(entries), _MOST_ITEMS))
     texts = (
         (name, text) for name, text in named if type(name) is type(text) is str and len(text) < _LONGEST_KEY

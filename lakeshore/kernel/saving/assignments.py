@@ -11,6 +11,7 @@ from lakeshore.analysis import bytecode, syntax
 from lakeshore.base.patching import tolerating
 from lakeshore.cells.request import CellSource
 from lakeshore.kernel.saving.head import MADE_WITH
+from lakeshore.kernel.saving.small_values import identities
 
 _MOST_CHARACTERS: Final = 1000
 
@@ -33,7 +34,7 @@ class Assignments:
     def _ids(self) -> dict[str, int]:
         """Identify the values without keeping them alive."""
         variables = self._namespace.copy()
-        return dict(zip(variables, map(id, variables.values()), strict=True))
+        return dict(zip(variables, identities(variables.values()), strict=True))
 
     async def recording(self, code: CodeType, statement: Awaitable[Any]) -> Any:
         """Run a statement that was compiled to `code`."""
@@ -43,8 +44,7 @@ class Assignments:
         finally:
             with tolerating("record the assignments of a statement"):
                 before = self._before
-                variables = self._namespace.copy()
-                assigned = [name for name in variables if before.get(name) != id(variables[name])]
+                assigned = [name for name, identity in self._ids().items() if before.get(name) != identity]
                 sentence = self._sentence_for(code) if assigned else ""
                 self.sentences |= {name: self._needed_by(code, name) + sentence for name in assigned}
 

@@ -186,11 +186,12 @@ class WholePacker(Packer):
         """Find the small values, and forget the pickles of those that have changed."""
         for name, value in values.items():
             passes.step()
-            small = SmallValue.read(value, self._table.namespace)
+            known = self._pickled[name].outline if name in self._pickled else None
+            small = SmallValue.read(value, self._table.namespace, known)
             if small is not None and not (type(value) is dict and id(value) in self._owners):
                 self.small[name] = small
         for name, pickled in list(self._pickled.items()):
-            if name not in self.small or self.small[name].outline != pickled.outline:
+            if name not in self.small or self.small[name].outline is not pickled.outline:
                 del self._pickled[name]
 
     def add_probed(self, name: str, probe: Probe) -> None:
@@ -286,8 +287,9 @@ class WholePacker(Packer):
             or (self.hidden and self.hidden.used[name])
         ):
             return
-        present = SmallValue.read(probe.root, self._table.namespace)  # a ``__reduce__`` may have changed it
-        if present is not None and present.outline == small.outline:
+        # The ``__reduce__`` of another value may have changed this one.
+        present = SmallValue.read(probe.root, self._table.namespace, small.outline)
+        if present is not None and present.outline is small.outline:
             self._pickled[name] = Pickled(
                 outline=small.outline,
                 pinned=small.immutable_parts(),

@@ -153,13 +153,15 @@ class ShellState(Aspect):
         shell = self._shell
         history = shell.history_manager
         redacted = self._secrets.redacted
-        texts = zip(history.input_hist_parsed, history.input_hist_raw, strict=False)
+        inputs = list(zip(history.input_hist_parsed, history.input_hist_raw, strict=False))
+        sources = self.sources.copy()
+        if self._secrets.has_any:
+            inputs = [(redacted(parsed), redacted(raw)) for parsed, raw in inputs]
+            sources = {file: CellSource(each.number, redacted(each.text)) for file, each in sources.items()}
         session = vars(shell).get("_lakeshore_session")  # most kernels never load the extension
         return _Facts(
-            inputs=[(redacted(parsed), redacted(raw)) for parsed, raw in texts],
-            sources={
-                file: CellSource(each.number, redacted(each.text)) for file, each in self.sources.items()
-            },
+            inputs=inputs,
+            sources=sources,
             flags=shell.compile.flags,
             extensions=sorted(shell.extension_manager.loaded),
             aliases=[(name, redacted(command)) for name, command in shell.alias_manager.aliases],

@@ -22,18 +22,28 @@ _IMMUTABLE: Final = frozenset(map(id, (*ATOMS, CodeType)))
 _BUILT_IN: Final = frozenset(map(id, (*ATOMS, list, tuple, dict, set)))
 
 
+def identities(objects: Iterable[object]) -> list[int]:
+    """Return numbers that tell living objects apart, as their ids do.
+
+    Each call of `id` runs the kernel's audit hook. CPython's default hash is the address, with its bits
+    rotated, and takes a quarter of that time.
+    """
+    return list(map(object.__hash__, objects))
+
+
 class Outline(NamedTuple):
     """Determines the pickle of a value, as long as its immutable parts stay alive.
 
     Attributes
     ----------
-    ids : list of int
-        The `id` of each part.
+    ids, identities : list of int
+        The `id` of each part, and its equivalent that is faster to get.
     shape : list
         The class of each container or function among them, and the place at which its own parts end.
     """
 
     ids: list[int]
+    identities: list[int]
     shape: list[tuple[type, int]]
 
 
@@ -44,26 +54,32 @@ class SmallValue(NamedTuple):
     outline: Outline
 
     @classmethod
-    def read(cls, value: object, namespace: dict[str, Any]) -> SmallValue | None:
-        """List the parts of a value. Return None if it has other ones or too many, as with a cycle."""
+    def read(cls, value: object, namespace: dict[str, Any], known: Outline | None) -> SmallValue | None:
+        """List the parts of a value. Return None if it has other ones or too many, as with a cycle.
+
+        The outline of an unchanged value is the `known` object itself.
+        """
         parts: list[Any] = [value]
         shape: list[tuple[type, int]] = []
         for part in parts:
             kind = type(part)
-            if kind is float or kind is int or kind is str:  # most parts, so they skip the look-ups
-                continue
-            if id(kind) in _IMMUTABLE or id(part) in _BUILT_IN:
+            if kind is float or kind is int or kind is str or part is None:  # most parts
                 continue
             if kind is FunctionType and _is_plain(part, namespace):
                 parts += _state_of(part)  # the list is the queue of the search
             elif (kind is list or kind is tuple or kind is dict) and len(part) < _MOST_PARTS:
                 parts += [*part, *part.values()] if kind is dict else part
+            elif id(kind) in _IMMUTABLE or id(part) in _BUILT_IN:
+                continue
             else:
                 return None
             if len(parts) > _MOST_PARTS:
                 return None
             shape.append((kind, len(parts)))
-        return cls(parts, Outline(list(map(id, parts)), shape))
+        found = identities(parts)
+        if known is not None and known.identities == found and known.shape == shape:
+            return cls(parts, known)
+        return cls(parts, Outline(list(map(id, parts)), found, shape))
 
     def immutable_parts(self) -> list[object]:
         """Return the parts that the outline identifies by their ids alone."""
