@@ -9,7 +9,7 @@ from typing import IO, TYPE_CHECKING, Any, NamedTuple, Protocol, Self
 from lakeshore.planes.contract import Claimed, JobRow, Plane
 
 if TYPE_CHECKING:
-    from lakeshore.planes.http.files import Pushed
+    from lakeshore.planes.http.files import Pushed, StoredFile
 
 
 class Looked(NamedTuple):
@@ -93,6 +93,9 @@ class RemotePlane(Plane, Protocol):
         claim: tuple[str, int] | None = ...,
     ) -> None:
         """Upload a file under a key."""
+
+    def describe_file(self, storage: str, key: str) -> StoredFile | None:
+        """Identify a file without downloading it. Return None if the key is not found."""
 
     def get_file(self, storage: str, key: str, into: IO[bytes], *, most: int = ...) -> str | None:
         """Download the file of a key. Return its media type, or None if the key does not exist."""

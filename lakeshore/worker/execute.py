@@ -177,7 +177,7 @@ class _Run:
     ) -> Done | Failed:
         rules, envelope = self._state.rules, self._state.envelope
         loaded: list[Any] = []
-        fetching = wire.fetch_result.set(partial(loading.result_of, self._state))
+        fetching = wire.fetch_result.set(self._result_of)
         try:
             opener = self._state.sink.content.open if envelope.content else None
             with Assigned(copies.collected, loaded):
@@ -240,6 +240,11 @@ class _Run:
         merged = self.outputs.close(has_succeeded=not self._state.cancel.stopping())
         self._uploads.share(run.root, merged)
         return done
+
+    def _result_of(self, job: str) -> object:
+        result = loading.result_of(self._state, job)
+        self.outputs.receive(job, result)
+        return result
 
     def _reporting_writes(self) -> AbstractContextManager[object]:
         """Return a context that reports the files which a call of a sweep replaces."""

@@ -19,6 +19,7 @@ from lakeshore.worker.heartbeat import retry_while_unavailable
 if TYPE_CHECKING:
     from lakeshore.planes.contract import Plane
     from lakeshore.planes.http import HttpDispatch
+    from lakeshore.planes.http.files import StoredFile
     from lakeshore.planes.remote import RemotePlane
     from lakeshore.wire.job_config import JobConfig
 
@@ -154,6 +155,11 @@ class RemoteFiles:
             f"reading the key {full!r}",
             _never,
         )
+
+    def describe(self, storage: str, key: str) -> StoredFile | None:
+        """Identify a stored file without downloading it. Return None if it does not exist."""
+        channel = self._client()
+        return channel.describe_file(storage, key) if channel.keeps_files else None
 
     def fetch_own(self, inv_id: str, full: str, path: Path) -> bool:
         """Download a key that an earlier attempt of a job wrote. Return False if it does not exist."""

@@ -34,6 +34,7 @@ from lakeshore.planes.http.connection import (
 )
 from lakeshore.planes.protocol import (
     FILE,
+    FOLDER,
     HEADER,
     LOOKUP,
     OBJECT_BYTES,
@@ -66,6 +67,14 @@ class Pushed:
     stamp: dict[str, Any]
     paths: frozenset[str]
     notes: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class StoredFile:
+    """The SHA-256 of a file on a control plane, and whether the file is the archive of a directory."""
+
+    digest: str
+    is_folder: bool
 
 
 class _PushedTrees:
@@ -249,6 +258,16 @@ class FileTransfers:
                     "file is shorter. It may have changed during the upload. Upload it again."
                 )
             range_ = f"bytes {first}-{first + len(data) - 1}/{size}"
+
+    def describe_file(self, storage: str, key: str) -> StoredFile | None:
+        """Return the ``digest`` and ``is_folder`` of a stored file, or None if the key is not found."""
+        url = self._url("get", storage, key)
+        answer = self._exchange("describe_file", "HEAD", url, missing_ok=True)
+        try:
+            digest = read_digest(answer.headers.get("repr-digest"))
+        except ValueError:
+            raise self._client.malformed("describe_file", "the header Repr-Digest is invalid") from None
+        return None if digest is None else StoredFile(digest, media_type(answer.headers) == FOLDER)
 
     def get_file(self, storage: str, key: str, into: IO[bytes], *, most: int = OBJECT_BYTES) -> str | None:
         """Download a file into `into` and return its media type, or None if the key is not found.

@@ -7,6 +7,7 @@ import posixpath
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path, PurePath
+from typing import TYPE_CHECKING
 
 from lakeshore.context import RunContext
 from lakeshore.keys import strings
@@ -14,6 +15,9 @@ from lakeshore.outputs.entries import parents_of
 from lakeshore.outputs.records import Author
 from lakeshore.outputs.writing import Writer, before_reading
 from lakeshore.worker.running.state import RunState
+
+if TYPE_CHECKING:
+    from lakeshore.worker.running.received_keys import ReceivedKeys
 
 
 class JobOutputs:
@@ -25,6 +29,14 @@ class JobOutputs:
         self._writers: dict[Path, Writer] = {}
         self._sought: set[str] = set()
         self._has_warned = False
+        self._received: ReceivedKeys | None = None
+
+    def receive(self, job: str, result: object) -> None:
+        """Remember the keys in the result of another job, which this job gets as an argument."""
+        from lakeshore.worker.running.received_keys import ReceivedKeys  # few jobs have dependencies
+
+        self._received = self._received or ReceivedKeys(self._state)
+        self._received.add(job, result)
 
     def begin(self, root: Path) -> None:
         """Set the job's root, and take over the files of an earlier attempt."""
@@ -82,7 +94,10 @@ class JobOutputs:
             path = writer.path_of(key)
             if path is not None and path.exists():
                 return path
-            return before_reading(root, key)
+            path = before_reading(root, key)
+            if self._received is not None and (warning := self._received.warning_for(root, key, path)):
+                self._note(warning)
+            return path
         return root / key
 
     def _download_earlier(self, root: Path, key: str) -> None:

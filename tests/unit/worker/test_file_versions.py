@@ -6,6 +6,7 @@ import json
 import os
 import queue
 import random
+import re
 import shutil
 import threading
 
@@ -13,7 +14,7 @@ import pytest
 from support.long_form import LONG, new_seeds
 from support.small_disk import mounted
 
-from lakeshore import Dispatch, HttpDispatch, SyncQueue, run, run_worker, settings, thunk
+from lakeshore import Dispatch, HttpDispatch, SyncQueue, result_of, run, run_worker, settings, thunk
 from lakeshore.cli.app import run as cli
 from lakeshore.errors import DispatchError
 from lakeshore.keys import KeyNotFound
@@ -31,7 +32,7 @@ both_planes = pytest.mark.parametrize(
 )
 
 
-def obey():
+def obey(*results):
     """Carry out the test's steps, until one is a result or an error."""
     steps, answers = STEPS[run.invocation_id]
     while callable(step := steps.get(timeout=60)):
@@ -47,9 +48,9 @@ def obey():
 class Job:
     """A job in its own worker thread, which the test drives step by step."""
 
-    def __init__(self, lab):
+    def __init__(self, lab, *arguments):
         self.lab = lab
-        self.id = lab.q.submit(thunk(obey))
+        self.id = lab.q.submit(thunk(obey, *arguments))
         self.steps, self.answers = STEPS[self.id] = queue.Queue(), queue.Queue()
 
     def start(self, root):
@@ -157,6 +158,33 @@ def test_jobs_keep_their_versions_in_turn_and_at_once(lab):
     assert content(lab.root / "model") == "3"
     jobs.append(lab.job().write("4").end())
     assert [job.fetch() for job in jobs] == list("01234")
+
+
+def warnings_of_reader(lab, senders, key, root=None):
+    reader = Job(lab, result_of([job.id for job in senders])).start(root or lab.root)
+    reader.do(lambda: [run.read(key), run.read(key)])
+    return re.findall(r"not the version that job (\w+)", str(list(lab.q.logs(reader.end(None).id))))
+
+
+@both_planes
+def test_a_job_is_warned_if_it_reads_another_version_than_it_has_received(lab):
+    first, last = (lab.job().write(text).fill(a=text).end(["model", "out"]) for text in "12")
+    for key in ("model", "out", "out/a"):
+        assert warnings_of_reader(lab, [first], key) == [first.id]
+        assert warnings_of_reader(lab, [last], key) == []
+    assert warnings_of_reader(lab, [first, last], "model") == [first.id]
+    assert warnings_of_reader(lab, [lab.job().end("model")], "model") == []
+    assert warnings_of_reader(lab, [last, lab.job().fill(b="3").end("out")], "out") == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("lab", ["server"], indirect=True)
+def test_a_job_is_warned_of_a_downloaded_or_outdated_version(lab, tmp_path):
+    first = lab.job().write("1").end()
+    last = lab.job(tmp_path / "second").write("2").end()
+    assert warnings_of_reader(lab, [last], "model") == [last.id]
+    assert warnings_of_reader(lab, [first], "model", tmp_path / "third") == [first.id]
+    assert warnings_of_reader(lab, [last], "model", tmp_path / "fourth") == []
 
 
 @pytest.mark.slow
