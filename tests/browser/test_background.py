@@ -17,6 +17,7 @@ pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
 
 @pytest.mark.skipif(find_spec("torch") is None, reason="PyTorch is not installed")
+@pytest.mark.long
 def test_a_training_runs_in_the_background_through_a_restart_and_a_click_loads_it(project: Project) -> None:
     lab = project.front
     training_cell = TRAINING.replace("run gpu", "run gpu --background --notify")

@@ -85,6 +85,7 @@ def write_project(root):
     nbformat.write(notebook, root / "tune.ipynb")
 
 
+@pytest.mark.long
 def test_run_all_and_close_the_laptop(machine, browser, tmp_path, home, request):
     def n_cells():
         return sum(len(CellLedger(path).unfinished()) for path in machine.agent.glob("kernels/*/ledger"))

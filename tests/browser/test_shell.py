@@ -12,6 +12,7 @@ from tests.browser.reopening import Jupyter
 pytestmark = [pytest.mark.browser, pytest.mark.slow, pytest.mark.timeout(600)]
 
 
+@pytest.mark.long
 def test_a_notebook_is_told_of_a_shells_runs_and_does_not_change(browser, tmp_path_factory):
     with contextlib.closing(Jupyter(browser, *map(tmp_path_factory.mktemp, ("root", "home")))) as jupyter:
         environment = os.environ | {"LAKESHORE_HOME": str(jupyter.home / "lakeshore_home")}

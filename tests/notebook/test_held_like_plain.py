@@ -164,6 +164,7 @@ def _seeds(count):
     return range(count)
 
 
+@pytest.mark.long
 def test_arrays_and_containers(kernels, far):
     for seed in _seeds(2):
         _compare(kernels, far, seed, TOOLS, 40)
