@@ -16,14 +16,14 @@ from typing import Final
 
 from lakeshore.context import stamp_of
 from lakeshore.errors import DispatchError
-from lakeshore.keys import strings
 from lakeshore.outputs.entries import parents_of
 from lakeshore.outputs.layout import Ledger
 from lakeshore.planes.files import FILES, JOBS, job_key
 from lakeshore.tracking.accesses import unobserved
 from lakeshore.worker.running.state import RunState
 
-_MOST_STRINGS: Final = 1000
+_MOST_PARTS: Final = 1000
+"""A result may be a large table, or a graph with cycles."""
 _MOST_CHECKS: Final = 10
 """With a control plane, each check takes requests."""
 
@@ -37,9 +37,14 @@ class ReceivedKeys:
         self._checked: set[tuple[str, str]] = set()
 
     def add(self, job: str, result: object) -> None:
-        """Remember the strings in a job's result."""
-        for text in islice(strings(result), _MOST_STRINGS):
-            self._senders[text].add(job)
+        """Remember the strings among the outermost parts of a job's result."""
+        parts = [result]
+        for part in parts:  # the list is the queue of the search
+            if isinstance(part, str):
+                self._senders[part].add(job)
+            elif isinstance(part, (dict, list, tuple)):
+                items = part.values() if isinstance(part, dict) else part
+                parts += islice(items, _MOST_PARTS - len(parts))
 
     def warning_for(self, root: Path, key: str, path: Path) -> str | None:
         """Return a warning if the latest version of a key, at `path`, is not that of a job which sent it."""
@@ -53,9 +58,9 @@ class ReceivedKeys:
                 with contextlib.suppress(DispatchError, OSError), unobserved():  # a check never fails the job
                     if self._differs(job, root, name, place, has_other_senders=len(senders) > 1):
                         return (
-                            f"run.read has found {name!r}, but not the version that job {job} wrote, whose "
-                            "result names that key. To read each job's file, give the jobs different keys, "
-                            "for example with run.invocation_id"
+                            f"the file {name!r} from run.read is not the version that job {job} "
+                            "wrote. To read each job's file, give the jobs different keys, for example with "
+                            "run.invocation_id"
                         )
         return None
 

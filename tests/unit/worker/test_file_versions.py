@@ -1,5 +1,6 @@
 """Each job keeps its version of a key, and programs that share keys on purpose keep working."""
 
+import collections
 import contextlib
 import io
 import json
@@ -175,6 +176,17 @@ def test_a_job_is_warned_if_it_reads_another_version_than_it_has_received(lab):
     assert warnings_of_reader(lab, [first, last], "model") == [first.id]
     assert warnings_of_reader(lab, [lab.job().end("model")], "model") == []
     assert warnings_of_reader(lab, [last, lab.job().fill(b="3").end("out")], "out") == []
+
+
+def test_a_job_can_receive_a_graph_with_cycles(lab):
+    def graph():
+        node = collections.OrderedDict()
+        node.update(dict.fromkeys(range(30), node))
+        return node
+
+    with lab.q.worker(allow_pickled=True):
+        job = lab.q.submit(thunk(len, result_of(lab.q.submit(thunk(graph)))))
+        assert lab.q.result(job, timeout=60) == 30
 
 
 @pytest.mark.slow
