@@ -180,16 +180,19 @@ for i in range(lakeshore.run.resume(0), 4):
 
 
 def test_a_snapshot_writes_only_what_has_changed_and_replaces_the_one_before(notebook):
+    # A lambda has no save points. Elsewhere, a snapshot within the comprehension could replace a listed file.
+    start = f"""
+import pathlib, numpy as np
+home = pathlib.Path({str(notebook.home)!r})
+stamps_of = lambda size: {{path.stat().st_mtime_ns for path in home.rglob(f"*-{{size}}")}}
+"""
     cell = """
-import pathlib
 frozen, moving, stamps = np.random.rand(500_000), np.random.rand(500_000), []
 for i in range(5):
     moving += 1
-    home = pathlib.Path(HOME)
-    stats = [path.stat() for path in home.rglob("*") if path.is_file()]
-    stamps.append({stat.st_mtime_ns for stat in stats if stat.st_size == frozen.nbytes})
+    stamps.append(stamps_of(frozen.nbytes))
 """
-    notebook.ok(f"import numpy as np\nHOME = {str(notebook.home)!r}", RUN + cell)
+    notebook.ok(start, RUN + cell)
     assert (
         notebook.ok("[len(each) for each in stamps], len(set.intersection(*stamps))")
         == "([2, 2, 2, 2, 2], 1)"
