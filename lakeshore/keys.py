@@ -108,18 +108,32 @@ def check_prefix(prefix: object) -> str:
 
 
 def strings(value: object, depth: int = 8, kind: type = str) -> Iterator[str]:
-    """Yield the strings (or instances of `kind`) in `value`, searching lists, tuples and dict values."""
-    if isinstance(value, kind):
-        yield str(value)
-    elif depth and isinstance(value, (list, tuple)):
-        # Skip long lists of numbers, which are data rather than keys.
-        if len(value) > _LONG_LIST and not isinstance(value[0], (kind, list, tuple, dict)):
-            return
-        for item in value:
-            yield from strings(item, depth - 1, kind)
-    elif depth and isinstance(value, dict):
-        for item in value.values():
-            yield from strings(item, depth - 1, kind)
+    """Yield the strings (or instances of `kind`) in `value`, searching lists, tuples and dict values.
+
+    The search goes level by level, so that a shared container is read only once, at its smallest depth.
+    """
+    relevant = (kind, list, tuple, dict)
+    seen: dict[int, object] = {}  # the references keep the ids unique
+    level: list[Any] = [value] if isinstance(value, relevant) else []
+    while level:
+        deeper: list[Any] = []
+        for part in level:
+            if isinstance(part, kind):
+                yield str(part)
+            elif depth and id(part) not in seen:
+                seen[id(part)] = part
+                deeper += _items_of(part, relevant)
+        level = deeper
+        depth -= 1
+
+
+def _items_of(container: list[Any] | tuple[Any, ...] | dict[Any, Any], kinds: tuple[type, ...]) -> list[Any]:
+    """Return the items or values of a container that are instances of `kinds`."""
+    if isinstance(container, dict):
+        return [item for item in container.values() if isinstance(item, kinds)]
+    if len(container) > _LONG_LIST and not isinstance(container[0], kinds):
+        return []  # a long list of numbers is data rather than keys
+    return [item for item in container if isinstance(item, kinds)]
 
 
 def mirror(manifest: Any, replace: Callable[[str], Any]) -> Any:

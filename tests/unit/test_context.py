@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from lakeshore import KeyContractError, run, scope
 from lakeshore.context import RunContext, current, job_context
-from lakeshore.keys import KeyNotFound, check_prefix
+from lakeshore.keys import KeyNotFound, check_prefix, strings
 
 BAD_KEYS = [
     "", ".", "./", "a/..", "a\0b", "/abs", "///", "a\\b", "C:/x", "c:x", "..", "../..", "../x", "a/../../x",
@@ -303,3 +303,31 @@ def test_tasks_and_to_thread_see_the_scope(tmp_path):
 def test_check_prefix_returns_the_normal_form():
     assert [check_prefix(p) for p in ("", "a/./b/", "a/../b")] == ["", "a/b", "b"]
     assert isinstance(current(), RunContext)
+
+
+def test_the_search_for_keys_reads_each_container_once(tmp_path):
+    visited = []
+
+    class Node(list):
+        def __iter__(self):
+            assert id(self) not in visited
+            visited.append(id(self))
+            return super().__iter__()
+
+    graph = [Node() for _ in range(50)]
+    for node in graph:
+        node.extend(graph)
+    graph[-1].append("model.pt")
+    with scope("", root=tmp_path):
+        run.write("model.pt").touch()
+        current().check_keys(graph)
+    assert len(visited) == len(graph)
+
+
+def test_a_key_is_found_in_a_container_that_also_occurs_too_deep():
+    shared = [["model.pt"]]
+    deep = shared
+    for _ in range(6):
+        deep = [deep]
+    assert list(strings([deep])) == []
+    assert list(strings([deep, shared])) == list(strings([shared, deep])) == ["model.pt"]
