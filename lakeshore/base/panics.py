@@ -7,6 +7,7 @@ by its name: https://docs.rs/pyo3/latest/pyo3/panic/struct.PanicException.html
 from __future__ import annotations
 
 import contextlib
+import copy
 import reprlib
 import sys
 from typing import Any, cast
@@ -39,6 +40,19 @@ class AsErrors(contextlib.ContextDecorator):
 
 class Repr(reprlib.Repr):
     """Truncates a `repr`, and contains its panics as well as its errors."""
+
+    most_parts = 10_000
+    """The limit over all levels. The limits of single levels multiply if containers refer to each other."""
+
+    def repr(self, x: Any) -> str:
+        """Return the text of a value. The limit on parts never affects its first `most_parts` characters."""
+        counting = copy.copy(self)  # threads share this object
+        return counting.repr1(x, self.maxlevel)
+
+    def repr1(self, x: Any, level: int) -> str:
+        """Return the text of one part, and count it."""
+        self.most_parts -= 1
+        return super().repr1(x, level) if self.most_parts >= 0 else self.fillvalue
 
     def repr_instance(self, x: Any, level: int) -> str:
         """Return the `repr` of an object that is no built-in container."""

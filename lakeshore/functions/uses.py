@@ -76,18 +76,21 @@ def _required(imports: Iterable[Import]) -> frozenset[str]:
 def codec_modules(values: Iterable[object], depth: int = _DEPTH) -> set[str]:
     """Return the packages that decode arguments, such as numpy. Only the start of a container is examined."""
     found = set()
-    for value in itertools.islice(values, _MOST_ITEMS):
-        kind = type(value)
-        if kind in ATOMS:
-            continue
-        if kind is list or kind is tuple or kind is dict:
-            items: Any = value
-            if depth:
-                found |= codec_modules(items.values() if kind is dict else items, depth - 1)
-            continue
-        top = module_of(value).partition(".")[0]
-        if CODECS.declared([top]):
-            found.add(top)
+    level: list[Any] = [values]
+    while level and depth >= 0:
+        deeper: dict[int, object] = {}  # by id, since containers may refer to each other
+        for container in level:
+            items = container.values() if type(container) is dict else container
+            for value in itertools.islice(items, _MOST_ITEMS):
+                kind = type(value)
+                if kind is list or kind is tuple or kind is dict:
+                    deeper[id(value)] = value
+                elif kind not in ATOMS:
+                    top = module_of(value).partition(".")[0]
+                    if CODECS.declared([top]):
+                        found.add(top)
+        level = list(deeper.values())
+        depth -= 1
     return found
 
 

@@ -34,6 +34,7 @@ from lakeshore.wire.codecs import (
     plain_packb,
 )
 from lakeshore.wire.content import Linked, Opener, Split
+from lakeshore.wire.expansion import has_cycle, outgrows
 from lakeshore.wire.owned import FillingOpener, Pending
 from lakeshore.wire.pieces import EXT32, Assembled, Recipe
 
@@ -58,6 +59,7 @@ _INEXACT = frozenset({bytearray, memoryview, ExtType, msgpack.Timestamp})
 _INEXACT_HEADER = re.compile(rb"[\xc4-\xc9\xd4-\xd8]")
 _MAX_LENGTH = 2**32 - 1
 _TOO_DEEP = f"nested deeper than {MAX_DEPTH} levels"
+_CIRCULAR = "it contains itself (a circular reference)"
 
 
 class _Walk(Exception):
@@ -111,6 +113,8 @@ def pack_apart(
     """
     what = f"value{' at ' + at if at else ''}"
     if outgrows(value, limit or _MAX_LENGTH, depth=MAX_DEPTH):
+        if has_cycle(value):  # it does not count as too large, so the caller may pickle it
+            raise PackError(f"cannot pack {what}: {_CIRCULAR}")
         raise large.oversize(what, None, limit or _MAX_LENGTH)
     packed = _pack(value, at, None) if split is None else _pack_split(value, at, split)
     if limit is not None and (size := len(packed) + (0 if split is None else split.size)) > limit:
@@ -134,7 +138,9 @@ def _pack_split(value: Any, at: str, split: Split) -> large.Packed:
     packed = None if split.has_containers else _pack_fast(value, split)
     if packed is not None and (len(packed.data) < large.LARGE or not split.is_possible()):
         return packed
-    return _pack(_shrunk(value, split, _MOST_SEARCHED, at), at, split)
+    with contextlib.suppress(_Walk):  # `_pack` then names the path of the cycle
+        value = _shrunk(value, split, _MOST_SEARCHED, at)
+    return _pack(value, at, split)
 
 
 def _has_items(value: Any, most: int) -> bool:
@@ -160,9 +166,11 @@ def _shrunk(value: Any, split: Split, budget: int, at: str | None = None) -> Any
             smaller = _replaced(value, lambda item: _shrunk(item, split, share))
         try:
             data = _pack(smaller, at or "", split).data
-        except PackError:
+        except PackError as error:
             if at is not None:
                 raise
+            if str(error).endswith(_CIRCULAR):  # each further part of a graph would fail as slowly
+                raise _Walk from None
             return smaller
         if len(data) < large.LARGE or not split.is_possible():
             return smaller
@@ -357,7 +365,7 @@ def _plain(value: Any, path: list[tuple[str, Any]], above: set[int], split: Spli
     if kind not in _CONTAINERS:
         return _plain_leaf(value, split)
     if id(value) in above:
-        raise Refused("it contains itself (a circular reference)")
+        raise Refused(_CIRCULAR)
     if len(above) >= MAX_DEPTH:
         raise Refused(f"{_TOO_DEEP}. Flatten it")
     above.add(id(value))
@@ -784,37 +792,3 @@ def _decode_leaf(code: int, data: Any) -> Any:
             f"cannot unpack: codec {codec.name!r} (extension type {code}) failed with "
             f"{type(error).__name__}: {error}"
         ) from error
-
-
-_PROBED_LEVELS = 16
-
-
-def outgrows(value: Any, limit: int, *, depth: int) -> bool:
-    """Return whether `value` certainly exceeds `limit` bytes, counting its items down to `depth` levels.
-
-    Lists that contain the same list repeatedly can expand to far more items than are in memory: 60 levels
-    with two items each expand to 2**60. Values with fewer than 16 levels are not checked.
-    """
-    probe = value
-    for _ in range(_PROBED_LEVELS):
-        kind = type(probe)
-        if (kind is not list and kind is not dict and kind is not tuple) or not probe:
-            return False
-        probe = next(iter(probe.values() if kind is dict else probe))
-    level, total, seen = {id(value): (value, 1)}, 0, set[int]()
-    for steps in range(depth):
-        seen.update(level)
-        if steps >= len(seen):
-            return False  # it contains itself, which the packer rejects
-        below: dict[int, tuple[Any, int]] = {}
-        for container, times in level.values():
-            total += times * len(container)  # each item needs at least one byte
-            for item in container.values() if type(container) is dict else container:
-                if type(item) in (list, tuple, dict):
-                    below[id(item)] = (item, times + below.get(id(item), (None, 0))[1])
-        if total > limit:
-            return True
-        if not below:
-            return False
-        level = below
-    return False  # nested too deeply, which the packer rejects

@@ -8,11 +8,11 @@ from __future__ import annotations
 import base64
 import json
 import re
-import reprlib
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from lakeshore import wire
+from lakeshore.base import panics
 from lakeshore.base.integrations.features import Feature
 from lakeshore.errors import WireError
 from lakeshore.worker.os_process import shell
@@ -112,11 +112,13 @@ def plain(data: Mapping[str, Any]) -> dict[str, Any]:
 def abridged(obj: object) -> dict[str, Any]:
     """Format `obj` like `bundle`, but truncate long lists, dicts and strings."""
     if type(obj) in _PLAIN:
-        brief = reprlib.Repr()
+        most_characters = DISPLAY_LIMIT // 8
+        brief = panics.Repr()
+        brief.most_parts = most_characters
         brief.maxlevel, brief.maxlist, brief.maxtuple, brief.maxdict = 6, 200, 200, 200
         brief.maxset = brief.maxfrozenset = 200
         brief.maxstring, brief.maxlong, brief.maxother = 10_000, 200, 10_000
-        return {"text/plain": brief.repr(obj)[: DISPLAY_LIMIT // 8]}
+        return {"text/plain": brief.repr(obj)[:most_characters]}
     return bundle(obj)
 
 

@@ -17,6 +17,8 @@ from lakeshore.functions.pickler import ByteCounter, size_of
 _MOST_ITEMS: Final = 1000
 """A container with more items is kept or left out as a whole."""
 _MOST_LEVELS: Final = 8
+_MOST_REPEATED: Final = 10_000
+"""After this many items of repeated containers, each further repetition is kept or left out as a whole."""
 _LEAST_BYTES: Final = 256
 _MOST_NAMED: Final = 5
 
@@ -32,17 +34,44 @@ class Rest(NamedTuple):
         return some(self.missing, _MOST_NAMED)
 
 
+class _Visits:
+    """Limits the work on objects that several containers refer to, as in a graph.
+
+    The nodes keep the objects alive, so their ids stay unique.
+    """
+
+    def __init__(self) -> None:
+        self._opened: set[int] = set()
+        self._n_repeated = 0
+        self._sizes: dict[int, int] = {}
+
+    def items(self, value: Any) -> list[tuple[Any, str, Any]]:
+        is_repeated = id(value) in self._opened
+        if is_repeated and self._n_repeated > _MOST_REPEATED:
+            return []
+        self._opened.add(id(value))
+        items = _items(value)
+        if is_repeated:
+            self._n_repeated += len(items)
+        return items
+
+    def size_of(self, value: Any) -> int:
+        if id(value) not in self._sizes:
+            self._sizes[id(value)] = _size_of(value)
+        return self._sizes[id(value)]
+
+
 class _Node:
     """A part of a value, with its size and, if it can be rebuilt from them, its own parts."""
 
-    def __init__(self, value: Any, path: str, level: int) -> None:
+    def __init__(self, value: Any, path: str, level: int, visits: _Visits) -> None:
         self.value = value
         self.path = path
         self.parts: dict[Any, _Node] = {}
         if level < _MOST_LEVELS:
-            for key, step, item in _items(value):
-                self.parts[key] = _Node(item, path + step, level + 1)
-        self.size_bytes: int = sum(part.size_bytes for part in self.parts.values()) or _size_of(value)
+            for key, step, item in visits.items(value):
+                self.parts[key] = _Node(item, path + step, level + 1, visits)
+        self.size_bytes: int = sum(part.size_bytes for part in self.parts.values()) or visits.size_of(value)
 
     def leaves(self) -> Iterator[_Node]:
         if not self.parts:
@@ -62,7 +91,7 @@ class _Node:
 
 def smaller_versions(value: Any, name: str) -> Iterator[Rest]:
     """Yield versions of a value, each at most half as large as the one before, while any part is left."""
-    root = _Node(value, name, 0)
+    root = _Node(value, name, 0, _Visits())
     kept = sorted(root.leaves(), key=lambda leaf: leaf.size_bytes)
     dropped: set[_Node] = set()
     total = root.size_bytes
