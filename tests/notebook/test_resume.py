@@ -184,13 +184,13 @@ def test_a_snapshot_writes_only_what_has_changed_and_replaces_the_one_before(not
     start = f"""
 import pathlib, numpy as np
 home = pathlib.Path({str(notebook.home)!r})
-stamps_of = lambda size: {{path.stat().st_mtime_ns for path in home.rglob(f"*-{{size}}")}}
+stats = lambda: [path.stat() for path in home.rglob("*") if path.is_file()]
 """
     cell = """
 frozen, moving, stamps = np.random.rand(500_000), np.random.rand(500_000), []
 for i in range(5):
     moving += 1
-    stamps.append(stamps_of(frozen.nbytes))
+    stamps.append({stat.st_mtime_ns for stat in stats() if stat.st_size == frozen.nbytes})
 """
     notebook.ok(start, RUN + cell)
     assert (
