@@ -70,8 +70,12 @@ def try_flock(file: int | IO[Any], operation: int) -> None:
 
 @contextlib.contextmanager
 def opened(path: str | Path, flags: int, mode: int = 0o777) -> Iterator[int]:
-    """Open a file with `os.open`, and close its descriptor after the block."""
-    descriptor = os.open(path, flags, mode)
+    """Open a file in binary mode with `os.open`, and close its descriptor after the block.
+
+    The default of Windows is text mode, in which even opening a file can remove a Ctrl-Z from its end:
+    https://learn.microsoft.com/cpp/c-runtime-library/translation-mode-constants
+    """
+    descriptor = os.open(path, flags | getattr(os, "O_BINARY", 0), mode)
     try:
         yield descriptor
     finally:

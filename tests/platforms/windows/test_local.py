@@ -91,6 +91,12 @@ def train():
     assert kernel.literal(train, "call(train)") == 2**21
 
 
+@pytest.mark.parametrize("end", [b"\x1a", b"\r\n"])
+def test_stored_data_is_not_treated_as_text(kernel, end):
+    kernel.ok(f"data = bytes(range(256)) * 2**13 + {end!r}")
+    assert kernel.literal("call(lambda given: given[1:], data) == data[1:]") is True
+
+
 def test_threads_store_one_value_at_once(kernel):
     cell = """
 from concurrent.futures import ThreadPoolExecutor
