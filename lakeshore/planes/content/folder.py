@@ -31,6 +31,7 @@ from lakeshore.base.text import size
 from lakeshore.errors import ContentError
 from lakeshore.planes.blobs import FULL, SCRATCH, FolderStore, file_bytes, free_bytes, sync, try_lock
 from lakeshore.planes.content import cache
+from lakeshore.planes.content.last_byte import restore_last_byte
 from lakeshore.planes.content.seal import is_sealed, seal
 from lakeshore.wire.content import NAME, name_of, new_hash, size_of
 from lakeshore.wire.large import Source
@@ -139,6 +140,8 @@ class ContentFolder:
 
     def read(self, name: str, start: int) -> bytes:
         """Return one piece of a content, without verifying it."""
+        if start + PIECE_BYTES >= size_of(name):
+            restore_last_byte(self.path / name)
         with (self.path / name).open("rb") as file:
             file.seek(start)
             return file.read(PIECE_BYTES)
@@ -303,6 +306,7 @@ class ContentFolder:
     def is_sound(self, name: str) -> bool:
         """Read a content, and return whether it is present and undamaged. `has` remembers the answer."""
         path = self.path / name
+        restore_last_byte(path)
         try:
             found = path.stat()
             if found.st_size != size_of(name):

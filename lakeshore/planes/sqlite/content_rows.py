@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from lakeshore.planes.content.folder import PIECE_BYTES, ContentFolder
+from lakeshore.planes.content.last_byte import restore_last_byte
 from lakeshore.planes.content.store import folder_name
 from lakeshore.wire.content import new_hash, size_of
 
@@ -16,8 +17,10 @@ Piece = tuple[int, bytes]
 
 def open_file(root: Path, ns: str, name: str) -> BinaryIO | None:
     """Open the file of a content, or return None if it does not exist."""
+    path = root / folder_name(ns) / name
+    restore_last_byte(path)
     try:
-        return (root / folder_name(ns) / name).open("rb")
+        return path.open("rb")
     except FileNotFoundError:
         return None
 

@@ -94,6 +94,40 @@ def test_reading_during_a_copy_does_not_delete_the_file(path):
     assert last_item(path, job) == 374_999
 
 
+def without_last_byte(path, value):
+    """Store a job that returns its argument, and cut the one file of both, as 0.4.0 could on Windows."""
+    with Dispatch(path) as plane:
+        q = SyncQueue("q", dispatch=plane)
+        done = str(q.submit(thunk(np.asarray, np.full(3 * MB, value, "uint8"))))
+        run_worker(q, once=True, allow_pickled=True, allow_modules=["numpy"])
+        queued = str(q.submit(thunk(np.asarray, np.full(3 * MB, value, "uint8"))))
+    (file,) = files_of(path)
+    os.truncate(file, 3 * MB - 1)
+    return done, queued
+
+
+@pytest.mark.parametrize("reader", ["result", "worker", "backup", "migrate"])
+def test_a_final_ctrl_z_that_windows_removed_is_restored(path, tmp_path, reader):
+    job, queued = without_last_byte(path, 0x1A)
+    copy = tmp_path / "copy.sqlite"
+    if reader == "worker":
+        job = queued
+        with Dispatch(path) as plane:
+            run_worker(SyncQueue("q", dispatch=plane), once=True, allow_pickled=True, allow_modules=["numpy"])
+    elif reader == "backup":
+        assert cli("backup", copy, "--plane", path) == 0
+    elif reader == "migrate":
+        assert cli("migrate", path, copy, "--running", "lapse") == 0
+    assert last_item(copy if copy.exists() else path, job) == 0x1A
+
+
+def test_a_file_that_lacks_another_byte_is_not_changed(path):
+    job, _ = without_last_byte(path, 7)
+    with pytest.raises(ContentError):
+        last_item(path, job)
+    assert files_of(path)[0].stat().st_size == 3 * MB - 1
+
+
 def test_the_files_of_a_renamed_database_are_only_deleted_on_request(path, tmp_path, capsys):
     job = finished(path)
     aside = path.rename(tmp_path / "aside.sqlite")
