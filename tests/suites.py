@@ -13,6 +13,7 @@ PATHS = {  # the first match counts
     "windows": ("tests/platforms/windows/",),
     "hub": ("tests/platforms/hub/",),
     "stores": (
+        "tests/team/",
         *(
             f"tests/integration/{name}/"
             for name in ("content", "deploy", "postgres", "queues", "server", "sqlite")

@@ -23,7 +23,7 @@ from lakeshore.errors import DispatchError
 from lakeshore.settings import MAX_BYTES
 from lakeshore.states import TERMINAL, State
 
-KINDS: tuple[str, ...] = ("fifo", "priority", "filo", "boltzmann")
+KINDS: tuple[str, ...] = ("fifo", "priority", "filo", "boltzmann", "fair")
 """The claim orders, which `Store._next_row` implements. "priority" is an alias of "fifo"."""
 POISON_LOSSES = 3
 """A job that has lost its worker this many times is not run again."""
@@ -70,6 +70,8 @@ class Claimed:
         The fencing token. It increases with every claim of this id, even if the id is reused after a prune.
     lease_expires_at : float
         When the lease expires, in Unix seconds by the plane's clock.
+    owner : str or None
+        The job's owner, if it has one.
     """
 
     id: str
@@ -78,13 +80,15 @@ class Claimed:
     queue: str
     fence: int = 0
     lease_expires_at: float = 0.0
+    owner: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Submission:
     """A job to enqueue with `submit_many`. The fields are the arguments of `submit`.
 
-    A submission may depend on other submissions in the same call.
+    A submission may depend on other submissions in the same call. Without an `owner`, a job inherits the
+    owner of its parent. A control plane ignores `owner`, and records the user of the caller's token instead.
     """
 
     envelope: bytes
@@ -96,6 +100,7 @@ class Submission:
     after: tuple[str, ...] = ()
     after_any: tuple[str, ...] = ()
     tags: tuple[str, ...] = ()
+    owner: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +134,8 @@ class JobRow(TypedDict):
         The number of attempts, the fence of the last claim, and the number of attempts that lost a worker.
     submitted_at, not_before, lease_expires_at, started_at, finished_at : float or None
         Unix seconds. `not_before` is set only for a delayed job, and `lease_expires_at` for a running job.
+    owner, cancelled_by : str
+        The job's owner, and who cancelled the job. Each key exists only if it has a value.
     """
 
     id: str
@@ -152,6 +159,8 @@ class JobRow(TypedDict):
     started_at: float | None
     finished_at: float | None
     tags: NotRequired[list[str]]
+    owner: NotRequired[str]
+    cancelled_by: NotRequired[str]
 
 
 class WorkerRow(TypedDict):
@@ -164,7 +173,7 @@ class WorkerRow(TypedDict):
     version : str
         The worker's version of lakeshore.
     seen_at : float
-        When the worker last asked for a job, in Unix seconds.
+        When the worker last asked for a job, in Unix seconds. While it holds a lease, this is the present.
     running : int
         The number of jobs that the worker is running.
     """
@@ -312,8 +321,8 @@ class Plane(Protocol):
 
         Parameters
         ----------
-        kind : {"fifo", "priority", "filo", "boltzmann"}
-            The claim order. "priority" is an alias of "fifo".
+        kind : {"fifo", "priority", "filo", "boltzmann", "fair"}
+            The claim order. "priority" is an alias of "fifo". With "fair", the owners of jobs take turns.
         temperature : float
             The temperature of the "boltzmann" order. With 0, the highest priority is always chosen.
         lease : float
@@ -658,6 +667,8 @@ def check_submission(item: Submission) -> Submission:
         check_name(item.key, "key")
     if item.parent is not None:
         check_id(item.parent, "parent")
+    if item.owner is not None:
+        check_name(item.owner, "owner")
     envelope, priority = check_bytes(item.envelope, "envelope"), check_number(item.priority, "priority")
     delay, tags = check_span(item.delay, "delay"), item.tags and check_tags(item.tags)
     if item.id in item.after or item.id in item.after_any:

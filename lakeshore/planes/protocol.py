@@ -119,6 +119,9 @@ WITHDRAW: Final = Route("POST", f"{_NS}/invocations/{{id}}/withdraw", extension=
 REQUEUE: Final = Route("POST", f"{_NS}/invocations/{{id}}/requeue", extension=True)
 RESUME: Final = Route("POST", f"{_NS}/invocations/{{id}}/resume", extension=True, later=True)
 NEEDS: Final = Route("GET", f"{_NS}/invocations/{{id}}/needs", extension=True, later=True)
+AHEAD: Final = Route("GET", f"{_NS}/invocations/{{id}}/ahead", extension=True, later=True)
+OWNERS: Final = Route("GET", f"{_NS}/owners", extension=True, later=True)
+CALLER: Final = Route("GET", f"{_NS}/caller", extension=True, later=True)
 LIMITS: Final = Route("GET", f"{_NS}/limits", extension=True, later=True)
 SET_LIMITS: Final = Route("POST", f"{_NS}/limits/set", extension=True, later=True)
 CHANGE_LIMITS: Final = Route("POST", f"{_NS}/limits/change", extension=True, later=True)
@@ -361,6 +364,8 @@ def plain_command(claimed: Claimed) -> dict[str, Any]:
         "fence": claimed.fence,
         "lease_expires_at": claimed.lease_expires_at,
     }
+    if claimed.owner is not None:
+        body["owner"] = claimed.owner
     return {"kind": "run", "body": body}
 
 
@@ -507,6 +512,7 @@ def _read_command(each: Any, queue: str) -> Claimed | None:
         field(config, "queue", str, queue),
         field(body, "fence", int, 0),
         float(field(body, "lease_expires_at", (int, float), 0.0)),
+        field(body, "owner", str, None),
     )
 
 

@@ -65,6 +65,8 @@ class Schedule:
         The next scheduled time in Unix seconds, or 0 if the schedule has not been stored.
     last_id : str or None
         The id of the most recent job.
+    owner : str or None
+        The owner of the schedule and of its jobs. A control plane records the user of the caller's token.
     """
 
     name: str
@@ -79,6 +81,7 @@ class Schedule:
     tags: tuple[str, ...] = ()
     next_at: float = 0.0
     last_id: str | None = None
+    owner: str | None = None
 
     def __post_init__(self) -> None:
         if _is_new(self):  # store the standard form, which older workers can read too
@@ -99,6 +102,7 @@ def submissions_for(schedule: Schedule, id: str) -> list[Submission]:
         priority=schedule.priority,
         tags=schedule.tags,
         after=tuple(wire.results_in(schedule.envelope)),
+        owner=schedule.owner,
     )
     try:
         envelope = wire.Envelope.from_bytes(schedule.envelope)
@@ -109,7 +113,11 @@ def submissions_for(schedule: Schedule, id: str) -> list[Submission]:
     jobs = [replace(job, envelope=replace(envelope, id=id, cfg=cfg).to_bytes())]
     if notice is not None:
         own = replace(wire.Envelope.from_bytes(notice), id=new_id())
-        jobs.append(Submission(envelope=own.to_bytes(), id=own.id, priority=NOTICE_PRIORITY, after_any=(id,)))
+        jobs.append(
+            Submission(
+                envelope=own.to_bytes(), id=own.id, priority=NOTICE_PRIORITY, after_any=(id,), owner=job.owner
+            )
+        )
     return jobs
 
 

@@ -36,8 +36,8 @@ class Search:
 
     Attributes
     ----------
-    queue, state : str or None
-        The job's queue and state.
+    queue, state, owner : str or None
+        The job's queue, state and owner.
     tags : tuple of str
         The job must have all of these tags.
     name : str or None
@@ -55,6 +55,7 @@ class Search:
     args: Mapping[str, bytes] = field(default_factory=dict)
     since: float | None = None
     until: float | None = None
+    owner: str | None = None
 
     @property
     def traces(self) -> Traces | None:
@@ -105,9 +106,10 @@ class Search:
 
 
 class Listing(NamedTuple):
-    """A request for the newest `limit` jobs of a queue, optionally with a state or with tags."""
+    """A request for the newest `limit` jobs of a queue, optionally with a state, tags or an owner."""
 
     queue: str
     limit: int
     state: str | None = None
     tags: tuple[str, ...] = ()
+    owner: str | None = None

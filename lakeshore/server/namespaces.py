@@ -155,7 +155,7 @@ class NamespaceStore(Store):
 
     def expired(self, older_than: float, states: Iterable[str]) -> set[str]:
         """Return the jobs that `prune` would delete."""
-        params = {"ns": self._ns, "cut": self._now() - older_than, "limit": ALL}
+        params = {"ns": self._ns, "cut": self._now() - older_than, "limit": ALL, "owner": self._pruned_owner}
         return self._read(
             lambda tx: {row.id for state in states for row in tx.rows("prunable", params | {"state": state})}
         )
@@ -265,7 +265,7 @@ class NamespaceStore(Store):
             place = tx.rows("place", params)
             if not place:
                 return []
-            newest = {"queue": None, "state": None, "limit": 1, "window": 1}
+            newest = {"queue": None, "state": None, "owner": None, "limit": 1, "window": 1}
             newest |= {"first": place[0].seq, "before": place[0].seq + 1}
             return tx.rows("list", {**params, **newest})
 
@@ -455,9 +455,10 @@ class NamespaceStore(Store):
             if not journal or _frame_at(tx, journal[0].jid, seq) != self._maker.encode():
                 return None  # the id was reused, and another token claimed the new job
         job = tx.rows("find_id", params)[0]
-        until = tx.rows("row", params)[0].lease_until
-        lease = self._now() + until - self._lease_clock()
-        return Claimed(id, bytes(job.envelope or b""), holder[0].attempt, job.queue, fence, lease)
+        row = tx.rows("row", params)[0]
+        lease = self._now() + row.lease_until - self._lease_clock()
+        envelope = bytes(job.envelope or b"")
+        return Claimed(id, envelope, row.attempt, job.queue, fence, lease, row.owned_by or None)
 
     def _store_response(
         self, tx: Transaction, kind: str, about: str, once: IdempotencyKey, answer: Any
@@ -559,10 +560,14 @@ class RequestMetadata:
 
 
 class PruningStore(NamespaceStore):
-    """A namespace that deletes jobs in the way of its engine, and lists them in `deleted`."""
+    """A namespace that deletes jobs in the way of its engine, and lists them in `deleted`.
 
-    def __init__(self, engine: Store, ns: str) -> None:
+    With an `owner`, it prunes only the jobs of that owner, and no topics.
+    """
+
+    def __init__(self, engine: Store, ns: str, owner: str | None = None) -> None:
         super().__init__(engine, ns)
+        self._pruned_owner = owner
         self._prune_batch = engine._prune_batch
         self.deleted: list[str] = []
 

@@ -128,6 +128,7 @@ SEARCH: Final = Fields(
         _check_args,
         default={},
     ),
+    owner=name("Only jobs of this owner.", default=None),
     since=number("Only jobs submitted at or after this time, in Unix seconds.", default=None),
     until=number("Only jobs submitted before this time, in Unix seconds.", default=None),
 )
@@ -243,7 +244,7 @@ class ProducerRoutes(Routes):
     @serves(protocol.SUBMIT, PRODUCERS, body=SUBMIT, answers=_ID, payload=True)
     async def submit(self, call: Call) -> dict[str, Any]:
         """Submit one job."""
-        job, metadata = _submission(call.body), protocol.read_said(call.sent)
+        job, metadata = _submission(call, call.body), protocol.read_said(call.sent)
         work = call.plane.submitting(call.body["queue"], job, metadata)
         # Such a submit can be rejected after it has written, so it cannot share a transaction with others.
         if job.after or job.after_any or content_in(job.envelope):
@@ -254,7 +255,7 @@ class ProducerRoutes(Routes):
     @serves(protocol.SUBMIT_GRAPH, PRODUCERS, body=SUBMIT_MANY, answers=_IDS, payload=True)
     async def submit_many(self, call: Call) -> dict[str, Any]:
         """Submit many jobs in one transaction."""
-        jobs = [_submission(item) for item in call.body["items"]]
+        jobs = [_submission(call, item) for item in call.body["items"]]
         ids = await self._context.write(call.plane.submit_many, call.body["queue"], jobs)
         return {"invocation_ids": ids}
 
@@ -498,7 +499,7 @@ class ProducerRoutes(Routes):
             return JournalStream(self._context, call, journal, since, first, stack.pop_all())
 
 
-def _submission(body: Mapping[str, Any]) -> Submission:
+def _submission(call: Call, body: Mapping[str, Any]) -> Submission:
     config = body["run_config"]
     return Submission(
         envelope=body["args_blob"],
@@ -510,6 +511,7 @@ def _submission(body: Mapping[str, Any]) -> Submission:
         after=tuple(body["after"]),
         after_any=tuple(body["after_any"]),
         tags=tuple(body["tags"]),
+        owner=None if call.token is None else call.token.user,
     )
 
 

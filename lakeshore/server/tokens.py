@@ -20,6 +20,7 @@ from lakeshore.errors import DispatchError
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.http.access import keep_token, stored_token, token_file
+from lakeshore.planes.owners import check_user
 from lakeshore.planes.store.jobs import Store
 from lakeshore.server.namespaces import SystemStore
 from lakeshore.states import State
@@ -56,6 +57,7 @@ class Token:
     last_used_at: float | None = None
     revoked: bool = False
     former: tuple[str, ...] = ()
+    user: str | None = None
 
     @property
     def id(self) -> str:
@@ -78,7 +80,7 @@ class Tokens:
         self._lent: dict[str, Token] = {}
 
     def create(
-        self, *, ns: str, role: str, expires: float | None = None, name: str = ""
+        self, *, ns: str, role: str, expires: float | None = None, name: str = "", user: str | None = None
     ) -> tuple[str, Token]:
         """Create a token, and return its secret and its stored record. The secret cannot be read again.
 
@@ -98,7 +100,9 @@ class Tokens:
         """
         text = PREFIX + secrets.token_urlsafe(32)
         now = time.time()
-        token = Token(digest(text), ns, role, name, now, None if expires is None else now + expires)
+        token = Token(
+            digest(text), ns, role, name, now, None if expires is None else now + expires, user=user
+        )
         self._add(token)
         return text, token
 
@@ -159,6 +163,8 @@ class Tokens:
         if token.name:
             check_name(token.name, "name")
         fields = {"ns": token.ns, "role": token.role, "name": token.name, "expires_at": token.expires_at}
+        if token.user is not None:
+            fields["user"] = check_user(token.user)
         self._rows.submit(_QUEUE, protocol.pack(fields), id=token.digest)
 
     def find(self, text: str) -> Token | None:
@@ -239,6 +245,7 @@ class Tokens:
             fields["expires_at"],
             None if use is None else float(protocol.unpack(use)["at"]),
             row["state"] != State.QUEUED,
+            user=fields.get("user"),
         )
 
 

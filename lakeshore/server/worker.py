@@ -97,6 +97,9 @@ POLL: Final = Fields(
     timeout_s=HOLD,
     worker=_WORKER,
 )
+ANNOUNCE: Final = Fields(
+    **{each: POLL.fields[each] for each in ("queue", "worker_id", "namespace", "worker")}
+)
 _ENDING: Final = {
     "invocation_id": invocation_id("The job."),
     "result_blob": data("The result of a job that succeeded.", default=None),
@@ -274,6 +277,13 @@ class WorkerRoutes(Routes):
         id = call.body["invocation_id"]
         _, worker, fence = self._context.claim_of(call, id, verb)
         method(id, worker, fence=fence, **{field: call.body[field] for field in fields})
+
+    @serves(protocol.ANNOUNCE, WORKERS, body=ANNOUNCE, payload=True)
+    async def announce(self, call: Call) -> dict[str, Any]:
+        """Record that a worker is present, without claiming a job."""
+        plane = self._context.plane(call.ns, _presence(call), call.token)
+        await self._context.write(plane.announce_worker, call.body["queue"], call.body["worker_id"])
+        return {"ok": True}
 
     @serves(protocol.HEARTBEAT, WORKERS, body=HEARTBEAT)
     async def heartbeat(self, call: Call) -> dict[str, Any]:

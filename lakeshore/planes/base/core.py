@@ -202,6 +202,7 @@ class CorePlane(Plane):
         args: Mapping[str, Any] | None = None,
         since: float | None = None,
         until: float | None = None,
+        owner: str | None = None,
     ) -> list[JobRow]:
         search = Search(
             queue=None if queue is None else check_name(queue, "queue"),
@@ -211,6 +212,7 @@ class CorePlane(Plane):
             args=_packed(args) if args else {},
             since=None if since is None else check_number(since, "since"),
             until=None if until is None else check_number(until, "until"),
+            owner=None if owner is None else check_name(owner, "owner"),
         )
         before = None if before is None else check_id(before, "before")
         return self._invocations(search, check_whole(limit, "limit", 0), before)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 from lakeshore.errors import job_not_found
 from lakeshore.planes.base.core import CorePlane, not_supported
 from lakeshore.planes.base.journals import JournalPlane
+from lakeshore.planes.base.owners import OwnerPlane
 from lakeshore.planes.base.rules import RulePlane
 from lakeshore.planes.base.space import SpacePlane
 from lakeshore.planes.base.workers import WorkerPlane
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from lakeshore.planes.remote import RemotePlane
 
 
-class BasePlane(JournalPlane, RulePlane, SpacePlane, WorkerPlane):
+class BasePlane(JournalPlane, OwnerPlane, RulePlane, SpacePlane, WorkerPlane):
     """The base class of lakeshore's planes.
 
     Each public method validates its arguments and then calls a private method, which a subclass implements
@@ -74,10 +75,15 @@ class BasePlane(JournalPlane, RulePlane, SpacePlane, WorkerPlane):
 
     def listings(self, wanted: Sequence[Listing]) -> list[list[JobRow]]:
         """Return the jobs of each listing. They are read in order, and a control plane gets one request."""
-        return [
-            self.invocations(each.queue, state=each.state, limit=each.limit, tags=each.tags)
-            for each in wanted
-        ]
+        listings = []
+        for each in wanted:
+            # The planes of other packages do not have this parameter.
+            by_owner: dict[str, Any] = {} if each.owner is None else {"owner": each.owner}
+            rows = self.invocations(
+                each.queue, state=each.state, limit=each.limit, tags=each.tags, **by_owner
+            )
+            listings.append(rows)
+        return listings
 
     def checks(self) -> Iterable[Finding]:
         """Check the resources that this plane depends on, for `lakeshore doctor`."""

@@ -30,6 +30,12 @@ class WorkerPlane(CorePlane):
     def describe_worker(self, worker_id: str, inventory: Inventory | None) -> None:
         """Send an inventory with the future claims of a worker, or stop doing so. This does not block."""
 
+    def announce_worker(self, queue: str, worker_id: str) -> None:
+        """Record that a worker is present, and its inventory, without claiming a job.
+
+        This raises `NotSupported` on a control plane that is too old.
+        """
+
     def described_workers(self, queue: str) -> list[DescribedWorker]:
         """Return the workers of a queue that have reported an inventory, and poll for jobs or run one.
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, TypeVar
 
 from lakeshore.planes.base import BasePlane
@@ -49,6 +49,14 @@ class HttpBase(BasePlane):
         """Send a request, and return one field of its response."""
         response = self._request(method, route, body, **names).body
         return self._client.read_field(method, response, field, kind)
+
+    def _read_rows(self, method: str, kind: type[T], rows: Iterable[Any]) -> list[T]:
+        """Convert the rows of a response to objects, ignoring fields that this version does not know."""
+        try:
+            return [kind(**{name: row[name] for name in kind.__annotations__}) for row in rows]
+        except (TypeError, KeyError, ValueError) as exc:
+            problem = f"{type(exc).__name__}: {exc}"
+        raise self._client.malformed(method, problem)
 
     def _claim_fields(self, inv_id: str, worker_id: str, fence: int | None) -> dict[str, Any]:
         return {

@@ -186,7 +186,9 @@ class HttpJobs(HttpBase):
         if is_plain:
             query = {name: query[name] for name in ("queue", "state", "limit", "before")}
         route = protocol.INVOCATIONS if is_plain else protocol.SEARCH
-        return self._ask("invocations", list, "invocations", route, query)
+        rows = self._ask("invocations", list, "invocations", route, query)
+        # An older server ignores the owner.
+        return rows if search.owner is None else [row for row in rows if row.get("owner") == search.owner]
 
     def listings(self, wanted: Sequence[Listing]) -> list[list[JobRow]]:
         """Return the jobs of each listing, in one request if the server supports it."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import asdict, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from lakeshore.errors import NotSupported
 from lakeshore.planes import protocol
@@ -14,8 +14,6 @@ from lakeshore.planes.contract import Need
 from lakeshore.planes.http.base import HttpBase
 from lakeshore.planes.limits import Limits, NameLimits
 from lakeshore.planes.schedules import Schedule
-
-T = TypeVar("T")
 
 
 class HttpRules(HttpBase):
@@ -59,7 +57,7 @@ class HttpRules(HttpBase):
     def schedules(self) -> list[Schedule]:
         """Return all schedules, sorted by name."""
         rows = self._ask("schedules", list, "schedules", protocol.SCHEDULES)
-        schedules = self._read_rows("schedules", Schedule, rows)
+        schedules = self._read_rows("schedules", Schedule, ({"owner": None, **row} for row in rows))
         schedules = [replace(each, tags=tuple(each.tags)) for each in schedules]
         self._next_due = min((each.next_at for each in schedules if not each.paused), default=math.inf)
         return schedules
@@ -92,11 +90,3 @@ class HttpRules(HttpBase):
         Workers call this often. It sends no request, because the control plane submits scheduled jobs itself.
         """
         return max(0.0, self._next_due - time.time())
-
-    def _read_rows(self, method: str, kind: type[T], rows: Iterable[Any]) -> list[T]:
-        """Convert the rows of a response to objects, ignoring fields that this version does not know."""
-        try:
-            return [kind(**{name: row[name] for name in kind.__annotations__}) for row in rows]
-        except (TypeError, KeyError, ValueError) as exc:
-            problem = f"{type(exc).__name__}: {exc}"
-        raise self._client.malformed(method, problem)

@@ -16,10 +16,12 @@ from lakeshore.inventory import Inventory
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import Claimed, ClaimSpec, Ended, Ending, WorkerRow, check_name
 from lakeshore.planes.holders import Holder
-from lakeshore.planes.http.base import HttpBase, poll_pause
+from lakeshore.planes.http.base import poll_pause
 from lakeshore.planes.http.client import RetryableError, state_request
 from lakeshore.planes.http.connection import Transport, run
 from lakeshore.planes.http.legacy import LegacyProtocol
+from lakeshore.planes.http.owners import HttpOwners
+from lakeshore.planes.owners import FAIR
 from lakeshore.planes.protocol import HOLD_SECONDS, Route
 from lakeshore.planes.workers import DescribedWorker
 from lakeshore.states import State
@@ -32,7 +34,7 @@ _INVENTORY_SECONDS: Final = 10.0
 """How often a worker repeats its inventory, in case a request was lost."""
 
 
-class HttpWorkers(HttpBase):
+class HttpWorkers(HttpOwners):
     """The part of `HttpDispatch` that claims and completes jobs, and lists workers and holders."""
 
     _pending_nonces: dict[tuple[str, str, int], bytes]
@@ -44,6 +46,8 @@ class HttpWorkers(HttpBase):
     _has_end_many = True  # until the control plane turns out not to support it
 
     def _claim_many(self, spec: ClaimSpec, worker_id: str, n: int, wait: float) -> list[Claimed]:
+        if spec.kind == FAIR:
+            self.check_fair_order()
         return run(self._wait_for_claims(self._client.blocking, spec, worker_id, n, wait))
 
     async def _wait_for_claims(
@@ -104,6 +108,16 @@ class HttpWorkers(HttpBase):
             self._described.pop(worker_id, None)
         else:
             self._described[worker_id] = inventory, 0.0
+
+    def announce_worker(self, queue: str, worker_id: str) -> None:
+        """Record a worker without a claim. See `BasePlane.announce_worker`."""
+        worker = self._presence(check_name(worker_id, "worker_id"))
+        if (described := self._described.get(worker_id)) is not None:
+            worker["inventory"] = described[0].to_data()
+        body = {"namespace": self._client.namespace, "queue": check_name(queue, "queue")}
+        self._request(
+            "announce_worker", protocol.ANNOUNCE, {**body, "worker_id": worker_id, "worker": worker}
+        )
 
     def _presence(self, worker_id: str) -> dict[str, Any]:
         """Return the details of a worker for the list of workers."""

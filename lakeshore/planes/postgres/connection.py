@@ -40,7 +40,7 @@ FRAMES = 2000
 """The maximum number of frames that one read returns."""
 ROWS = 5000
 """The maximum number of rows that one INSERT adds."""
-_COLUMNS = ("id", "priority", "key", "parent", "not_before", "envelope")
+_COLUMNS = ("id", "priority", "key", "parent", "not_before", "envelope", "owner")
 _SCANS = frozenset({"claim_ready", "ack_and_claim_ready", "next_due"})
 """Statements that scan a queue from its position in `QueueHeads`."""
 _ADDING = frozenset(
@@ -265,6 +265,14 @@ class Connection(Transaction):
         if rows[0].due:
             return None
         return [row for row in rows if row.seq is not None]
+
+    def lock_turns(self, params: dict[str, Any]) -> None:
+        """Make the other fair claims of a queue wait until the commit."""
+        self.rows("lock_turns", params)
+
+    def claim_in_turn(self, params: dict[str, Any]) -> list[Row]:
+        """Claim the next ready row in the fair order with one statement, unless other rows are due too."""
+        return self.rows("claim_in_turn", {**params, "lapsed_since": float("-inf")})
 
     def run_many(self, name: str, params: Iterable[dict[str, Any]]) -> None:
         """Run the statement `name` once for each set of parameters."""

@@ -169,7 +169,9 @@ class PostgresDispatch(Store, HostedPlane):
                 self._notifier.notify([topic for id in ids for topic in self._end_topics(id)])
                 until = params["now"] + next.lease
                 claims = [
-                    Claimed(row.id, row.envelope, row.attempt, row.queue, row.fence, until)
+                    Claimed(
+                        row.id, row.envelope, row.attempt, row.queue, row.fence, until, row.owned_by or None
+                    )
                     for row in rows
                     if row.seq is not None
                 ]

@@ -23,7 +23,7 @@ _TYPES = {
     "from_seq": "bigint",
     **dict.fromkeys(("envelope", "result", "body", "piece", "pair", "argument", "args"), "bytea"),
     **dict.fromkeys(("priority_each", "not_before_each"), "float8[]"),
-    **dict.fromkeys(("id_each", "key_each", "parent_each"), "text[]"),
+    **dict.fromkeys(("id_each", "key_each", "parent_each", "owner_each"), "text[]"),
     **dict.fromkeys(("envelope_each", "result_each"), "bytea[]"),
     "asked": "float8",
 }
@@ -33,7 +33,7 @@ _PARAMETER = re.compile(r"(?<![:\w]):([a-z_]+)")
 _COMMENT = re.compile(r"--[^\n]*\n?")
 _TABLE = re.compile(
     r"(?<![:\w.])(invocation|payload|journal|frame|worker|dependency|queue_limit|schedule|tag"
-    r"|name_limit|job_name|content|content_use|content_piece|schema_version|span|exponent)\b"
+    r"|name_limit|job_name|owner_turn|content|content_use|content_piece|schema_version|span|exponent)\b"
 )
 
 
@@ -55,6 +55,8 @@ def load(*, writing: bool) -> dict[str, bytes]:
         "postgres.sql",
         *(f"postgres_{name}.sql" for name in own),
         "space.sql",
+        "owners.sql",
+        "postgres_turns.sql",
         *(("postgres_locks.sql",) if writing else ()),
     )
     return {name: _converted(text) for name, text in engine.load(*files).items()}
@@ -86,4 +88,4 @@ def _parameter(match: re.Match[str]) -> str:
 @cache
 def _clock() -> str:
     """Return the clock as a subquery, which is evaluated once per statement and can bound an index scan."""
-    return f"({_qualified(engine.load('postgres.sql')['clock']).strip().rstrip(';')})"
+    return f"({_qualified(engine.load('verbs.sql', 'postgres.sql')['clock']).strip().rstrip(';')})"

@@ -33,18 +33,24 @@ SELECT pg_notify('lakeshore', :payload);
 
 -- name: submit
 -- RETURNING provides the new row's number, because PostgreSQL has no last_insert_rowid().
-INSERT INTO invocation (ns, id, queue, state, priority, key, parent, submitted_at, not_before, envelope, fence)
+INSERT INTO invocation (ns, id, queue, state, priority, key, parent, submitted_at, not_before, envelope, fence, owned_by)
 VALUES (:ns, :id, :queue, 'queued', :priority, :key, :parent, :now, :not_before, :envelope,
-    coalesce((SELECT next_seq FROM journal WHERE ns = :ns AND id = :id || chr(1)), 0))
+    coalesce((SELECT next_seq FROM journal WHERE ns = :ns AND id = :id || chr(1)), 0),
+-- include: new_owner
+)
 ON CONFLICT DO NOTHING RETURNING seq;
 
 -- name: submit_many
 -- Insert many rows in one statement and one round trip, numbered in the given order.
-INSERT INTO invocation (ns, id, queue, state, priority, key, parent, submitted_at, not_before, envelope, fence)
+INSERT INTO invocation (ns, id, queue, state, priority, key, parent, submitted_at, not_before, envelope, fence, owned_by)
 SELECT :ns, id, :queue, 'queued', priority, key, parent, :now, :now + (not_before - :asked), envelope,
-    coalesce((SELECT next_seq FROM journal WHERE journal.ns = :ns AND journal.id = each.id || chr(1)), 0)
-FROM unnest(:id_each, :priority_each, :key_each, :parent_each, :not_before_each, :envelope_each)
-    WITH ORDINALITY AS each (id, priority, key, parent, not_before, envelope, place)
+    coalesce((SELECT next_seq FROM journal WHERE journal.ns = :ns AND journal.id = each.id || chr(1)), 0),
+    coalesce(owner, (SELECT owned_by FROM invocation i WHERE each.parent IS NOT NULL AND i.ns = :ns AND i.id = each.parent), (
+        SELECT '' FROM invocation i
+        WHERE i.ns = :ns AND i.queue = :queue AND i.state = 'queued' AND i.not_before IS NULL
+            AND i.priority = each.priority AND owned_by > '' ORDER BY owned_by LIMIT 1))
+FROM unnest(:id_each, :priority_each, :key_each, :parent_each, :not_before_each, :envelope_each, :owner_each)
+    WITH ORDINALITY AS each (id, priority, key, parent, not_before, envelope, owner, place)
 ORDER BY place
 ON CONFLICT DO NOTHING RETURNING seq, id;
 
@@ -97,9 +103,9 @@ WITH others AS MATERIALIZED (
         state = 'running', attempt = attempt + 1, fence = fence + 1, worker_id = :worker, after = :after,
         lease_until = :until, lease_boot = :boot, started_at = :now
     WHERE seq = ANY (ARRAY(SELECT seq FROM head)) AND state = 'queued'
-    RETURNING seq, id, envelope, attempt, queue, fence, priority
+    RETURNING seq, id, envelope, attempt, queue, fence, owned_by, priority
 )
-SELECT due, seq, id, envelope, attempt, queue, fence, priority FROM others LEFT JOIN taken ON true
+SELECT due, seq, id, envelope, attempt, queue, fence, owned_by, priority FROM others LEFT JOIN taken ON true
 ORDER BY priority DESC, seq;
 
 -- name: claim_newest_ready
@@ -119,9 +125,9 @@ ORDER BY priority DESC, seq;
         state = 'running', attempt = attempt + 1, fence = fence + 1, worker_id = :worker, after = :after,
         lease_until = :until, lease_boot = :boot, started_at = :now
     WHERE seq = ANY (ARRAY(SELECT seq FROM head)) AND state = 'queued'
-    RETURNING seq, id, envelope, attempt, queue, fence, priority
+    RETURNING seq, id, envelope, attempt, queue, fence, owned_by, priority
 )
-SELECT due, seq, id, envelope, attempt, queue, fence FROM others LEFT JOIN taken ON true
+SELECT due, seq, id, envelope, attempt, queue, fence, owned_by FROM others LEFT JOIN taken ON true
 ORDER BY priority DESC, seq DESC;
 
 -- name: ack_and_claim_ready
@@ -154,11 +160,11 @@ ORDER BY priority DESC, seq DESC;
         state = 'running', attempt = attempt + 1, fence = fence + 1, worker_id = :worker, after = :after,
         lease_until = :until, lease_boot = :boot, started_at = :now
     WHERE seq = ANY (ARRAY(SELECT seq FROM head WHERE EXISTS (SELECT 1 FROM ended))) AND state = 'queued'
-    RETURNING seq, id, envelope, attempt, queue, fence, priority
+    RETURNING seq, id, envelope, attempt, queue, fence, owned_by, priority
 )
 SELECT acks, seq, id,
     coalesce(envelope, (SELECT body FROM payload p WHERE p.seq = taken.seq AND part = 'envelope'), '') AS envelope,
-    attempt, queue, fence, priority, came_late
+    attempt, queue, fence, owned_by, priority, came_late
 FROM (
     SELECT acks, CASE WHEN acks > 0 THEN lakeshore.are_waited_for(:ns, :id_each) END AS came_late
     FROM (SELECT count(*) AS acks FROM ended) AS counted) AS one

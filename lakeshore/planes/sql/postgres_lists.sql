@@ -4,6 +4,7 @@
 -- include: columns
 FROM invocation
 WHERE ns = :ns AND (:queue IS NULL OR queue = :queue) AND (:state IS NULL OR state = :state)
+    AND (:owner IS NULL OR owned_by = :owner)
     AND seq >= greatest(:first, least(:before, (SELECT max(seq) FROM invocation) + 1) - :window) AND seq < :before
 ORDER BY seq DESC LIMIT :limit;
 
@@ -47,11 +48,13 @@ WITH wanted AS MATERIALIZED (
             WHERE ns = :ns AND queue = its_queue AND state = its_state AND state IN ('succeeded', 'failed', 'cancelled')
                 AND (SELECT so FROM few)
             ORDER BY finished_at LIMIT 10000) AS ended) AS each
-    WHERE seq >= :first AND seq < :before ORDER BY seq DESC LIMIT :limit
+    WHERE seq >= :first AND seq < :before
+        AND (:owner IS NULL OR :owner = (SELECT owned_by FROM invocation i WHERE i.seq = each.seq))
+    ORDER BY seq DESC LIMIT :limit
 ), walked AS MATERIALIZED (
     SELECT seq FROM invocation
     WHERE ns = :ns AND queue = ANY ((SELECT queues FROM wanted)::text[]) AND state = ANY ((SELECT states FROM wanted)::text[])
-        AND seq >= :first AND seq < :before AND NOT (SELECT so FROM few)
+        AND seq >= :first AND seq < :before AND (:owner IS NULL OR owned_by = :owner) AND NOT (SELECT so FROM few)
     ORDER BY seq DESC LIMIT :limit
 )
 -- include: columns
@@ -63,6 +66,7 @@ ORDER BY seq DESC;
 -- include: columns
 FROM invocation
 WHERE ns = :ns AND (:queue IS NULL OR queue = :queue) AND state = 'running' AND seq >= :first AND seq < :before
+    AND (:owner IS NULL OR owned_by = :owner)
 ORDER BY seq DESC LIMIT :limit;
 
 -- name: list_tagged
@@ -73,6 +77,7 @@ ORDER BY seq DESC LIMIT :limit;
 FROM (SELECT seq AS tagged FROM tag WHERE ns = :ns AND name = :tag AND seq >= :first AND seq < :before) AS found
 JOIN invocation ON seq = tagged
 WHERE (:queue IS NULL OR queue = :queue) AND (:state IS NULL OR state = :state)
+    AND (:owner IS NULL OR owned_by = :owner)
 ORDER BY tagged DESC LIMIT :limit;
 
 -- name: list_traced
@@ -83,6 +88,7 @@ FROM invocation LEFT JOIN LATERAL (
     WHERE envelope IS NULL AND payload.seq = invocation.seq AND part = 'envelope' AND octet_length(body) <= :most
     OFFSET 0) AS large ON true
 WHERE ns = :ns AND (:queue IS NULL OR queue = :queue) AND (:state IS NULL OR state = :state)
+    AND (:owner IS NULL OR owned_by = :owner)
     AND seq >= :first AND seq < :before
     AND position(:piece IN coalesce(envelope, body)) > 0
     AND (:pair IS NULL OR position(:pair IN coalesce(envelope, body)) > 0

@@ -326,3 +326,30 @@ BEGIN
             given.what, given.who);
     END LOOP;
 END $$;
+
+-- name: to_10_since_1_jobs_have_owners
+-- As in sqlite_migrations.sql. The new index is empty, but its creation reads the table of jobs once.
+ALTER TABLE lakeshore.schedule ADD COLUMN owned_by text COLLATE "C";
+ALTER TABLE lakeshore.invocation ADD COLUMN owned_by text COLLATE "C", ADD COLUMN cancelled_by text COLLATE "C";
+CREATE INDEX ready_by_owner ON lakeshore.invocation (ns, queue, priority, owned_by, seq)
+    WHERE state = 'queued' AND not_before IS NULL AND owned_by IS NOT NULL;
+CREATE TABLE lakeshore.owner_turn (
+    ns text COLLATE "C" NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    owned_by text COLLATE "C" NOT NULL,
+    served_at float8 NOT NULL,
+    PRIMARY KEY (ns, queue, owned_by)
+) WITH (fillfactor = 50);
+DO $$
+DECLARE
+    given record;
+BEGIN
+    FOR given IN
+        SELECT CASE WHEN a.grantee = 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(a.grantee)) END AS who,
+            a.privilege_type AS what
+        FROM pg_class c, aclexplode(c.relacl) AS a
+        WHERE c.oid = 'lakeshore.payload'::regclass AND a.grantee <> c.relowner
+    LOOP
+        EXECUTE format('GRANT %s ON lakeshore.owner_turn TO %s', given.what, given.who);
+    END LOOP;
+END $$;

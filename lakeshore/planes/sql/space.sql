@@ -72,7 +72,7 @@ UPDATE journal SET stem = :stem, posted_at = :until WHERE ns = :ns AND id = :id;
 
 -- name: cell_jobs
 -- The jobs of `%%lakeshore run`, newest first.
-SELECT i.id, i.state, t.name AS code FROM tag t CROSS JOIN invocation i
+SELECT i.id, i.state, i.owned_by, t.name AS code FROM tag t CROSS JOIN invocation i
 WHERE t.ns = :ns AND t.name >= 'cell:' AND t.name < 'cell;' AND i.seq = t.seq ORDER BY t.seq DESC;
 
 -- name: content_bytes

@@ -128,7 +128,7 @@ SELECT EXISTS (
     OR EXISTS (SELECT 1 FROM queue_limit WHERE ns = :ns AND queue = :queue) AS due;
 
 -- name: ready_rows
-SELECT seq, id, envelope, attempt + 1 AS attempt, queue, fence + 1 AS fence FROM invocation
+SELECT seq, id, envelope, attempt + 1 AS attempt, queue, fence + 1 AS fence, owned_by FROM invocation
 WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL
 ORDER BY priority DESC, seq LIMIT :n;
 

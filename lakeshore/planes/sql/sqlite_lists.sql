@@ -5,6 +5,7 @@
 -- include: columns
 FROM invocation NOT INDEXED
 WHERE ns = :ns AND (:queue IS NULL OR queue = :queue) AND (:state IS NULL OR state = :state)
+    AND (:owner IS NULL OR owned_by = :owner)
     AND seq >= max(:first, min(:before, (SELECT max(seq) FROM invocation) + 1) - :window) AND seq < :before
 ORDER BY seq DESC LIMIT :limit;
 
@@ -35,8 +36,9 @@ FROM invocation NOT INDEXED WHERE seq IN (
         UNION ALL
         SELECT seq FROM invocation
         WHERE ns = :ns AND queue IN (SELECT value FROM json_each(:queues)) AND state = 'cancelled'
-            AND state IN ('succeeded', 'failed', 'cancelled') AND (:state IS NULL OR :state = 'cancelled'))
+            AND state IN ('succeeded', 'failed', 'cancelled') AND (:state IS NULL OR :state = 'cancelled')) AS each
     WHERE seq >= :first AND seq < :before
+        AND (:owner IS NULL OR :owner = (SELECT owned_by FROM invocation i WHERE i.seq = each.seq))
     ORDER BY seq DESC LIMIT :limit)
 ORDER BY seq DESC;
 
@@ -45,6 +47,7 @@ ORDER BY seq DESC;
 -- include: columns
 FROM invocation INDEXED BY leased
 WHERE ns = :ns AND (:queue IS NULL OR queue = :queue) AND state = 'running' AND seq >= :first AND seq < :before
+    AND (:owner IS NULL OR owned_by = :owner)
 ORDER BY seq DESC LIMIT :limit;
 
 -- name: list_tagged
@@ -56,6 +59,7 @@ ORDER BY seq DESC LIMIT :limit;
 FROM (SELECT seq AS tagged FROM tag WHERE ns = :ns AND name = :tag AND seq >= :first AND seq < :before) AS found
 CROSS JOIN invocation ON seq = tagged
 WHERE (:queue IS NULL OR queue = :queue) AND (:state IS NULL OR state = :state)
+    AND (:owner IS NULL OR owned_by = :owner)
 ORDER BY tagged DESC LIMIT :limit;
 
 -- name: list_traced
@@ -68,6 +72,7 @@ FROM invocation NOT INDEXED LEFT JOIN (
     SELECT seq AS owner, body FROM payload WHERE part = 'envelope' AND length(body) <= :most) AS large
     ON envelope IS NULL AND owner = seq
 WHERE ns = :ns AND (:queue IS NULL OR queue = :queue) AND (:state IS NULL OR state = :state)
+    AND (:owner IS NULL OR owned_by = :owner)
     AND seq >= :first AND seq < :before
     AND instr(coalesce(envelope, body), :piece) > 0
     AND (:pair IS NULL OR instr(coalesce(envelope, body), :pair) > 0 OR (

@@ -1,11 +1,20 @@
 -- The statements that all engines share. Each UPDATE of `state` is one guarded transition from states.py. If the guard
 -- matches no row, nothing changes. planes/store/sentinels.py explains the special values that are stored in columns.
 
+-- name: new_owner
+-- A job inherits the owner of its parent. planes/store/turns.py explains the empty owner.
+coalesce(:owner, (SELECT owned_by FROM invocation WHERE :parent IS NOT NULL AND ns = :ns AND id = :parent), (
+    SELECT '' FROM invocation
+    WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL AND priority = :priority
+        AND owned_by > '' ORDER BY owned_by LIMIT 1))
+
 -- name: submit
 -- The fence continues from that of a pruned job with the same id (`keep_fence`), whose worker may still be writing.
-INSERT INTO invocation (ns, id, queue, state, priority, key, parent, submitted_at, not_before, envelope, fence)
+INSERT INTO invocation (ns, id, queue, state, priority, key, parent, submitted_at, not_before, envelope, fence, owned_by)
 VALUES (:ns, :id, :queue, 'queued', :priority, :key, :parent, :now, :not_before, :envelope,
-    coalesce((SELECT next_seq FROM journal WHERE ns = :ns AND id = :id || char(1)), 0))
+    coalesce((SELECT next_seq FROM journal WHERE ns = :ns AND id = :id || char(1)), 0),
+-- include: new_owner
+)
 ON CONFLICT DO NOTHING;
 
 -- name: put_payload
@@ -43,11 +52,11 @@ WHERE seq = :seq AND (
     (state = 'queued' AND not_before IS NULL) OR (state = 'running' AND lease_until <= :mono));
 
 -- name: claimed
-SELECT seq, id, envelope, attempt, queue, fence FROM invocation WHERE seq = :seq;
+SELECT seq, id, envelope, attempt, queue, fence, owned_by FROM invocation WHERE seq = :seq;
 
 -- name: claimed_after
 -- The claims that an earlier try of a completion made. `after` contains its job id, fence and statement name.
-SELECT id, envelope, attempt, queue, fence, lease_until, seq FROM invocation
+SELECT id, envelope, attempt, queue, fence, lease_until, seq, owned_by FROM invocation
 WHERE ns = :ns AND state = 'running' AND worker_id = :worker
     AND ltrim(after, '+') = :id || ':' || :fence || ':' || :ending;
 
@@ -85,17 +94,17 @@ WHERE ns = :ns AND id = :id AND state = 'running' AND worker_id = :worker AND (:
 
 -- name: cancel
 UPDATE invocation SET
-    state = 'cancelled', finished_at = :now, lease_until = NULL, lease_boot = NULL
+    state = 'cancelled', cancelled_by = :by, finished_at = :now, lease_until = NULL, lease_boot = NULL
 WHERE ns = :ns AND id = :id AND state IN ('queued', 'running');
 
 -- name: withdraw
 -- A fence of 0 means that the job was never claimed, because every claim increases it and nothing decreases it.
-UPDATE invocation SET state = 'cancelled', finished_at = :now
+UPDATE invocation SET state = 'cancelled', cancelled_by = :by, finished_at = :now
 WHERE ns = :ns AND id = :id AND state = 'queued' AND fence = 0;
 
 -- name: requeue
 UPDATE invocation SET
-    state = 'queued', attempt = 0, losses = 0, error = NULL, traceback = NULL, result = NULL,
+    state = 'queued', attempt = 0, losses = 0, error = NULL, traceback = NULL, result = NULL, cancelled_by = NULL,
     worker_id = NULL, after = NULL, not_before = NULL, started_at = NULL, finished_at = NULL
 WHERE ns = :ns AND id = :id AND state IN ('failed', 'cancelled');
 
@@ -109,7 +118,7 @@ SELECT state, worker_id, fence, attempt FROM invocation WHERE ns = :ns AND id = 
 SELECT id, ns, queue, state, priority, key,
     coalesce(result, (SELECT body FROM payload p WHERE p.seq = invocation.seq AND part = 'result')) AS result,
     error, traceback, worker_id, attempt, fence, losses, parent,
-    submitted_at, not_before, lease_until, started_at, finished_at,
+    submitted_at, not_before, lease_until, started_at, finished_at, owned_by, cancelled_by,
     (SELECT string_agg(name, ',') FROM tag WHERE tag.seq = invocation.seq) AS tags
 FROM invocation WHERE ns = :ns AND id = :id;
 
@@ -157,7 +166,7 @@ WHERE ns = :ns AND state IN ('succeeded', 'failed', 'cancelled') GROUP BY queue,
 -- name: columns
 -- The columns of a job listing, including the tags.
 SELECT id, ns, queue, state, priority, key, NULL AS result, error, traceback, worker_id, attempt, fence, losses,
-    parent, submitted_at, not_before, lease_until, started_at, finished_at,
+    parent, submitted_at, not_before, lease_until, started_at, finished_at, owned_by, cancelled_by,
     (SELECT string_agg(name, ',') FROM tag WHERE tag.seq = invocation.seq) AS tags
 
 -- name: tags
@@ -188,10 +197,16 @@ ON CONFLICT (ns, worker_id, queue) DO UPDATE SET
     schema = excluded.schema;
 
 -- name: forget_workers
-DELETE FROM worker WHERE ns = :ns AND seen_at < :cut;
+DELETE FROM worker WHERE ns = :ns AND seen_at < :cut AND NOT EXISTS (
+    SELECT 1 FROM invocation i
+    WHERE i.ns = :ns AND i.queue = worker.queue AND i.state = 'running' AND i.worker_id = worker.worker_id);
 
 -- name: workers
-SELECT worker_id, queue, host, pid, version, seen_at,
+-- A busy worker does not ask for jobs, but it renews its lease.
+SELECT worker_id, queue, host, pid, version,
+    CASE WHEN worker_id IN (
+        SELECT i.worker_id FROM invocation i WHERE i.ns = :ns AND i.state = 'running' AND i.lease_until > :mono)
+    THEN :now ELSE seen_at END AS seen_at,
     (SELECT count(*) FROM invocation i
      WHERE i.ns = worker.ns AND i.queue = worker.queue AND i.state = 'running' AND i.worker_id = worker.worker_id)
     AS running
@@ -353,6 +368,7 @@ UPDATE journal SET trimmed_to = max(trimmed_to, :seq) WHERE jid = :jid;
 -- The jobs that finished before :cut, except those with the tag keep and those that an unfinished job depends on.
 SELECT seq, id FROM invocation
 WHERE ns = :ns AND state IN ('succeeded', 'failed', 'cancelled') AND finished_at <= :cut
+    AND (:owner IS NULL OR owned_by = :owner)
     AND NOT EXISTS (SELECT 1 FROM tag t WHERE t.ns = :ns AND t.name = 'keep' AND t.seq = invocation.seq)
     AND NOT EXISTS (
         SELECT 1 FROM dependency d JOIN invocation w ON w.ns = d.ns AND w.id = d.id
@@ -624,23 +640,23 @@ WHERE state = 'queued' AND coalesce(not_before, 0) = 150000000000
     AND seq IN (SELECT seq FROM job_name WHERE ns = :ns AND queue = :queue AND name = :name AND held = 1);
 
 -- name: schedules
-SELECT name, queue, cron, tz, missed, overlap, paused, priority, next_at, last_id, envelope, tags FROM schedule
-WHERE ns = :ns ORDER BY name;
+SELECT name, queue, cron, tz, missed, overlap, paused, priority, next_at, last_id, envelope, tags, owned_by AS owner
+FROM schedule WHERE ns = :ns ORDER BY name;
 
 -- name: put_schedule
 -- A time that is already due is kept, unless the expression or the time zone changes or the schedule was paused.
-INSERT INTO schedule (ns, name, queue, cron, tz, missed, overlap, paused, priority, next_at, envelope, tags)
-VALUES (:ns, :name, :queue, :cron, :tz, :missed, :overlap, :paused, :priority, :next_at, :envelope, :tags)
+INSERT INTO schedule (ns, name, queue, cron, tz, missed, overlap, paused, priority, next_at, envelope, tags, owned_by)
+VALUES (:ns, :name, :queue, :cron, :tz, :missed, :overlap, :paused, :priority, :next_at, :envelope, :tags, :owner)
 ON CONFLICT (ns, name) DO UPDATE SET
     queue = excluded.queue, cron = excluded.cron, tz = excluded.tz, missed = excluded.missed,
     overlap = excluded.overlap, paused = excluded.paused, priority = excluded.priority,
     next_at = CASE WHEN schedule.cron = excluded.cron AND schedule.tz = excluded.tz AND schedule.paused = 0
         AND schedule.next_at < excluded.next_at THEN schedule.next_at ELSE excluded.next_at END,
-    envelope = excluded.envelope, tags = excluded.tags;
+    envelope = excluded.envelope, tags = excluded.tags, owned_by = excluded.owned_by;
 
 -- name: add_schedule
-INSERT INTO schedule (ns, name, queue, cron, tz, missed, overlap, paused, priority, next_at, envelope, tags)
-VALUES (:ns, :name, :queue, :cron, :tz, :missed, :overlap, :paused, :priority, :next_at, :envelope, :tags)
+INSERT INTO schedule (ns, name, queue, cron, tz, missed, overlap, paused, priority, next_at, envelope, tags, owned_by)
+VALUES (:ns, :name, :queue, :cron, :tz, :missed, :overlap, :paused, :priority, :next_at, :envelope, :tags, :owner)
 ON CONFLICT DO NOTHING;
 
 -- name: lock_schedule

@@ -117,7 +117,9 @@ class Dispatch(Store, HostedPlane):
         self._ns = check_name(ns, "ns")
         self._path = None if text == ":memory:" else Path(text).expanduser().absolute()
         self._durable = durable
-        self._sql = engine.load("verbs.sql", "content.sql", "sqlite.sql", "sqlite_lists.sql", "space.sql")
+        self._sql = engine.load(
+            "verbs.sql", "content.sql", "sqlite.sql", "sqlite_lists.sql", "space.sql", "owners.sql"
+        )
         self._seen: dict[tuple[str, str], float] = {}
         self._closed: str | None = None
         self._rows: Connection | None = None

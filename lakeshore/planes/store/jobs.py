@@ -11,7 +11,7 @@ import socket
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cache, cached_property, partial
-from itertools import groupby, islice
+from itertools import chain, groupby, islice
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, Self
 
@@ -40,8 +40,9 @@ from lakeshore.planes.contract import (
     check_id,
     check_name,
 )
+from lakeshore.planes.owners import FAIR
 from lakeshore.planes.space import DROPPED_TAG, variables_deleted
-from lakeshore.planes.store import checkpoints, dependencies, limits
+from lakeshore.planes.store import checkpoints, dependencies, limits, turns
 from lakeshore.planes.store.affinity import Affinity, SeenJobs
 from lakeshore.planes.store.changes import ChangeStore
 from lakeshore.planes.store.engine import Row, Transaction
@@ -49,6 +50,7 @@ from lakeshore.planes.store.holders import HolderStore, QueueHolders
 from lakeshore.planes.store.inventories import Inventories
 from lakeshore.planes.store.journals import JournalStore
 from lakeshore.planes.store.lists import ALL, ListStore
+from lakeshore.planes.store.owners import OwnerStore
 from lakeshore.planes.store.rules import RuleStore
 from lakeshore.planes.store.sentinels import BATCHED, WAITING
 from lakeshore.planes.store.space import SpaceStore
@@ -103,7 +105,7 @@ class _EndingStep(NamedTuple):
         return None if fence is None else f"{id}:{fence}:{self.statement}"
 
 
-class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceStore):
+class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerStore, SpaceStore):
     """A plane that stores its jobs, workers and journals in a SQL database."""
 
     _seen: dict[tuple[str, str], float]
@@ -131,6 +133,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
             "priority": job.priority,
             "key": job.key,
             "parent": job.parent,
+            "owner": job.owner,
             "now": now,
             "not_before": WAITING if job.after or job.after_any else not_before,
             "envelope": job.envelope if len(job.envelope) <= INLINE_BYTES else None,
@@ -239,6 +242,12 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
         for key in [key for key in self._seen.copy() if key[0] == worker_id]:
             self._seen.pop(key, None)
 
+    def announce_worker(self, queue: str, worker_id: str) -> None:
+        """Record a worker without a claim. See `BasePlane.announce_worker`."""
+        check_name(queue, "queue")
+        check_name(worker_id, "worker_id")
+        self._write(lambda tx: self._note_presence(tx, worker_id, queue), durable=False)
+
     def described_workers(self, queue: str) -> list[DescribedWorker]:
         """Return the present workers that have an inventory. See `BasePlane.described_workers`."""
         check_name(queue, "queue")
@@ -292,7 +301,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
     ) -> int | None:
         """Return `seq` if the claiming worker accepts that row, and otherwise the next row that it accepts.
 
-        The next row is the oldest one with the highest priority, whatever the claim order. With `lapsed`,
+        The next row is the oldest one with the highest priority, unless owners take turns. With `lapsed`,
         only rows with an expired lease are considered.
         """
         affinity = self._affinity(tx, params)
@@ -307,7 +316,10 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
             return seq
 
         def first(statement: str) -> Row | None:
-            for row in islice(offered(tx, statement, params), _MOST_LEFT):
+            rows: Iterator[Row] = islice(offered(tx, statement, params), _MOST_LEFT)
+            if statement == "offered_oldest" and params["kind"] == FAIR:
+                rows = chain(turns.offered(tx, params), rows)
+            for row in rows:
                 is_wanted = not leaves(row.seq) and self._is_in_share(tx, params["worker"], row.seq)
                 if is_wanted and tx.rows("lock_claimable", {**params, "seq": row.seq}):
                     return row
@@ -338,6 +350,12 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
         if any(affinity.leaves(row.seq) for row in rows or () if row.seq not in checked):
             raise Vanished("claim: other workers keep changing the head of the queue. Try again.")
         return rows
+
+    def _claim_in_turn(self, tx: Transaction, params: dict[str, Any]) -> list[Row] | None:
+        """Like `_claim_ready`, for one row in the fair order."""
+        if not self._takes_first(tx, params, 1) or self._affinity(tx, params) is not None:
+            return None
+        return tx.claim_in_turn(params) or None
 
     def _write_claims(self, take: Callable[[Transaction], list[Claimed] | None]) -> list[Claimed]:
         """Repeat `take` while it only holds jobs. Others can write between its transactions."""
@@ -372,7 +390,11 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
         is_batch = n > 1 and after is not None
         marked = {**params, "after": f"{BATCHED}{after}"} if is_batch else params
         ready = None
-        if newest is not None and self._takes_first(tx, params, n):
+        if spec.kind == FAIR:
+            tx.lock_turns(params)
+            if n == 1 or is_batch:  # a batch would take the turns of owners who submit in the meantime
+                ready = self._claim_in_turn(tx, params)
+        elif newest is not None and self._takes_first(tx, params, n):
             ready = self._claim_ready(tx, marked, n, newest=newest)
         if drawn is not None:
             drawn = self._chosen(tx, params, drawn)
@@ -391,13 +413,13 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
             )
             if seqs is None:
                 return None
-            rows = [tx.rows("claimed", {"seq": seq})[0] for seq in seqs]
+            rows = [_claimed_row(tx, params, seq) for seq in seqs]
             n = len(rows)
         while len(rows) < n and (ready is None or newest):
             seq = self._claim_next(tx, spec, params, drawn)
             if seq is None:
                 break
-            rows.append(tx.rows("claimed", {"seq": seq})[0])
+            rows.append(_claimed_row(tx, params, seq))
             drawn = None
         return [self._start_claim(tx, row, params["now"] + spec.lease) for row in rows]
 
@@ -408,6 +430,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
             "ns": self._ns,
             "queue": spec.queue,
             "worker": worker_id,
+            "kind": spec.kind,
             "compares": self._compares(worker_id),
             "after": after,
             "until": mono + spec.lease,
@@ -431,6 +454,8 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
 
     def _next_row(self, tx: Transaction, spec: ClaimSpec, params: dict[str, Any]) -> int | None:
         """Return the row to claim: a random draw, or the better of the first ready and first expired row."""
+        if spec.kind == FAIR:
+            return turns.next_row(tx, params)
         if spec.kind == "boltzmann":
             tx.rows("promote", params)
             return self._draw(tx, spec, params)
@@ -468,7 +493,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
                 else:
                     self._begin_attempt(tx, journal, row.attempt)
                 tx.notify(self._journal_topic(journal.id))
-        return Claimed(id, envelope, row.attempt, row.queue, row.fence, until)
+        return Claimed(id, envelope, row.attempt, row.queue, row.fence, until, row.owned_by or None)
 
     def _large_envelope(self, tx: Transaction, seq: int) -> bytes:
         """Return an envelope from `payload`, or empty bytes if it was deleted from there.
@@ -688,7 +713,8 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
         rows = tx.rows("claimed_after", {**step.params, "ending": step.statement})
         for row in sorted(rows, key=attrgetter("seq")):
             envelope = self._large_envelope(tx, row.seq) if row.envelope is None else row.envelope
-            claims.append(Claimed(row.id, envelope, row.attempt, row.queue, row.fence, row.lease_until + lag))
+            until, owner = row.lease_until + lag, row.owned_by or None
+            claims.append(Claimed(row.id, envelope, row.attempt, row.queue, row.fence, until, owner))
         return claims
 
     def _cancel(self, inv_id: str) -> bool:
@@ -697,8 +723,13 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
     def _withdraw_job(self, inv_id: str) -> bool:
         return self._cancel_by("withdraw", inv_id)
 
-    def _cancel_by(self, statement: str, inv_id: str) -> bool:
-        params = {"ns": self._ns, "id": inv_id, "now": self._now()}
+    def cancel_as(self, inv_id: str, by: str | None, *, withdraw: bool = False) -> bool:
+        """Like `cancel` or `withdraw`, but record who has cancelled the job."""
+        by = None if by is None else check_name(by, "by")
+        return self._cancel_by("withdraw" if withdraw else "cancel", check_id(inv_id), by)
+
+    def _cancel_by(self, statement: str, inv_id: str, by: str | None = None) -> bool:
+        params = {"ns": self._ns, "id": inv_id, "by": by, "now": self._now()}
 
         def work(tx: Transaction) -> bool:
             if not tx.update(statement, params):
@@ -790,7 +821,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
         return dict(sorted(counts.items()))
 
     def _workers(self, queue: str | None) -> list[WorkerRow]:
-        params = {"ns": self._ns, "queue": queue}
+        params = {"ns": self._ns, "queue": queue, "now": self._now(), "mono": self._lease_clock()}
         rows = self._read(lambda tx: tx.rows("workers", params))
         return [row._asdict() for row in rows]
 
@@ -802,6 +833,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
                 while removed < most:
                     batch = min(self._prune_batch, most - removed)
                     params = {"ns": self._ns, "state": state, "cut": cut, "limit": batch}
+                    params["owner"] = self._pruned_owner
                     rows = self._read(lambda tx, params=params: tx.rows("prunable", params))  # type: ignore[misc]
                     if not rows:
                         break
@@ -811,7 +843,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
                 chosen = list(set(chosen) - {row.id for row in self._of_jobs("listed_obstacles", chosen)})
             self._after_deleting(chosen, is_last=removed < most)
             self.content_store.prune()  # on a full disk, this makes room for the rest
-            if TERMINAL.issubset(states) and removed < most:
+            if TERMINAL.issubset(states) and removed < most and self._pruned_owner is None:
                 while self._write(lambda tx: self._prune_topics(tx, cut)):
                     pass
             self._prune_rest(older_than)
@@ -846,6 +878,13 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, SpaceS
             tx.rows("prune_topic_frames", {"jid": topic.jid})
             tx.rows("prune_topic", {"jid": topic.jid})
         return len(silent)
+
+
+def _claimed_row(tx: Transaction, params: dict[str, Any], seq: int) -> Row:
+    """Return a row that was just claimed. A fair claim also records the turn of the row's owner."""
+    if params["kind"] == FAIR:
+        tx.rows("note_turn", {**params, "seq": seq})
+    return tx.rows("claimed", {"seq": seq})[0]
 
 
 def offered(tx: Transaction, statement: str, params: dict[str, Any]) -> Iterator[Row]:

@@ -61,7 +61,7 @@ class ListStore(StoreBase):
     def _job_row(self, row: Row) -> JobRow:
         """Convert the columns of a job to the dict that callers receive."""
         lease_until = row.lease_until
-        return {
+        job: JobRow = {
             "id": row.id,
             "ns": row.ns,
             "queue": row.queue,
@@ -85,9 +85,15 @@ class ListStore(StoreBase):
             "finished_at": row.finished_at,
             "tags": sorted(row.tags.split(",")) if row.tags else [],
         }
+        if row.owned_by:
+            job["owner"] = row.owned_by
+        if row.cancelled_by and row.state == State.CANCELLED:  # a requeue by an older server leaves the name
+            job["cancelled_by"] = row.cancelled_by
+        return job
 
     def _invocations(self, search: Search, limit: int, before: str | None) -> list[JobRow]:
         params = {"ns": self._ns, "queue": search.queue, "state": search.state, "limit": min(limit, ALL)}
+        params["owner"] = search.owner
 
         def work(tx: Transaction) -> list[Row]:
             end = ALL

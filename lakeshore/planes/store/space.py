@@ -36,6 +36,8 @@ class SpaceStore(StoreWithContent):
 
     _prune_batch = 100
     """The number of jobs deleted per transaction, so that other writers are not blocked for long."""
+    _pruned_owner: str | None = None
+    """If this is set, `prune`, `prunable` and `drop_superseded` apply only to the jobs of this owner."""
 
     @abstractmethod
     def _prune_rows(self, tx: Transaction, rows: list[Row], cut: float) -> int:
@@ -74,6 +76,7 @@ class SpaceStore(StoreWithContent):
 
     def _prunable(self, older_than: float, states: list[str]) -> Removal:
         params = {"ns": self._ns, "cut": self._now() - older_than, "states": ",".join(states)}
+        params["owner"] = self._pruned_owner
         sizes = self._read(lambda tx: tx.rows("prunable_sizes", params))[0]
         unused = self._read(lambda tx: tx.rows("unused_bytes", params))[0]
         return Removal(sizes.n_jobs, int(sizes.row_bytes + sizes.own_bytes + unused.n), {})
@@ -107,7 +110,8 @@ class SpaceStore(StoreWithContent):
         if not dry_run:
             with self._freeing_space():
                 self.content_store.prune()  # so that kernels that have died no longer keep their variables
-        rows = self._of_jobs("listed_obstacles", self._read(partial(superseded_jobs, ns=self._ns)))
+        superseded = self._read(partial(superseded_jobs, ns=self._ns, owner=self._pruned_owner))
+        rows = self._of_jobs("listed_obstacles", superseded)
         unprotected = [row.id for row in rows if _obstacle(row) is None]
         # A job stays whole if all of its data is needed elsewhere, since nothing would be gained.
         chosen = [row.id for row in self._of_jobs("listed_owners", unprotected)]

@@ -11,8 +11,8 @@ from lakeshore.states import State
 from lakeshore.wire.envelope import Envelope
 
 
-def superseded_jobs(tx: Transaction, ns: str) -> list[str]:
-    """Return the ids of the superseded jobs.
+def superseded_jobs(tx: Transaction, ns: str, owner: str | None = None) -> list[str]:
+    """Return the ids of the superseded jobs, optionally of one `owner`.
 
     A cell is known by the id that the front end gives it, which outlasts edits. A cell without a lasting id
     is known by its code. Two cells of a notebook may have the same code, so an id takes precedence.
@@ -20,12 +20,13 @@ def superseded_jobs(tx: Transaction, ns: str) -> list[str]:
     succeeded: set[tuple[object, ...]] = set()
     ids = []
     for job in tx.rows("cell_jobs", {"ns": ns}):
-        envelope = _envelope_of_cell(tx, ns, job.id)
+        envelope = _envelope_of_cell(tx, ns, job.id) if owner in (None, job.owned_by) else None
         if envelope is None:
             continue
         origin = envelope.cfg["origin"]
         machine = "this one" if same_files.is_listed(origin.get("machine")) else origin.get("machine")
         notebook: tuple[str, ...] = (str(machine), str(origin.get("folder")), str(origin.get("notebook")))
+        notebook += (job.owned_by or "",)  # two members may run one shared notebook
         if not origin.get("notebook"):  # notebooks without a name can only be told apart by their kernels
             notebook += (envelope.cfg["process"],)
         cell_id = origin.get("cell_id")

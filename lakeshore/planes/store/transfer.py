@@ -65,7 +65,7 @@ class Table:
 INVOCATION: Final = (
     *("seq", "ns", "id", "queue", "state", "priority", "key", "parent", "attempt", "fence", "losses"),
     *("worker_id", "after", "submitted_at", "not_before", "lease_until", "lease_boot", "started_at"),
-    *("finished_at", "error", "traceback", "result", "envelope"),
+    *("finished_at", "error", "traceback", "result", "envelope", "owned_by", "cancelled_by"),
 )
 """The columns of a job's row."""
 TABLES: Final = (
@@ -84,7 +84,7 @@ TABLES: Final = (
         2,
         (
             *("ns", "name", "queue", "cron", "tz", "missed", "overlap", "paused", "priority", "next_at"),
-            *("last_id", "envelope", "tags"),
+            *("last_id", "envelope", "tags", "owned_by"),
         ),
     ),
     Table("tag", 2, ("seq", "name", "ns")),
@@ -94,7 +94,7 @@ TABLES: Final = (
     Table("content_use", 4, ("ns", "owner", "kind", "name", "held_at")),
     Table("content_piece", 3, ("ns", "name", "start", "body")),
 )
-"""The tables that are moved. The others describe one store: its workers, its schema and its counters."""
+"""The tables that are moved. The others describe one store: its workers, turns, schema and counters."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,46 @@
+"""The owners of jobs. A job's owner is the user of the personal token that submitted the job."""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from lakeshore.planes.contract import Plane
+
+FAIR: Final = "fair"
+"""The claim order in which owners take turns."""
+LONGEST_USER: Final = 64
+"""The maximum number of bytes in a user name."""
+_USER: Final = re.compile(r"\w[\w.@+-]*")
+
+
+class OwnerCount(NamedTuple):
+    """The number of unfinished jobs that one owner has in one queue. `owner` is None for jobs without one."""
+
+    queue: str
+    owner: str | None
+    queued: int
+    running: int
+
+
+def check_user(value: object, what: str = "user") -> str:
+    """Return a valid user name, or raise `ValueError`."""
+    if not isinstance(value, str) or not _USER.fullmatch(value) or len(value.encode()) > LONGEST_USER:
+        raise ValueError(
+            f"{what}: expected a name such as alice, with up to {LONGEST_USER} bytes of letters, digits and "
+            f"_ . @ + -, got {value!r:.80}."
+        )
+    return value
+
+
+def user_of(plane: Plane) -> str | None:
+    """Return the user of the personal token that a plane uses, or None if it uses no such token."""
+    ask = getattr(plane, "token_user", None)
+    return None if ask is None else ask()
+
+
+def check_fair(plane: Plane) -> None:
+    """Raise `NotSupported` if a plane is the client of a server that lacks the order `FAIR`."""
+    check = getattr(plane, "check_fair_order", None)
+    if check is not None:
+        check()

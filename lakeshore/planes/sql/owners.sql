@@ -1,0 +1,117 @@
+-- The statements about the owners of jobs, and their turns. planes/store/turns.py has the rules.
+
+-- name: owners_of
+SELECT i.id, i.owned_by FROM (
+-- include: listed_ids
+) AS listed CROSS JOIN invocation i WHERE i.ns = :ns AND i.id = listed.id;
+
+-- name: of_top_priority
+FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL
+    AND priority = (SELECT priority FROM first_ready)
+
+-- name: running_by_owner
+SELECT coalesce(owned_by, '') AS owned_by, count(*) AS n FROM invocation
+WHERE ns = :ns AND queue = :queue AND state = 'running' AND lease_until > :mono GROUP BY 1
+
+-- name: with_waiting_owners
+-- Each step of `waiting` seeks the next owner in the index ready_by_owner, so the cost does not depend on the number of
+-- jobs. Its last row is NULL, which stands for the first ready job if that index does not have it.
+WITH RECURSIVE first_ready AS MATERIALIZED (
+    SELECT seq, priority, owned_by FROM invocation
+    WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL
+    ORDER BY priority DESC, seq LIMIT 1
+), waiting (owned_by) AS (
+    SELECT (SELECT owned_by
+-- include: of_top_priority
+        AND owned_by >= '' ORDER BY owned_by LIMIT 1)
+    UNION ALL
+    SELECT (SELECT owned_by
+-- include: of_top_priority
+        AND owned_by > waiting.owned_by ORDER BY owned_by LIMIT 1)
+    FROM waiting WHERE owned_by IS NOT NULL
+), busy AS MATERIALIZED (
+-- include: running_by_owner
+)
+
+-- name: in_turn
+-- Among owners who were never served, the one with the oldest job is first.
+SELECT waiting.owned_by, first_ready.priority
+FROM first_ready CROSS JOIN waiting
+LEFT JOIN busy ON busy.owned_by = coalesce(waiting.owned_by, '')
+LEFT JOIN owner_turn t ON t.ns = :ns AND t.queue = :queue AND t.owned_by = coalesce(waiting.owned_by, '')
+WHERE waiting.owned_by IS NOT NULL OR first_ready.owned_by IS NULL
+ORDER BY coalesce(busy.n, 0), coalesce(t.served_at, 0),
+    CASE WHEN waiting.owned_by IS NULL THEN 0 WHEN t.served_at IS NOT NULL THEN 1 ELSE (SELECT seq
+-- include: of_top_priority
+        AND owned_by >= waiting.owned_by ORDER BY owned_by, seq LIMIT 1) END
+
+-- name: owners_in_turn
+-- The first :n owners that have ready jobs of the highest priority.
+-- include: with_waiting_owners
+-- include: in_turn
+LIMIT :n;
+
+-- name: offered_of_owner
+-- With an equality instead of the range, PostgreSQL may scan the index of all ready rows.
+-- include: offered
+    AND state = 'queued' AND not_before IS NULL AND priority = :priority AND owned_by BETWEEN :owner AND :owner
+ORDER BY owned_by, seq LIMIT :n OFFSET :skipped;
+
+-- name: later_turn
+-- The start of a job. It is later than all other turns, even if the clock is coarse or was set back.
+coalesce((
+    SELECT max(served_at) + 0.00001 FROM owner_turn WHERE ns = :ns AND queue = :queue AND served_at >= started_at),
+    started_at)
+
+-- name: note_turn
+INSERT INTO owner_turn (ns, queue, owned_by, served_at)
+SELECT ns, queue, coalesce(owned_by, ''),
+-- include: later_turn
+FROM invocation WHERE seq = :seq
+ON CONFLICT (ns, queue, owned_by) DO UPDATE SET served_at = excluded.served_at;
+
+-- name: turns
+SELECT owned_by, served_at FROM owner_turn WHERE ns = :ns AND queue = :queue;
+
+-- name: first_start
+SELECT min(started_at) AS started_at FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'running';
+
+-- name: due_job
+SELECT seq, queue, priority, owned_by FROM invocation
+WHERE ns = :ns AND id = :id AND state = 'queued' AND coalesce(not_before, 0) <= :now;
+
+-- name: count_ready
+SELECT count(*) AS n FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL
+
+-- name: count_higher
+-- include: count_ready
+    AND priority > :priority;
+
+-- name: count_older
+-- include: count_ready
+    AND priority = :priority AND seq < :seq;
+
+-- name: level_by_owner
+-- For each owner, the ready jobs of one priority, and those of them that are older than the row :seq.
+SELECT owned_by, count(*) AS n, count(CASE WHEN seq < :seq THEN 1 END) AS n_older, min(seq) AS first_seq FROM invocation
+WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL AND priority = :priority AND owned_by > ''
+GROUP BY owned_by;
+
+-- name: unfinished_by_owner
+-- The ready jobs without an owner are counted as a difference, which needs only the indexes.
+WITH owned AS MATERIALIZED (
+    SELECT queue, owned_by, count(*) AS n FROM invocation
+    WHERE ns = :ns AND state = 'queued' AND not_before IS NULL AND owned_by > '' GROUP BY queue, owned_by)
+SELECT queue, owned_by, sum(queued) AS queued, sum(running) AS running FROM (
+    SELECT queue, owned_by, n AS queued, 0 AS running FROM owned
+    UNION ALL
+    SELECT queue, '', -n, 0 FROM owned
+    UNION ALL
+    SELECT queue, '', count(*), 0 FROM invocation WHERE ns = :ns AND state = 'queued' AND not_before IS NULL GROUP BY queue
+    UNION ALL
+    SELECT queue, coalesce(owned_by, ''), 1, 0 FROM invocation WHERE ns = :ns AND state = 'queued' AND not_before IS NOT NULL
+    UNION ALL
+    SELECT queue, coalesce(owned_by, ''), CASE WHEN substr(after, 1, 1) = '+' THEN 1 ELSE 0 END,
+        CASE WHEN substr(after, 1, 1) = '+' THEN 0 ELSE 1 END
+    FROM invocation WHERE ns = :ns AND state = 'running') AS parts
+GROUP BY queue, owned_by HAVING sum(queued + running) > 0 ORDER BY queue, owned_by;
