@@ -1,4 +1,4 @@
-"""Settings from environment variables. No other module reads a LAKESHORE_ variable."""
+"""Settings from environment variables. `DESCRIPTIONS` lists all that users may set."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from functools import cache
 from pathlib import Path, PurePath
 from typing import Final, TypeVar
 
+from lakeshore.base.ca_file import CA_FILE, ca_file
 from lakeshore.base.text import parse_duration, parse_size, parse_switch, unquote
 
 T = TypeVar("T")
@@ -49,6 +50,10 @@ DESCRIPTIONS: Final = {
     _TOKEN: "The token for the control plane. If LAKESHORE_URL is set, it is sent only to that host.",
     "LAKESHORE_NAMESPACE": "The namespace. The default is `default`.",
     "LAKESHORE_INSECURE": "Set to `1`, `true`, `yes` or `on` to allow plain HTTP to another machine.",
+    CA_FILE: (
+        "The PEM file of a [private certificate authority](deployment.md#a-private-certificate-authority), "
+        "which only connections to the control plane trust."
+    ),
     "LAKESHORE_ALLOW_NETWORK_FS": (
         "Set to `1` to allow a SQLite file on a network file system, for "
         "[one machine at a time](jupyterhub.md#network-homes)."
@@ -298,6 +303,8 @@ def without_token() -> dict[str, str]:
     environment = {name: value for name, value in os.environ.items() if name not in (_TOKEN, _NOTIFY)}
     if (url := environment.get(_URL)) is not None:
         environment[_URL] = without_password(url)
+    if (file := ca_file()) is not None:
+        environment[CA_FILE] = str(file)  # jobs run in other directories
     return environment
 
 

@@ -23,7 +23,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from lakeshore import settings
 from lakeshore.errors import DispatchError, PlaneUnavailable
-from lakeshore.planes.http.access import Address, ConfigError, Secret, certificates, proxy_of, refused_proxy
+from lakeshore.planes.http.access import Address, ConfigError, Secret, proxy_of, refused_proxy
+from lakeshore.planes.http.authority import fix_for_untrusted, plane_certificates
 from lakeshore.planes.protocol import FRAMES, MSGPACK, ROWS
 from lakeshore.version import __version__
 
@@ -160,7 +161,7 @@ class HttpxConnection:
 
         try:
             if self._verify is None:
-                self._verify = certificates() if self._address.secure else False
+                self._verify = plane_certificates() if self._address.secure else False
                 self._proxy = None if self._address.loopback else proxy_of(self._address.url)
             return self._new_transport(self._verify, self._proxy, self._socket())
         except ConfigError as exc:
@@ -204,7 +205,7 @@ class HttpxConnection:
         """Return the connection pool for a signed URL on another server."""
         proxy = proxy_of(url)
         if proxy not in self._tokenless:
-            self._tokenless[proxy] = self._new_transport(certificates(), proxy)
+            self._tokenless[proxy] = self._new_transport(plane_certificates(), proxy)
         return self._tokenless[proxy]
 
     def close(self) -> None:
@@ -270,6 +271,8 @@ class HttpxConnection:
                 response = transport.handle_request(request)
         except (httpx.HTTPError, httpx.InvalidURL, OSError, UnicodeError) as exc:
             return self.failure(exc)
+        except ConfigError as exc:
+            return ConnectionFailure(str(exc), maybe_applied=False, permanent=True)
         except RuntimeError:
             if not self._closed:
                 raise
@@ -508,7 +511,7 @@ def _fix_for(reason: str) -> str:
             return "The server's certificate is for another host. Use the host name in the certificate"
         if "expired" in reason or "not yet valid" in reason:
             return "Renew the server's certificate, or correct this machine's clock"
-        return "Set SSL_CERT_FILE to the certificate of the CA that signed the server's certificate"
+        return fix_for_untrusted(reason)
     if re.search("WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE|HTTP_REQUEST", reason):
         return "This port serves plain HTTP. Use http://, or the port that serves TLS"
     if "illegal request line" in reason:  # httpx's message for a binary response, such as TLS

@@ -326,7 +326,7 @@ def test_a_private_certificate_authority_is_trusted_through_ssl_cert_file(
     context.load_cert_chain(authority)
     server.http.socket = context.wrap_socket(server.http.socket, server_side=True)
     url = server.url.replace("http://", "https://")
-    with pytest.raises(PlaneUnavailable, match="SSL_CERT_FILE"):
+    with pytest.raises(PlaneUnavailable, match="LAKESHORE_CA_FILE"):
         connect(url, token="E").submit("gpu", b"e", id="a")
     monkeypatch.setenv("SSL_CERT_FILE", str(authority.with_name("cert.pem")))
     plane = connect(url)
@@ -559,8 +559,9 @@ def test_http_for_https_and_the_reverse_fail_at_once_with_the_fix(legacy, connec
 @pytest.mark.parametrize(
     ("why", "hint"),
     [
-        ("self-signed certificate", "SSL_CERT_FILE"),
-        ("unable to get local issuer certificate", "SSL_CERT_FILE"),
+        ("self-signed certificate", "LAKESHORE_CA_FILE"),
+        ("unable to get local issuer certificate", "LAKESHORE_CA_FILE"),
+        ("CA cert does not include key usage extension", "with that extension"),
         ("certificate has expired", "Renew"),
         ("certificate is not yet valid", "clock"),
         ("Hostname mismatch, certificate is not valid for 'localhost'.", "another host"),
@@ -570,7 +571,7 @@ def test_http_for_https_and_the_reverse_fail_at_once_with_the_fix(legacy, connec
 def test_a_certificate_error_names_its_fix(why, hint):
     message = str(ssl.SSLCertVerificationError(1, f"[SSL: CERTIFICATE_VERIFY_FAILED] {why} (_ssl.c:1006)"))
     assert hint in _fix_for(message)
-    assert ("SSL_CERT_FILE" in _fix_for(message)) == (hint == "SSL_CERT_FILE")
+    assert ("LAKESHORE_CA_FILE" in _fix_for(message)) == (hint == "LAKESHORE_CA_FILE")
 
 
 def test_urls_hold_no_token_and_names_are_escaped(legacy, connect):

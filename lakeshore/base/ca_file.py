@@ -1,0 +1,24 @@
+"""The setting LAKESHORE_CA_FILE.
+
+It is not in `settings`, because the HTTP client is imported late, possibly by a process that has loaded the
+`settings` of an earlier release.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+from lakeshore.base.text import unquote
+
+CA_FILE: Final = "LAKESHORE_CA_FILE"
+
+
+def ca_file() -> Path | None:
+    """Return LAKESHORE_CA_FILE as an absolute path, or None if it is unset."""
+    text = unquote(os.environ.get(CA_FILE, ""))
+    if not text:
+        return None
+    expanded = os.path.expanduser(os.path.expandvars(text))  # noqa: PTH111 - pathlib raises for an unknown user
+    return Path(expanded).absolute()
