@@ -2,9 +2,13 @@
 #   ./secrets.sh && docker compose up --build --detach
 # Then, on this machine:
 #   export LAKESHORE_URL=http://127.0.0.1:8080 LAKESHORE_CLIENT_TOKEN=$(cat secrets/producer_token)
+# For workers with GPUs, see gpus.yaml.
 # To delete old finished jobs, run this nightly from cron, once for each namespace (--namespace team):
 #   docker compose run --rm setup lakeshore prune --older-than 30d --store-file /run/secrets/store
-# Port 8080 is published on loopback only. Other machines connect through a TLS proxy (../nginx/lakeshore.conf).
+# To create a member's personal token:
+#   docker compose run --rm setup lakeshore token create --user alice --store-file /run/secrets/store
+# Port 8080 is published on loopback only. Other machines connect through a TLS proxy (../nginx/lakeshore.conf). Set
+# LAKESHORE_HOST to the name that they use.
 name: lakeshore
 
 x-lakeshore: &lakeshore
@@ -71,6 +75,7 @@ services:
       - --port=8080
       - --insecure
       - --allow-host=server
+      - --allow-host=${LAKESHORE_HOST:-cp.example.com}
       - --store-file=/run/secrets/store
       - --admin-token-file=/run/secrets/admin_token
       - --storage=/var/lib/lakeshore/storage
@@ -114,7 +119,11 @@ services:
       - --grace=60
       - --allow-pickled # required for notebook cells; anyone who can submit can run code here regardless
     secrets: [worker_token]
-    volumes: [/var/lib/lakeshore]
+    # The first volume is also the home directory, with the caches of libraries. /tmp is on disk, because a tmpfs counts
+    # as memory and is mounted with noexec, which breaks torch.compile.
+    volumes: [/var/lib/lakeshore, /tmp]
+    tmpfs: []
+    shm_size: ${LAKESHORE_WORKER_MEMORY:-8g} # data loaders need far more than the default of 64 MB
     networks: [front]
     depends_on:
       server: {condition: service_healthy}
@@ -123,7 +132,8 @@ services:
     deploy:
       replicas: ${LAKESHORE_WORKERS:-2}
       resources:
-        limits: {cpus: "1", memory: 2g}
+        limits:
+          memory: ${LAKESHORE_WORKER_MEMORY:-8g}
 
 networks:
   store:

@@ -59,6 +59,7 @@ spec:
             - --allow-host=lakeshore
             - --allow-host=lakeshore.lakeshore
             - --allow-host=lakeshore.lakeshore.svc.cluster.local
+            - --allow-host=cp.example.com # the name of your ingress or proxy
             - --store-file=/run/secrets/store/store
             - --admin-token-file=/run/secrets/tokens/admin
             - --storage=/var/lib/lakeshore/storage

@@ -9,12 +9,14 @@ spec:
   # No `replicas`: each `kubectl apply` would reset it and stop busy workers (see Kubernetes, "Horizontal Pod
   # Autoscaling"). The default is one. For more: kubectl scale --replicas=2 deployment/lakeshore-worker, or scaler.yaml.
   strategy:
-    rollingUpdate: {maxUnavailable: 25%, maxSurge: 25%}
+    rollingUpdate: {maxUnavailable: 1, maxSurge: 25%} # a new pod may need the GPU of an old one
   selector:
     matchLabels: {app.kubernetes.io/name: lakeshore-worker}
   template:
     metadata:
       labels: {app.kubernetes.io/name: lakeshore-worker}
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict: "false" # a smaller cluster is no reason to interrupt a job
     spec:
       automountServiceAccountToken: false
       # A terminating pod takes no new jobs. A job that is still running after --grace returns to the queue.
@@ -39,6 +41,10 @@ spec:
             - --root=/var/lib/lakeshore
             - --grace=600
             - --allow-pickled # required for notebook cells; anyone who can submit can run code here regardless
+          # With cgroup v2, a job that exceeds the limit ends the whole container, so run one worker in each pod.
+          # Each pod has its GPUs to itself, and needs neither --gpus nor --exclusive. For training, use for example:
+          #   requests: {cpu: "8", memory: 32Gi}
+          #   limits: {memory: 32Gi, nvidia.com/gpu: 1}
           resources:
             requests: {cpu: "1", memory: 1Gi}
             limits: {memory: 4Gi}
@@ -50,13 +56,18 @@ spec:
             - {name: tokens, mountPath: /run/secrets/tokens, readOnly: true}
             - {name: scratch, mountPath: /var/lib/lakeshore}
             - {name: tmp, mountPath: /tmp}
+            - {name: shm, mountPath: /dev/shm}
       volumes:
         - name: tokens
           secret:
             secretName: lakeshore-tokens
             defaultMode: 0440
             items: [{key: worker, path: worker}]
+        # The home directory. It has up to 20 GiB of cached data, the files of jobs, and the models that they download.
         - name: scratch
-          emptyDir: {sizeLimit: 20Gi}
+          emptyDir: {sizeLimit: 100Gi}
+        # Data loaders and NCCL need far more than the default of 64 MB. It counts towards the memory limit.
+        - name: shm
+          emptyDir: {medium: Memory}
         - name: tmp
           emptyDir: {}

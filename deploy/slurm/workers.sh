@@ -3,7 +3,7 @@
 # up, and then requeues itself if the queue still has jobs.
 #
 #   export LAKESHORE_URL=https://cp.example.com LAKESHORE_QUEUE=gpu
-#   sbatch --array=1-8 --time=08:00:00 --gres=gpu:1 deploy/slurm/workers.sh --allow-pickled
+#   sbatch --array=1-8 --time=08:00:00 --gres=gpu:1 --cpus-per-task=8 --mem=32G deploy/slurm/workers.sh --allow-pickled
 #
 # Arguments are passed to `lakeshore worker start`. Other settings are environment variables (defaults in parentheses):
 #   LAKESHORE_TOKEN_FILE  a file with a worker token             (~/.config/lakeshore/worker-token)

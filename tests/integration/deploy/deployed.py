@@ -284,6 +284,7 @@ def of_systemd(folder: Path, dsn: str) -> Example:
     state = folder / "state"
     (state / "lakeshore").mkdir(parents=True)
     (state / "lakeshore-worker-gpu").mkdir()
+    (folder / "cache" / "lakeshore-worker-gpu").mkdir(parents=True)
     secrets["store"].write_text(stated[1].replace("/var/lib", str(state)))
     credentials = folder / "credentials"
     credentials.mkdir()
@@ -295,6 +296,7 @@ def of_systemd(folder: Path, dsn: str) -> Example:
         "/opt/lakeshore/bin": str(BIN),
         "${CREDENTIALS_DIRECTORY}": str(credentials),
         "%S": str(state),
+        "%C": str(folder / "cache"),
         "%I": "gpu",
         "%i": "gpu",
         "${WORKERS}": "1",
@@ -312,7 +314,7 @@ def of_systemd(folder: Path, dsn: str) -> Example:
         pairs = [
             pair.partition("=") for key, value in settings if key == "Environment" for pair in value.split()
         ]
-        return {name: value for name, _, value in pairs if name.startswith("LAKESHORE_")}
+        return {name: value for name, _, value in pairs if name.startswith(("LAKESHORE_", "HOME"))}
 
     return Example(
         "systemd",

@@ -303,6 +303,38 @@ def test_a_unit_is_stopped_by_one_signal_and_has_time(name: str) -> None:
     assert told["RestartPreventExitStatus"] == "2"
 
 
+def test_the_workers_of_all_examples_suit_training() -> None:
+    settings = unit("lakeshore-worker@.service")
+    told = dict(settings)
+    assert (told["OOMPolicy"], told["ProtectHome"]) == ("continue", "tmpfs")
+    home = f"%C/{told['CacheDirectory']}"
+    assert ("Environment", f"HOME={home}") in settings and home in told["ExecPaths"].split()
+    assert not {"PrivateDevices", "ProtectClock", "PrivateNetwork", "MemoryDenyWriteExecute"} & told.keys()
+    assert {"AF_UNIX", "AF_NETLINK"} <= set(told["RestrictAddressFamilies"].split())
+    service = compose()["services"]["worker"]
+    assert service["shm_size"] and "/tmp" in service["volumes"] and not service["tmpfs"]
+    pod = pods()["lakeshore-worker"][1]["spec"]
+    assert {"name": "shm", "mountPath": "/dev/shm"} in pod["containers"][0]["volumeMounts"]
+
+
+def test_the_compose_file_for_gpus_is_valid() -> None:
+    spec = pytest.importorskip("compose_spec", reason="no compose-spec: the extra dev brings it")
+    file = DEPLOY / "compose" / "gpus.yaml"
+    spec.PyCompose.from_yaml(with_defaults(file.read_text("utf-8"))).validate()
+    usual, with_gpus = (
+        {word.partition("=")[0] for word in each["services"]["worker"]["command"]}
+        for each in (compose(), *documents(file))
+    )
+    assert with_gpus == usual | {"--gpus", "--exclusive", "--fair"}
+
+
+def test_every_server_accepts_the_host_name_of_the_proxy() -> None:
+    name = re.search(r"server_name (\S+);", (DEPLOY / "nginx" / "lakeshore.conf").read_text("utf-8"))[1]
+    assert f"--allow-host {name} " in dict(unit("lakeshore-server.service"))["ExecStart"]
+    assert f"--allow-host={name}" in compose()["services"]["server"]["command"]
+    assert f"--allow-host={name}" in pods()["lakeshore-server"][1]["spec"]["containers"][0]["args"]
+
+
 def test_prune_has_the_servers_user_and_hardening() -> None:
     server, prune = (unit(f"lakeshore-{name}.service") for name in ("server", "prune"))
     for key in ("User", "DynamicUser", "StateDirectory", "UMask"):
