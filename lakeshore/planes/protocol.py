@@ -150,6 +150,7 @@ CONTENT_PUT: Final = Route("PUT", f"{_NS}/content/bytes", extension=True, later=
 CONTENT_READ: Final = Route("POST", f"{_NS}/content/read", extension=True, later=True)
 CONTENT_CHECK: Final = Route("POST", f"{_NS}/content/check", extension=True, later=True)
 POLL: Final = Route("POST", "/v1/daemon/poll")
+ANNOUNCE: Final = Route("POST", "/v1/daemon/announce", extension=True, later=True)
 ACK: Final = Route("POST", "/v1/daemon/ack")
 CHUNK: Final = Route("POST", "/v1/daemon/result-chunk")
 HEARTBEAT: Final = Route("POST", "/v1/daemon/heartbeat", extension=True)
