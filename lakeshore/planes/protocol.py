@@ -131,6 +131,7 @@ SET_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/set", extension=True, late
 SWAP_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/swap", extension=True, later=True)
 PAUSE_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/pause", extension=True, later=True)
 REMOVE_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/remove", extension=True, later=True)
+RUN_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/run", extension=True, later=True)
 PRUNE: Final = Route("POST", f"{_NS}/prune", extension=True)
 PRUNABLE: Final = Route("POST", f"{_NS}/prunable", extension=True, later=True)
 DELETE: Final = Route("POST", f"{_NS}/delete", extension=True, later=True)

@@ -298,7 +298,8 @@ class StoredContent(ContentStore):
         if store._read(lambda tx: tx.rows("has_content", params)):
             for upload in store._read(lambda tx: tx.rows("uploads", params)):
                 seconds = KEPT_SECONDS if upload.owner.startswith(KEPT_PREFIX) else UPLOAD_SECONDS
-                if upload.held_at < now - seconds or has_died(upload.owner.removeprefix(KEPT_PREFIX)):
+                process = upload.owner.removeprefix(KEPT_PREFIX).partition("/")[0]  # a server adds the user
+                if upload.held_at < now - seconds or has_died(process):
                     self.release(Use("upload", upload.owner))
             store._write(lambda tx: tx.rows("drop_dead_uses", params | _KINDS))
         unused = {row.name for row in store._read(lambda tx: tx.rows("unused_content", params))}
