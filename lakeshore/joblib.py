@@ -35,6 +35,7 @@ from lakeshore.functions.project.needs import Needs
 from lakeshore.functions.source import label_of
 from lakeshore.functions.thunk import Options, Thunk
 from lakeshore.ids import new_id
+from lakeshore.operations.ownership import own_key
 from lakeshore.planes.base import stores_content
 from lakeshore.planes.contract import JobRow, Plane, check_name, check_whole
 from lakeshore.pools import mapped, outcomes, shared_values, study
@@ -246,7 +247,7 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         """Submit a job, or find the job that has its key. The key of a replacement ends in the old id."""
         new = new_id()
         while True:
-            key = request.key
+            key = own_key(self._queue.plane, request.key)
             if key is not None and replaced:
                 key += f"/{replaced}"
             id = self._queue.submit(request.job, id=new, key=key)

@@ -25,6 +25,7 @@ from lakeshore.notebook.submit.planner import Plan
 from lakeshore.notebook.submit.whole_compiler import variables_assigned_last
 from lakeshore.notebook.tables import say
 from lakeshore.notebook.windows import require_cell_worker
+from lakeshore.operations.ownership import own_key
 from lakeshore.planes.contract import Plane
 from lakeshore.wire.parcel_records import label_of
 
@@ -45,7 +46,7 @@ def submit_cell(
     cell = run.prepare(header, body, number, loads=False)
     assert cell is not None  # the planner rejects an empty cell
     result = variables_assigned_last(cell.code.tree)
-    cell = cell._replace(idempotency_key=options.key, delay=options.delay, result=result)
+    cell = cell._replace(idempotency_key=own_key(plane, options.key), delay=options.delay, result=result)
     with held_variables_of(shell).revealed():
         inputs = run.collect(cell)
         _refuse_results(inputs.parcel)

@@ -40,9 +40,10 @@ from lakeshore.cli.options import (
 from lakeshore.cli.output import FAILED, answer, progress_bar
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation, WaitTimeout
 from lakeshore.operations import actions, wait
-from lakeshore.operations.find import MAX_NAMES, find_ids, full_id, queue_not_found, rows_of
+from lakeshore.operations.find import MAX_NAMES, find_ids, full_id, namesake_hint, queue_not_found, rows_of
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import inventories_of
+from lakeshore.operations.ownership import of_owner, own_jobs, selected_owner, selecting
 from lakeshore.operations.senders import check_one_notebook
 from lakeshore.operations.status import limits_of, limits_text
 from lakeshore.operations.summary import JobSummary, describe, summarize
@@ -55,6 +56,14 @@ from lakeshore.queues.stream import Stream, decode
 from lakeshore.states import TERMINAL, State, parse_states
 
 Since = Annotated[int, Option(help="Skip all entries up to and including this sequence number.")]
+Owner = Annotated[
+    str | None,
+    Option(
+        metavar="USER",
+        help="Select the jobs of this user, or of everyone with '*'. With a personal token, the default is "
+        "your own jobs.",
+    ),
+]
 _REFRESH_SECONDS = 0.5
 _OUTAGE_SECONDS = 300.0
 """How long a waiting command tolerates an unavailable control plane, for example during a restart."""
@@ -75,6 +84,7 @@ def list_jobs(
         Option(help="Only jobs with this tag. Repeat to require several tags.", autocompletion=complete_tags),
     ] = None,
     name: Annotated[str | None, Option(help="Only jobs with this name or function name.")] = None,
+    owner: Annotated[str | None, Option(metavar="USER", help="Only jobs of this user.")] = None,
     arg: Annotated[
         list[str] | None,
         Option(
@@ -113,7 +123,7 @@ def list_jobs(
         "since": None if since is None else read_value(parse_moment, since, "--since"),
         "until": None if until is None else read_value(parse_moment, until, "--until"),
     }
-    search = {name: value for name, value in search.items() if value}
+    search = {name: value for name, value in search.items() if value} | of_owner(owner)
     if queue in tuple(State) and queue not in plane.queues():
         raise typer.BadParameter(
             f"{queue!r} is a state, not a queue. Use --state {','.join([*(states or ()), queue])}."
@@ -160,11 +170,12 @@ def _for_json(job: JobSummary) -> dict[str, Any]:
 
 
 @with_plane
-def show(plane: Plane, ref: Id, json: Json = False) -> None:
+def show(plane: Plane, ref: Id, owner: Owner = None, json: Json = False) -> None:
     """Show the details of one job."""
-    id = find_id(plane, ref)
+    with selecting(owner):
+        id = find_id(plane, ref)
     if (row := plane.get(id)) is None:
-        raise _not_found(ref)
+        raise _not_found(plane, ref)
     job = describe(plane, {"id": id, **row})
     fields = _for_json(job.summary) | {"needs": job.needs}
     if job.usage is not None:
@@ -374,11 +385,13 @@ def cancel(
     everything: Annotated[
         bool, Option("--all", help="Cancel all queued and running jobs in the queue given by --queue.")
     ] = False,
+    owner: Owner = None,
     yes: Yes = False,
     json: Json = False,
 ) -> None:
     """Cancel queued or running jobs."""
-    ids = _choose(plane, "cancel", refs, state, queue, everything=everything, yes=yes)
+    with selecting(owner):
+        ids = _choose(plane, "cancel", refs, state, queue, everything=everything, yes=yes)
     _answer_changed(
         actions.cancel(plane, ids), "cancelled", dict.fromkeys(ids, "has already finished"), json=json
     )
@@ -396,6 +409,7 @@ def requeue(
     resume: Annotated[
         bool, Option("--resume", help="Resume from the job's checkpoint, if it saved one.")
     ] = False,
+    owner: Owner = None,
     yes: Yes = False,
     json: Json = False,
 ) -> None:
@@ -403,7 +417,8 @@ def requeue(
 
     If other jobs failed because they depend on a requeued job, they are queued again too.
     """
-    ids = _choose(plane, "requeue", refs, state, queue, everything=everything, yes=yes)
+    with selecting(owner):
+        ids = _choose(plane, "requeue", refs, state, queue, everything=everything, yes=yes)
     outcomes = actions.requeue(plane, ids, resume=resume)
     changed = {id: outcome.requeued for id, outcome in outcomes.items()}
     reasons = {id: outcome.reason for id, outcome in outcomes.items()}
@@ -443,7 +458,9 @@ def _choose(
             _say_if_unknown(plane, queue)
     ids = list(dict.fromkeys(ids))
     if len(ids) > max(1, len(refs or ())) and not yes:
-        confirm(verb, len(ids), f" that match {visible(', '.join(refs))}, in any queue" if refs else "")
+        whose = f" of {owner}" if (owner := selected_owner(plane)) else ""
+        matching = f" that match {visible(', '.join(refs))}, in any queue" if refs else ""
+        confirm(verb, len(ids), whose + matching)
     return ids
 
 
@@ -535,7 +552,7 @@ def _find(plane: Plane, ref: str) -> list[str]:
     if ids := find_ids(plane, ref):
         check_one_notebook(plane, ref, ids)
         return ids
-    raise _not_found(ref)
+    raise _not_found(plane, ref)
 
 
 def find_all(plane: Plane, ref: str) -> list[str]:
@@ -543,12 +560,13 @@ def find_all(plane: Plane, ref: str) -> list[str]:
     ids = _find(plane, ref)
     if len(ids) < MAX_NAMES:
         return ids
-    return [row["id"] for row in rows_of(plane, name=ref, limit=sys.maxsize)]
+    return [row["id"] for row in rows_of(plane, name=ref, limit=sys.maxsize, **own_jobs(plane))]
 
 
-def _not_found(ref: str) -> UnknownInvocation:
+def _not_found(plane: Plane, ref: str) -> UnknownInvocation:
+    hint = namesake_hint(plane, ref)
     return UnknownInvocation(
-        f"job {ref!r} not found by id, start or end of an id, key or name. See: lakeshore ls"
+        f"job {ref!r} not found by id, start or end of an id, key or name.{hint} See: lakeshore ls"
     )
 
 

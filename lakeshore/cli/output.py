@@ -153,10 +153,12 @@ def print_workers(
 
 def print_tokens(rows: list[dict[str, Any]]) -> None:
     """Print a list of tokens, without their secrets."""
+    has_users = any(row["user"] for row in rows)
     print_table(
         [
             {
                 **{name: row[name] for name in ("id", "role", "state", "namespace")},
+                **({"user": row["user"] or ""} if has_users else {}),
                 "last used": "never" if row["last_used_at"] is None else timestamp(row["last_used_at"]),
                 "until": "" if row["expires_at"] is None else timestamp(row["expires_at"]),
                 "name": row["name"],

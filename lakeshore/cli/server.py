@@ -169,6 +169,10 @@ token_app = typer.Typer(
 
 @token_app.command("create")
 def create_token(
+    user: Annotated[
+        str | None,
+        Option(metavar="NAME", help="Create a personal token, whose jobs and schedules this user owns."),
+    ] = None,
     namespace: Annotated[
         str | None, Option(metavar="NS", help="The token's namespace (default: LAKESHORE_NAMESPACE).")
     ] = None,
@@ -188,6 +192,10 @@ def create_token(
 
     The token is shown only once. Use the namespace '*' for an admin token that is valid in all namespaces.
     """
+    from lakeshore.server.tokens import check_personal  # loads the HTTP client
+
+    if user is not None:
+        check_personal(user, role)  # before a new store is created
     seconds = None if expires is None else read_value(parse_age, expires, "--expires")
     if seconds == 0:
         raise typer.BadParameter(f"--expires: expected a positive duration such as 30d, got {expires!r}.")
@@ -200,11 +208,12 @@ def create_token(
     ns, secret = namespace or settings.read().namespace, None
     with _open_tokens(store, store_file, make=True) as tokens:
         if text is not None:
-            token = tokens.declare(text, ns=ns, role=role, name=name)
+            token = tokens.declare(text, ns=ns, role=role, name=name, user=user)
         else:
-            secret, token = tokens.create(ns=ns, role=role, expires=seconds, name=name)
-    data = {"token": secret, "id": token.id, "namespace": token.ns, "role": token.role}
-    description = f"{token.role} in {token.ns!r}, id {token.id}"
+            secret, token = tokens.create(ns=ns, role=role, expires=seconds, name=name, user=user)
+    data = {"token": secret, "id": token.id, "namespace": token.ns, "role": token.role, "user": user}
+    holder = token.role if user is None else f"{token.role} {user}"
+    description = f"{holder} in {token.ns!r}, id {token.id}"
     line = secret or f"{description}: registered from {token_file}"
     output.answer({**data, "expires_at": token.expires_at}, line, json=json)
     if secret is not None and not json:
@@ -226,6 +235,7 @@ def list_tokens(store: StoreAddress = None, store_file: StoreFile = None, json: 
                 "expires_at": token.expires_at,
                 "last_used_at": token.last_used_at,
                 "name": token.name,
+                "user": token.user,
             }
             for token in tokens.list()
         ]

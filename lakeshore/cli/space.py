@@ -13,12 +13,13 @@ from typer import Argument, Option
 from lakeshore import settings
 from lakeshore.base.text import parse_age, plural, size, visible
 from lakeshore.cli import output
-from lakeshore.cli.jobs import Yes, confirm, find_all, read_states
+from lakeshore.cli.jobs import Owner, Yes, confirm, find_all, read_states
 from lakeshore.cli.options import Ids, Json, States, read_value, with_any_plane, with_plane
 from lakeshore.cli.output import FAILED, answer, progress_bar
 from lakeshore.errors import DispatchError
 from lakeshore.operations import space
 from lakeshore.operations.left_files import Expiry, FilePruning
+from lakeshore.operations.ownership import pruning, selecting
 from lakeshore.operations.prune_progress import ProgressLines
 from lakeshore.operations.summary import summarize_queues
 from lakeshore.planes.base import capabilities
@@ -58,7 +59,12 @@ def status(
 
 @with_plane
 def delete(
-    plane: Plane, refs: Ids = None, dry_run: DryRun = False, yes: Yes = False, json: Json = False
+    plane: Plane,
+    refs: Ids = None,
+    owner: Owner = None,
+    dry_run: DryRun = False,
+    yes: Yes = False,
+    json: Json = False,
 ) -> None:
     """Delete finished jobs, including their values and logs.
 
@@ -68,7 +74,8 @@ def delete(
         raise typer.BadParameter(
             "specify the ids or names of the jobs to delete. To see the largest jobs, run: lakeshore status"
         )
-    ids = list(dict.fromkeys(id for ref in refs for id in find_all(plane, ref)))
+    with selecting(owner):
+        ids = list(dict.fromkeys(id for ref in refs for id in find_all(plane, ref)))
     if len(ids) > len(refs) and not (yes or dry_run):
         confirm("delete", len(ids), f" that match {visible(', '.join(refs))}, in any queue")
     removal = capabilities(plane).delete(ids, dry_run=dry_run)
@@ -99,6 +106,7 @@ def prune(
         ),
     ] = None,
     state: States = None,
+    owner: Owner = None,
     superseded: Annotated[
         bool,
         Option(
@@ -130,14 +138,17 @@ def prune(
     if files and (unknown_files or superseded):
         raise typer.BadParameter("--files cannot be combined with --superseded or --unknown-files.")
     if unknown_files:
-        if superseded or state:
-            raise typer.BadParameter("--unknown-files cannot be combined with --superseded or --state.")
+        if superseded or state or owner is not None:
+            raise typer.BadParameter(
+                "--unknown-files cannot be combined with --superseded, --state or --owner."
+            )
         _prune_unknown(plane, read_value(parse_age, older_than or "0s", "--older-than"), dry_run, json)
         return
     if superseded:
         if older_than is not None or state:
             raise typer.BadParameter("--superseded cannot be combined with --older-than or --state.")
-        removal = capabilities(plane).drop_superseded(dry_run=dry_run)
+        with pruning(plane, owner) as limited:
+            removal = capabilities(limited).drop_superseded(dry_run=dry_run)
         data = _data(removal, "superseded", dry_run=dry_run)
         answer(data, space.superseded_text(removal, dry_run=dry_run), json=json)
         return
@@ -148,7 +159,8 @@ def prune(
         expiry = None
         if older_than is not None:
             expiry = Expiry(read_value(parse_age, older_than, "--older-than"), states or TERMINAL)
-        _prune_files(plane, expiry, dry_run=dry_run, yes=yes, json=json)
+        with pruning(plane, owner) as limited:
+            _prune_files(limited, expiry, dry_run=dry_run, yes=yes, json=json)
         return
     if older_than is None and not dry_run:
         raise typer.BadParameter(
@@ -156,7 +168,8 @@ def prune(
         )
     age = read_value(parse_age, older_than or "30d", "--older-than")
     if dry_run:
-        removal = space.prunable(plane, age, states)
+        with pruning(plane, owner) as limited:
+            removal = space.prunable(limited, age, states)
         data = {"deleted": 0, "would_delete": removal.n_jobs}
         text = f"{removal.n_jobs} {plural(removal.n_jobs, 'job')} would be deleted"
         if older_than is None:
@@ -165,7 +178,8 @@ def prune(
             data["would_free_bytes"] = removal.freed_bytes
             text += f"; {size(removal.freed_bytes)} would be freed"
     else:
-        pruned = _prune_jobs(plane, Expiry(age, states or TERMINAL), json=json)
+        with pruning(plane, owner) as limited:
+            pruned = _prune_jobs(limited, Expiry(age, states or TERMINAL), json=json)
         data = {"deleted": pruned.n_jobs}
         text = f"{pruned.n_jobs} {plural(pruned.n_jobs, 'job')} deleted"
         if pruned.freed_bytes:
@@ -207,7 +221,7 @@ def _prune_files(plane: Plane, expiry: Expiry | None, *, dry_run: bool, yes: boo
 
 
 def _report_unknown(plane: Plane) -> None:
-    with contextlib.suppress(DispatchError):  # the server is too old, or the token is a worker's
+    with contextlib.suppress(DispatchError):  # the server is too old, or the token lacks the role
         if n_bytes := capabilities(plane).delete_unknown_files(0, dry_run=True, quick=True):
             output.note(f"{describe_unknown(n_bytes)}; {DELETE_UNKNOWN}")
 

@@ -63,6 +63,7 @@ def _ls(p: Parser) -> None:
         help="filter by tag. This option can be repeated.",
     )
     add("--name", metavar="NAME", help="filter by job name or function name")
+    add("--owner", metavar="USER", help="filter by owner")
     what = "filter by argument value. This option can be repeated."
     add(
         "-a",
@@ -167,6 +168,19 @@ def _jobs_or_queue(p: Parser, verb: str, states: str) -> None:
     p.add_argument(
         "--all", action="store_true", help=f"{verb} all {states} jobs in the queue given by --queue"
     )
+    _owner(p)
+
+
+def _owner(p: Parser) -> None:
+    what = (
+        "select the jobs of this user, or of everyone with '*'. With a personal token, the default is yours."
+    )
+    p.add_argument("--owner", metavar="USER", help=what)
+
+
+def _show(p: Parser) -> None:
+    add_ref(p)
+    _owner(p)
 
 
 def _cancel(p: Parser) -> None:
@@ -358,6 +372,7 @@ def _delete(p: Parser) -> None:
 
 
 def _deleting(p: Parser) -> None:
+    _owner(p)
     p.add_argument("--dry-run", action="store_true", help="report the jobs and the bytes, but delete nothing")
     p.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
 
@@ -392,7 +407,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "table": (_table, "return the arguments and latest metrics of jobs as a pandas DataFrame"),
     "curves": (add_ref, "return the whole curves of jobs as a pandas DataFrame"),
     "notebook": (_notebook, "save a job's executed notebook, including partial output"),
-    "show": (add_ref, "show a job's details"),
+    "show": (_show, "show a job's details"),
     "cancel": (_cancel, "cancel jobs"),
     "requeue": (_requeue, "run failed or cancelled jobs again"),
     "why": (add_ref, "explain why a job is not running, and suggest a fix"),

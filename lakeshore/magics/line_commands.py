@@ -41,6 +41,7 @@ from lakeshore.notebook.waiting import after_waiting, last_save
 from lakeshore.operations import actions, connect, summary
 from lakeshore.operations.find import full_id, queue_not_found, rows_of, unknown_name, unknown_queue
 from lakeshore.operations.holders import holders
+from lakeshore.operations.ownership import of_owner, pruning, selecting
 from lakeshore.operations.status import limits_text
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, check_name, check_tags
@@ -64,7 +65,8 @@ class LineCommands:
 
     def run(self, command: str, options: argparse.Namespace, names: dict[str, Any]) -> Any:
         """Run a subcommand. `names` has the variables that its arguments may refer to."""
-        return getattr(self, f"_{command}")(options, names)
+        with selecting(vars(options).get("owner")):
+            return getattr(self, f"_{command}")(options, names)
 
     def _auto(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
         from lakeshore.cell_jobs.variables import require_consent
@@ -157,6 +159,7 @@ class LineCommands:
         search = {name: getattr(options, name) for name in ("before", "tags", "name", "since", "until")}
         search["args"] = {name: job_refs.evaluate(name, text, names) for name, text in options.arg}
         search = {name: value for name, value in search.items() if value}
+        search |= of_owner(vars(options).get("owner"))  # a parser from before an upgrade lacks the flag
         if options.before:
             search["before"] = full_id(plane, options.before)
         found = rows_of(plane, options.queue, state=options.state, limit=options.limit, **search)
@@ -351,7 +354,8 @@ class LineCommands:
     def _prune(self, options: argparse.Namespace, names: dict[str, Any]) -> Count:
         from lakeshore.notebook.space import prune
 
-        return prune(self.shell, options, plane_of(options))
+        with pruning(plane_of(options), vars(options).get("owner")) as plane:
+            return prune(self.shell, options, plane)
 
     def _delete(self, options: argparse.Namespace, names: dict[str, Any]) -> Count:
         from lakeshore.notebook.space import delete, jobs_to_delete

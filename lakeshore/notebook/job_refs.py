@@ -32,6 +32,7 @@ from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.tables import say
 from lakeshore.operations.find import MAX_NAMES, find_ids, nearest_name, rows_of
 from lakeshore.operations.members import Members
+from lakeshore.operations.ownership import own_jobs
 from lakeshore.operations.senders import is_generated, own_among, senders_of
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.operations.wait import Watch, wait_for
@@ -102,7 +103,7 @@ def find_own(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: bo
 
 def _once_assigned_to(plane: Plane, name: str) -> list[str]:
     """Return the single job whose id this notebook last assigned to a variable. `sweep_refs` finds sweeps."""
-    rows = {row["id"]: row for row in rows_of(plane, limit=MAX_NAMES)}
+    rows = {row["id"]: row for row in rows_of(plane, limit=MAX_NAMES, **own_jobs(plane))}
     own = own_among(senders_of(plane, list(rows)), notebook_path(get_ipython()), working_folder())
     id = next((each.id for each in own if name in each.origin.variables.split()), None)
     if id is None or Members.of(listed_envelope(plane, id)) is not None:

@@ -11,6 +11,7 @@ from lakeshore.notebook import job_refs
 from lakeshore.notebook.tables import say
 from lakeshore.operations.find import recent_sweeps, stored_members
 from lakeshore.operations.members import Members
+from lakeshore.operations.ownership import typed_key
 from lakeshore.operations.senders import is_generated
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import JobRow, Plane
@@ -85,7 +86,7 @@ def _renamed(plane: Plane, name: str, id: str) -> list[str]:
 def _named(plane: Plane, ref: str, id: str) -> tuple[JobRow, Members] | None:
     """Return the sweep that job `id` belongs to, unless `ref` is that job's own id or key."""
     row = plane.get(id)
-    if row is None or ref == row["key"] or id.startswith((ref, ref.upper())):
+    if row is None or ref == typed_key(row) or id.startswith((ref, ref.upper())):
         return None
     members = Members.of(listed_envelope(plane, id))
     if members is None or members.name != ref:
@@ -97,7 +98,8 @@ def _recent(plane: Plane, ref: str, notebook: str | None) -> tuple[JobRow, Membe
     """Return the newest sweep with this variable, key or name. A search by name would miss large jobs."""
     for row, envelope, members in recent_sweeps(plane):
         is_ours = Origin.of(envelope).is_from(notebook, working_folder())
-        is_named = ref in (members.name, members.key) and (is_ours or not is_generated(ref))
+        key = members.key and typed_key(row, members.key)
+        is_named = ref in (members.name, key) and (is_ours or not is_generated(ref))
         if ref and (is_named or (is_ours and ref in members.variables)):
             return row, members
     return None

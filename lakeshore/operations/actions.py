@@ -14,6 +14,7 @@ from lakeshore.base.text import nearest
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.ids import new_id
 from lakeshore.operations.find import rows_of
+from lakeshore.operations.ownership import own_jobs
 from lakeshore.operations.senders import is_generated
 from lakeshore.operations.status import origin_of
 from lakeshore.operations.summary import name_of
@@ -35,8 +36,8 @@ def states_for(verb: str) -> list[State]:
 
 
 def select(plane: Plane, queue: str | None, states: Iterable[str]) -> list[str]:
-    """Return the ids of all jobs in these states, newest first. None selects all but kernels' queues."""
-    rows = rows_of(plane, queue, state=states, limit=sys.maxsize)
+    """Return the ids of the `own_jobs` in these states, newest first. None means all but kernels' queues."""
+    rows = rows_of(plane, queue, state=states, limit=sys.maxsize, **own_jobs(plane))
     return list(dict.fromkeys(row["id"] for row in rows if queue or not kernel_of(row["queue"])))
 
 

@@ -14,6 +14,7 @@ from lakeshore import wire
 from lakeshore.base.text import nearest
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
 from lakeshore.operations.members import Members
+from lakeshore.operations.ownership import own_jobs, selected_owner, typed_key
 from lakeshore.operations.senders import is_generated
 from lakeshore.operations.status import changed_rows
 from lakeshore.operations.summary import listed_envelope, name_of
@@ -65,7 +66,8 @@ def rows_of(
 def find_ids(plane: Plane, ref: str) -> list[str]:
     """Return the ids of the jobs that match `ref`, newest first.
 
-    `ref` is tried as an id, an id prefix, a key, a name and the end of an id, in that order.
+    `ref` is tried as an id, an id prefix, a key, a name and the end of an id, in that order. A key or a
+    name matches only the jobs of `selected_owner`.
 
     Raises
     ------
@@ -81,9 +83,20 @@ def find_ids(plane: Plane, ref: str) -> list[str]:
         raise UnknownInvocation(
             f"job {ref!r} not found, and this control plane cannot search by part of an id. Use the full id."
         ) from None
-    ids = [row["id"] for row in rows if ref and row["id"].startswith((ref, ref.upper()))]
-    ids = _unique(ref, ids) or [row["id"] for row in rows if row.get("key") == ref]
-    return ids or _named(plane, ref, rows) or _unique(ref, _abbreviated(plane, ref, rows))
+    own = _own_among(plane, rows)
+    starts = [row["id"] for row in rows if ref and row["id"].startswith((ref, ref.upper()))]
+    if not set(starts).isdisjoint(row["id"] for row in own):  # the ids of others must not hide a name
+        return _unique(ref, starts)
+    ids = [row["id"] for row in own if ref in (row.get("key"), typed_key(row))]
+    return ids or _named(plane, ref, own) or _unique(ref, starts or _abbreviated(plane, ref, rows))
+
+
+def _own_among(plane: Plane, recent: list[JobRow]) -> list[JobRow]:
+    """Return the recent jobs of `selected_owner`, even those behind a large sweep of another owner."""
+    owner = selected_owner(plane)
+    if owner is not None and len(recent) == MAX_ROWS:
+        return list(rows_of(plane, owner=owner))
+    return [row for row in recent if owner in (None, row.get("owner"))]
 
 
 def full_id(plane: Plane, ref: str) -> str:
@@ -124,7 +137,7 @@ def _named(plane: Plane, name: str, rows: list[JobRow]) -> list[str]:
     if not isinstance(plane, BasePlane):
         return [row["id"] for row in rows[:MAX_NAMES] if name_of(plane, row["id"]) == name]
     try:
-        return [row["id"] for row in plane.invocations(name=name, limit=MAX_NAMES)]
+        return [row["id"] for row in plane.invocations(name=name, limit=MAX_NAMES, **own_jobs(plane))]
     except ValueError:  # not a valid name
         return []
     except NotSupported:  # an older control plane
@@ -149,7 +162,7 @@ def stored_members(plane: Plane, members: Members, queue: str) -> list[str]:
 def recent_sweeps(plane: Plane) -> Iterator[tuple[JobRow, wire.Envelope, Members]]:
     """Yield the sweeps among the newest submits, newest first, each with the row and envelope of one job."""
     seen: set[str] = set()
-    unseen = (row for row in rows_of(plane) if row["id"] not in seen)
+    unseen = (row for row in rows_of(plane, **own_jobs(plane)) if row["id"] not in seen)
     with contextlib.suppress(NotSupported):  # an older control plane cannot list jobs
         for row in islice(unseen, RECENT_SUBMITS):
             envelope = listed_envelope(plane, row["id"])
@@ -168,11 +181,23 @@ def _names_of(plane: Plane, ids: Iterable[str]) -> list[str]:
     return [name_in(row.get("envelope")) for _, (_, row) in changed_rows(plane, dict.fromkeys(ids)) if row]
 
 
+def namesake_hint(plane: Plane, name: str) -> str:
+    """Return a sentence, with a leading space, if a name was not found because its job has another owner."""
+    with contextlib.suppress(DispatchError, NotSupported, ValueError):  # the hint must not replace the error
+        owner = selected_owner(plane)
+        for row in () if owner is None else plane.invocations(name=name, limit=1):
+            whose = f"of {other}" if (other := row.get("owner")) else "without an owner"
+            return f" A name selects only the jobs of {owner}. For the job {whose}, pass its id: {row['id']}."
+    return ""
+
+
 def nearest_name(plane: Plane, ref: str) -> str:
     """Return `` Did you mean X?`` if `ref` is close to a name that was chosen for a recent job."""
+    if hint := namesake_hint(plane, ref):
+        return hint
     names = set()
     with contextlib.suppress(DispatchError, NotSupported):  # the suggestion must not replace the error
-        rows = list(rows_of(plane, limit=MAX_NAMES))
+        rows = list(rows_of(plane, limit=MAX_NAMES, **own_jobs(plane)))
         names = {given_name(row.get("tags")) for row in rows}
         others = [row["id"] for row in rows[:_MAX_REMOTE_NAMES] if not given_name(row.get("tags"))]
         names.update(_names_of(plane, others))

@@ -9,6 +9,7 @@ from typing import Final
 
 from lakeshore.operations.find import MAX_ROWS, rows_of, stored_members
 from lakeshore.operations.members import Members
+from lakeshore.operations.ownership import own_jobs
 from lakeshore.operations.senders import Sender, own_among, senders_of
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import Plane
@@ -32,9 +33,8 @@ def latest_jobs(plane: Plane, notebook: str | None, folder: str | None) -> str |
 def _submissions(plane: Plane) -> Iterator[list[Sender]]:
     """Yield the senders of recent jobs in growing batches, newest first. Most of a large sweep is skipped."""
     skipped: set[str] = set()
-    ids = islice(
-        (row["id"] for row in rows_of(plane, limit=_MOST_ROWS) if row["id"] not in skipped), MAX_ROWS
-    )
+    rows = rows_of(plane, limit=_MOST_ROWS, **own_jobs(plane))
+    ids = islice((row["id"] for row in rows if row["id"] not in skipped), MAX_ROWS)
     size = 1
     while batch := list(islice(ids, size)):
         yield senders_of(plane, batch)

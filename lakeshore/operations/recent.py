@@ -12,6 +12,7 @@ from lakeshore import wire
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.operations.find import MAX_ROWS, stored_members
 from lakeshore.operations.members import Members
+from lakeshore.operations.ownership import own_jobs
 from lakeshore.operations.status import changed_rows
 from lakeshore.operations.summary import call_of, outlined, run_time
 from lakeshore.operations.sweep import Sweep
@@ -160,7 +161,7 @@ class RecentJobs:
         own: dict[str, _Found] = {}
         others: dict[str, _Found] = {}
         placed = {id for each in (*self._own.values(), *self._others.values()) for id in each.ids}
-        newest = self._plane.invocations(limit=_FIRST_PAGE)
+        newest = self._plane.invocations(limit=_FIRST_PAGE, **own_jobs(self._plane))
         for row, envelope in self._envelopes(self._new_rows(newest), placed):
             members = Members.of(envelope)
             submission = _submission(row["id"], envelope, members)
@@ -195,7 +196,8 @@ class RecentJobs:
             if n_rows >= MAX_ROWS:
                 self._searched = n_rows
                 return
-            page, limit = self._plane.invocations(limit=_PAGE, before=page[-1]["id"]), _PAGE
+            limit = _PAGE
+            page = self._plane.invocations(limit=limit, before=page[-1]["id"], **own_jobs(self._plane))
 
     def _envelopes(
         self, rows: Iterator[tuple[int, JobRow]], placed: set[str]

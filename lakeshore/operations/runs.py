@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from lakeshore.base.text import one_line
 from lakeshore.operations.find import rows_of
 from lakeshore.operations.metrics import status_of
+from lakeshore.operations.ownership import of_owner, selected_owner
 from lakeshore.operations.senders import Sender, own_among, senders_of
 from lakeshore.planes.contract import Plane
 
@@ -44,7 +45,9 @@ def runs_of_cell(plane: Plane, id: str, limit: int = RUNS) -> Runs | None:
     anchor = next(iter(senders_of(plane, [id])), None)
     if anchor is None or not anchor.origin.source:
         return None
-    return _runs(anchor, _of_same_cell(anchor, _recent(plane)), limit)
+    row = plane.get(id)
+    recent = _recent(plane, None if row is None else row.get("owner"))
+    return _runs(anchor, _of_same_cell(anchor, recent), limit)
 
 
 def latest_runs(plane: Plane, notebook: str | None, folder: str | None, limit: int = RUNS) -> Runs | None:
@@ -52,7 +55,8 @@ def latest_runs(plane: Plane, notebook: str | None, folder: str | None, limit: i
 
     A cell with metrics is preferred, because other cells are often repeated along with it.
     """
-    remaining = [each for each in own_among(_recent(plane), notebook, folder) if each.origin.source]
+    recent = _recent(plane, selected_owner(plane))
+    remaining = [each for each in own_among(recent, notebook, folder) if each.origin.source]
     cells: list[Runs] = []
     while remaining and len(cells) < _CELLS:
         same = _of_same_cell(remaining[0], remaining)
@@ -65,8 +69,8 @@ def latest_runs(plane: Plane, notebook: str | None, folder: str | None, limit: i
     return max(cells, key=lambda runs: len(runs.ids) > 1, default=None)
 
 
-def _recent(plane: Plane) -> list[Sender]:
-    return senders_of(plane, [row["id"] for row in rows_of(plane, limit=SEARCHED_JOBS)])
+def _recent(plane: Plane, owner: str | None) -> list[Sender]:
+    return senders_of(plane, [row["id"] for row in rows_of(plane, limit=SEARCHED_JOBS, **of_owner(owner))])
 
 
 def _of_same_cell(anchor: Sender, senders: Sequence[Sender]) -> list[Sender]:

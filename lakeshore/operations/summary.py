@@ -18,6 +18,7 @@ from lakeshore.errors import NotSupported, UnpackError
 from lakeshore.metrics.reports import Reported
 from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
+from lakeshore.operations.ownership import typed_key
 from lakeshore.operations.saving import CELL_TAG, Saving, saving_of
 from lakeshore.operations.status import limits_of, limits_text, needs_of, open_needs
 from lakeshore.planes.base import OUTLINED_BYTES
@@ -50,6 +51,7 @@ _INTERNAL_OPTIONS: Final = (
     "process",
     "keep",
     "files",
+    "standby",
     "kernel",
     "holder",
     "lazy_content",
@@ -156,6 +158,7 @@ def _cell(text: str | None) -> str:
 JOB_COLUMNS: Final = (
     Column("id", lambda job: one_line(job.row["id"])),
     Column("job", lambda job: _cell(job.call), optional=True, in_show=True, drop_order=8),
+    Column("owner", lambda job: _cell(job.row.get("owner")), optional=True),
     Column("notebook", lambda job: _cell(job.origin.notebook), optional=True, drop_order=7),
     Column("queue", lambda job: one_line(job.row["queue"]), drop_order=9),
     Column("state", lambda job: str(job.row["state"])),
@@ -164,7 +167,7 @@ JOB_COLUMNS: Final = (
     Column("attempt", lambda job: str(job.row["attempt"]), drop_order=1),
     Column("submitted", lambda job: age(job.row["submitted_at"]), drop_order=4),
     Column("took", lambda job: job.took, in_show=True, drop_order=3),
-    Column("key", lambda job: _cell(job.row.get("key")), optional=True, drop_order=2),
+    Column("key", lambda job: _cell(typed_key(job.row)), optional=True, drop_order=2),
     Column("error", lambda job: _cell(job.problem), drop_order=6),
 )
 """The columns of `lakeshore ls` and `%lakeshore ls`."""
@@ -257,7 +260,9 @@ class JobDetails:
         values = {
             "id": row["id"],
             "name": job.name,
+            "owner": row.get("owner"),
             **row,
+            "key": typed_key(row),
             "tags": ", ".join(row.get("tags") or ()),
             **job.details(),
             "usage": job.usage_text(self.usage),

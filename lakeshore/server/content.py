@@ -10,6 +10,7 @@ from lakeshore.errors import DispatchError
 from lakeshore.planes import protocol
 from lakeshore.planes.content.folder import PIECE_BYTES
 from lakeshore.planes.content.store import StorageError, Use
+from lakeshore.server import access
 from lakeshore.server.context import PRODUCERS, Call, Routes, serves
 from lakeshore.server.fields import Field, Fields, choice, data, flag, name, nested, several, whole
 from lakeshore.server.http import Refusal
@@ -46,18 +47,26 @@ WRITE: Final = Fields(name=_NAME, start=_START, bytes=data("The chunk."))
 READ: Final = Fields(name=_NAME, start=_START)
 CHECK: Final = Fields(name=_NAME)
 _RECEIVED: Final = content_of(received=whole(default=None))
+_BY_DIGEST: Final = access.IN_HANDLER
+"""Content has no owner. Its name is its digest, so no request can change content that is complete."""
 
 
 class ContentRoutes(Routes):
     """The handlers of the content routes. Each sees only the content of the caller's namespace."""
 
-    @serves(protocol.CONTENT, answers=content_of(limit=whole(), put_limit=whole()))
+    @serves(protocol.CONTENT, rule=access.READS, answers=content_of(limit=whole(), put_limit=whole()))
     async def limit(self, call: Call) -> dict[str, Any]:
         """Return the maximum size in bytes of the content of one job, value or checkpoint, and of one PUT."""
         options = self._context.options
         return {"limit": options.content_limit, "put_limit": options.body_limit}
 
-    @serves(protocol.CONTENT_HOLD, body=USE, answers=content_of(missing=nested(Fields())), payload=True)
+    @serves(
+        protocol.CONTENT_HOLD,
+        rule=access.IN_HANDLER,
+        body=USE,
+        answers=content_of(missing=nested(Fields())),
+        payload=True,
+    )
     async def hold(self, call: Call) -> dict[str, Any]:
         """Protect content from pruning, and return the bytes received so far for each incomplete item."""
         names, limit = set(call.body["names"]), self._context.options.content_limit
@@ -69,7 +78,7 @@ class ContentRoutes(Routes):
         use = await self._context.read(self._use, call)
         return {"missing": await self._context.write(call.plane.content_store.hold, use, names)}
 
-    @serves(protocol.CONTENT_RELEASE, body=USE, payload=True)
+    @serves(protocol.CONTENT_RELEASE, rule=access.IN_HANDLER, body=USE, payload=True)
     async def release(self, call: Call) -> dict[str, Any]:
         """Release content, and delete the items that nothing else uses."""
         use = await self._context.read(self._use, call)
@@ -80,18 +89,26 @@ class ContentRoutes(Routes):
         kind, owner = call.body["kind"], call.body["owner"]
         if kind == "upload":
             self._context.allowed(call.token, call.ns, PRODUCERS)
-            return Use(kind, owner)
+            # The id is the client's choice, so it must not be able to name the upload of another user.
+            return Use(kind, owner if call.user is None else f"{owner}/{call.user}")
         _, worker, fence = self._context.claim_of(call, owner, "content")
         return Use(kind, owner, worker, fence)
 
-    @serves(protocol.CONTENT_WRITE, body=WRITE, answers=_RECEIVED, payload=True)
+    @serves(protocol.CONTENT_WRITE, rule=_BY_DIGEST, body=WRITE, answers=_RECEIVED, payload=True)
     async def write(self, call: Call) -> dict[str, Any]:
         """Append the next chunk to held content; `received` is null once the content is complete."""
         return {
             "received": await self._write(call, call.body["name"], call.body["start"], call.body["bytes"])
         }
 
-    @serves(protocol.CONTENT_PUT, query=READ, answers=_RECEIVED, payload=True, media=protocol.FILE)
+    @serves(
+        protocol.CONTENT_PUT,
+        rule=_BY_DIGEST,
+        query=READ,
+        answers=_RECEIVED,
+        payload=True,
+        media=protocol.FILE,
+    )
     async def put(self, call: Call) -> dict[str, Any]:
         """Append the body to held content; `received` is null once the content is complete."""
         its_name = call.query["name"]
@@ -117,14 +134,14 @@ class ContentRoutes(Routes):
         )
         return received
 
-    @serves(protocol.CONTENT_READ, body=READ, answers=content_of(bytes=data()))
+    @serves(protocol.CONTENT_READ, rule=access.READS, body=READ, answers=content_of(bytes=data()))
     async def read(self, call: Call) -> dict[str, Any]:
         """Return a chunk of content, up to 4 MiB."""
         read = call.plane.content_store.read
         start = min(call.body["start"], content.size_of(call.body["name"]))
         return {"bytes": await self._in_storage(0, read, call.body["name"], start)}
 
-    @serves(protocol.CONTENT_CHECK, body=CHECK, answers=content_of(sound=flag()))
+    @serves(protocol.CONTENT_CHECK, rule=_BY_DIGEST, body=CHECK, answers=content_of(sound=flag()))
     async def check(self, call: Call) -> dict[str, Any]:
         """Verify content against its digest, and delete it if it is damaged."""
         its_name = call.body["name"]

@@ -93,6 +93,18 @@ class Call:
     body: dict[str, Any] = field(default_factory=dict)
     sent: Mapping[str, Any] = field(default_factory=dict)
 
+    @property
+    def user(self) -> str | None:
+        """The user of a personal token."""
+        return None if self.token is None else self.token.user
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Rule:
+    """The limit of one route for members; see `server/access.py`. `check` raises `Refusal`, and may block."""
+
+    check: Callable[[Call], None] | None = None
+
 
 Handler = Callable[[Call], Awaitable[Mapping[str, Any] | Response]]
 OlderHandler = Callable[["ServerContext", Call, Handler], Awaitable[Mapping[str, Any] | Response]]
@@ -359,6 +371,13 @@ class ServerContext:
             message = f"expected a token with the role {wanted}, got {token.role}."
             raise Refusal("forbidden", message)
 
+    async def _apply(self, rule: Rule | None, call: Call) -> None:
+        """Raise `Refusal` (403) unless the rule of a route allows a member's request."""
+        if rule is None:
+            return
+        if rule.check is not None:
+            await self.read(rule.check, call)
+
     def is_maker(self, token: Token | None, row: int, fence: int) -> bool:
         """Return whether a token made a claim, or may act for every worker. Blocks."""
         if token is None or token.role == "admin":
@@ -423,6 +442,7 @@ class ServerContext:
         handler: Handler,
         roles: frozenset[str] = EVERYONE,
         *,
+        rule: Rule | None = None,
         query: Fields = _NO_FIELDS,
         body: Fields = _NO_FIELDS,
         answers: Mapping[str, Schema] = _OK,
@@ -438,6 +458,8 @@ class ServerContext:
         ----------
         roles : frozenset of str
             The token roles that may call the route.
+        rule : Rule, optional
+            What a personal producer token may do. Without a rule, the route refuses such a token.
         query, body : Fields
             The fields of the URL's query and, for a POST, of the body.
         answers : mapping
@@ -474,6 +496,8 @@ class ServerContext:
                 fields = body.read(sent)
                 values = query.read_query(request.query_params) if query.fields else {}
                 call = Call(request, token, ns, self.plane(ns), names, values, fields, sent)
+                if token is not None and token.is_member:
+                    await self._apply(rule, call)
                 return await (handler(call) if older is None else older(self, call, handler))
             finally:
                 self.bodies.release(request)

@@ -8,14 +8,15 @@ import time
 from collections import Counter
 from collections.abc import Mapping, MutableMapping
 from dataclasses import asdict, replace
-from functools import partial
 from typing import Any, Final
 
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from lakeshore.errors import DispatchError
+from lakeshore.operations.ownership import owner_in_key
 from lakeshore.planes import protocol
+from lakeshore.planes.base import Newest
 from lakeshore.planes.contract import (
     CHECKPOINT_SUFFIX,
     MOST_TAGS,
@@ -23,15 +24,17 @@ from lakeshore.planes.contract import (
     TAG_BYTES,
     JobRow,
     Submission,
+    check_id,
     check_name,
     check_tags,
+    invocation_of,
 )
 from lakeshore.planes.limits import LEAST_RATE, Limits, NameLimits
 from lakeshore.planes.protocol import FINISHED, FRAMES, HEADER, KEEPALIVE, ROWS, VERSION
 from lakeshore.planes.schedules import MISSED, Schedule
 from lakeshore.planes.search import Search
-from lakeshore.server import legacy
-from lakeshore.server.context import PRODUCERS, Call, Routes, ServerContext, limited, revoked, serves
+from lakeshore.server import access, legacy, redaction
+from lakeshore.server.context import PRODUCERS, Call, Routes, Rule, ServerContext, limited, revoked, serves
 from lakeshore.server.fields import (
     Field,
     Fields,
@@ -54,6 +57,7 @@ from lakeshore.server.fields import (
 from lakeshore.server.http import JSON, Refusal, existing, in_json
 from lakeshore.server.namespaces import Frames, NamespaceStore
 from lakeshore.server.openapi import BYTES, content_of
+from lakeshore.server.schedules import CallerSchedules
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.envelope import content_in
 
@@ -202,7 +206,7 @@ CHANGE_LIMITS: Final = Fields(
 )
 SET_NAME_LIMITS: Final = Fields(queue=name("The queue."), name=name("The name of the jobs."), **_LIMITS)
 SCHEDULE: Final = Fields(
-    name=name("The schedule's name, unique within the namespace."),
+    name=name("The schedule's name, unique among those of its owner."),
     queue=name("The queue for the schedule's jobs."),
     cron=name("Minute, hour, day of month, month and day of week, as in a crontab.", format="cron"),
     tz=name("The time zone of `cron`.", format="time-zone", default="UTC"),
@@ -236,12 +240,20 @@ _IDS: Final = content_of(invocation_ids=several(invocation_id()))
 _ID: Final = content_of(invocation_id=invocation_id())
 _LISTED: Final = content_of(invocations=several(nested(_JOB_ROW)))
 _COUNTED: Final = content_of(count=whole())
+_OWN_JOB: Final = access.own_job(lambda call: call.names["id"])
+_OF_QUEUE: Final = access.shared("pause, resume or limit a queue")
+
+
+def _check_trim(call: Call) -> None:
+    journal = check_name(call.names["id"], "invocation_id")
+    job = invocation_of(journal)
+    access.check_owner(call.token, call.plane.owners_of([job]).get(job), f"journal {journal!r}")
 
 
 class ProducerRoutes(Routes):
     """The handlers of the producer routes."""
 
-    @serves(protocol.SUBMIT, PRODUCERS, body=SUBMIT, answers=_ID, payload=True)
+    @serves(protocol.SUBMIT, PRODUCERS, rule=access.IN_HANDLER, body=SUBMIT, answers=_ID, payload=True)
     async def submit(self, call: Call) -> dict[str, Any]:
         """Submit one job."""
         job, metadata = _submission(call, call.body), protocol.read_said(call.sent)
@@ -251,8 +263,12 @@ class ProducerRoutes(Routes):
             return {"invocation_id": await self._context.write(call.plane._write, work)}
         return {"invocation_id": await self._context.commits.run(work)}
 
-    @serves(protocol.SUBMIT_MANY, PRODUCERS, body=SUBMIT_MANY, answers=_IDS, payload=True)
-    @serves(protocol.SUBMIT_GRAPH, PRODUCERS, body=SUBMIT_MANY, answers=_IDS, payload=True)
+    @serves(
+        protocol.SUBMIT_MANY, PRODUCERS, rule=access.IN_HANDLER, body=SUBMIT_MANY, answers=_IDS, payload=True
+    )
+    @serves(
+        protocol.SUBMIT_GRAPH, PRODUCERS, rule=access.IN_HANDLER, body=SUBMIT_MANY, answers=_IDS, payload=True
+    )
     async def submit_many(self, call: Call) -> dict[str, Any]:
         """Submit many jobs in one transaction."""
         jobs = [_submission(call, item) for item in call.body["items"]]
@@ -261,6 +277,7 @@ class ProducerRoutes(Routes):
 
     @serves(
         protocol.AWAIT,
+        rule=access.READS,
         body=AWAIT,
         answers=content_of(
             state=Field((str,), {"type": ["string", "null"]}),
@@ -290,31 +307,30 @@ class ProducerRoutes(Routes):
                 if not await waiter.wait(end - loop.time()):
                     return protocol.outcome_body(job)
 
-    @serves(protocol.GET, answers=content_of(**_JOB_ROW.fields))
+    @serves(protocol.GET, rule=access.READS, answers=content_of(**_JOB_ROW.fields))
     async def get(self, call: Call) -> Mapping[str, Any]:
         """Return a job's row, without its envelope."""
         id = call.names["id"]
         return existing(await self._context.read(call.plane.get, id), id)
 
-    @serves(protocol.ENVELOPE, answers=content_of(envelope=data()))
+    @serves(protocol.ENVELOPE, rule=access.IN_HANDLER, answers=content_of(envelope=data()))
     async def envelope(self, call: Call) -> Mapping[str, Any]:
-        """Return a job's envelope."""
-        id = call.names["id"]
-        envelope = await self._context.read(call.plane.envelope, id)
-        return {"envelope": existing(envelope, id)}
+        """Return a job's envelope; that of another owner lacks the values of environment variables."""
+        return {"envelope": await self._context.read(_envelope, call, call.names["id"])}
 
-    @serves(protocol.INVOCATIONS, query=INVOCATIONS, answers=_LISTED)
+    @serves(protocol.INVOCATIONS, rule=access.READS, query=INVOCATIONS, answers=_LISTED)
     async def invocations(self, call: Call) -> dict[str, Any]:
         """List jobs, newest first."""
         return {"invocations": await self._search(call, {**call.query, "tags": ()})}
 
-    @serves(protocol.SEARCH, body=SEARCH, answers=_LISTED)
+    @serves(protocol.SEARCH, rule=access.READS, body=SEARCH, answers=_LISTED)
     async def search(self, call: Call) -> dict[str, Any]:
         """List jobs by tag, name, argument and time, newest first."""
         return {"invocations": await self._search(call, call.body)}
 
     @serves(
         protocol.SEARCH_MANY,
+        rule=access.READS,
         body=SEARCH_MANY,
         answers=content_of(listings=several(several(nested(_JOB_ROW)))),
     )
@@ -328,17 +344,17 @@ class ProducerRoutes(Routes):
         search = Search(**{**fields, "tags": check_tags(fields["tags"])})
         return await self._context.read(call.plane._invocations, search, limit, before)
 
-    @serves(protocol.TAG, PRODUCERS, body=TAGS, answers=content_of(tags=several(_TAG)))
+    @serves(protocol.TAG, PRODUCERS, rule=_OWN_JOB, body=TAGS, answers=content_of(tags=several(_TAG)))
     async def tag(self, call: Call) -> dict[str, Any]:
         """Change the tags of a job."""
         return {"tags": await self._context.write(call.plane.tag, call.names["id"], **call.body)}
 
-    @serves(protocol.QUEUES, answers=content_of(queues=_ANY_ROW))
+    @serves(protocol.QUEUES, rule=access.READS, answers=content_of(queues=_ANY_ROW))
     async def queues(self, call: Call) -> dict[str, Any]:
         """Count jobs by queue and state."""
         return {"queues": await self._context.read(call.plane.queues)}
 
-    @serves(protocol.COUNT, query=COUNT, answers=content_of(JSON, count=whole()))
+    @serves(protocol.COUNT, rule=access.READS, query=COUNT, answers=content_of(JSON, count=whole()))
     async def count(self, call: Call) -> dict[str, Any] | Response:
         """Count a queue's jobs in one state; autoscalers can request JSON."""
         count = await self._context.read(call.plane.count, call.names["queue"], call.query["state"])
@@ -346,6 +362,7 @@ class ProducerRoutes(Routes):
 
     @serves(
         protocol.WORKERS,
+        rule=access.READS,
         query=Fields(queue=name("Only workers of this queue.", default=None)),
         answers=content_of(workers=several(_ANY_ROW)),
     )
@@ -355,6 +372,7 @@ class ProducerRoutes(Routes):
 
     @serves(
         protocol.INVENTORIES,
+        rule=access.READS,
         query=Fields(queue=name("The queue of the workers.")),
         answers=content_of(workers=several(_ANY_ROW), inventories=_ANY_ROW),
     )
@@ -367,27 +385,27 @@ class ProducerRoutes(Routes):
             "inventories": {digest: inventory.to_data() for digest, inventory in distinct.items()},
         }
 
-    @serves(protocol.CANCEL, PRODUCERS)
+    @serves(protocol.CANCEL, PRODUCERS, rule=_OWN_JOB)
     async def cancel(self, call: Call) -> dict[str, Any]:
         """Cancel a queued or running job."""
-        return {"ok": await self._context.write(call.plane.cancel, call.names["id"])}
+        return {"ok": await self._context.write(_cancel, call, call.names["id"])}
 
-    @serves(protocol.WITHDRAW, PRODUCERS)
+    @serves(protocol.WITHDRAW, PRODUCERS, rule=_OWN_JOB)
     async def withdraw(self, call: Call) -> dict[str, Any]:
         """Cancel a job only if no worker has ever claimed it."""
-        return {"ok": await self._context.write(call.plane.withdraw, call.names["id"])}
+        return {"ok": await self._context.write(_cancel, call, call.names["id"], withdraw=True)}
 
-    @serves(protocol.REQUEUE, PRODUCERS)
+    @serves(protocol.REQUEUE, PRODUCERS, rule=_OWN_JOB)
     async def requeue(self, call: Call) -> dict[str, Any]:
         """Requeue a failed or cancelled job."""
         return {"ok": await self._context.write(call.plane.requeue, call.names["id"])}
 
-    @serves(protocol.RESUME, PRODUCERS)
+    @serves(protocol.RESUME, PRODUCERS, rule=_OWN_JOB)
     async def resume(self, call: Call) -> dict[str, Any]:
         """Requeue a failed or cancelled job, to resume from its checkpoint."""
         return {"ok": await self._context.write(call.plane.requeue, call.names["id"], resume=True)}
 
-    @serves(protocol.NEEDS, answers=content_of(needs=several(nested(_NEED))))
+    @serves(protocol.NEEDS, rule=access.READS, answers=content_of(needs=several(nested(_NEED))))
     async def needs(self, call: Call) -> dict[str, Any]:
         """Return a job's dependencies."""
         needs = await self._context.read(call.plane.needs, call.names["id"])
@@ -395,6 +413,7 @@ class ProducerRoutes(Routes):
 
     @serves(
         protocol.LIMITS,
+        rule=access.READS,
         query=Fields(queue=name("Only the limits of this queue.", default=None)),
         answers=content_of(limits=_ANY_ROW),
     )
@@ -403,14 +422,14 @@ class ProducerRoutes(Routes):
         limits = await self._context.read(call.plane.limits, call.query["queue"])
         return {"limits": {queue: asdict(each) for queue, each in limits.items()}}
 
-    @serves(protocol.SET_LIMITS, PRODUCERS, body=SET_LIMITS)
+    @serves(protocol.SET_LIMITS, PRODUCERS, rule=_OF_QUEUE, body=SET_LIMITS)
     async def set_limits(self, call: Call) -> dict[str, Any]:
         """Set a queue's limits or pause it; omitted limits are removed."""
         queue, limits = call.body.pop("queue"), Limits(**call.body)
         await self._context.write(call.plane.set_limits, queue, limits)
         return {"ok": True}
 
-    @serves(protocol.CHANGE_LIMITS, PRODUCERS, body=CHANGE_LIMITS)
+    @serves(protocol.CHANGE_LIMITS, PRODUCERS, rule=_OF_QUEUE, body=CHANGE_LIMITS)
     async def change_limits(self, call: Call) -> dict[str, Any]:
         """Change only the limits that the body contains; null removes a limit."""
         queue, name = call.body.pop("queue"), call.body.pop("name")
@@ -423,32 +442,37 @@ class ProducerRoutes(Routes):
         await self._context.write(call.plane.change_limits, queue, changes, name)
         return {"ok": True}
 
-    @serves(protocol.SET_NAME_LIMITS, PRODUCERS, body=SET_NAME_LIMITS)
+    @serves(protocol.SET_NAME_LIMITS, PRODUCERS, rule=_OF_QUEUE, body=SET_NAME_LIMITS)
     async def set_name_limits(self, call: Call) -> dict[str, Any]:
         """Set the limits for jobs with one name in a queue; omitted limits are removed."""
         queue, name = call.body.pop("queue"), call.body.pop("name")
         await self._context.write(call.plane.set_name_limits, queue, name, NameLimits(**call.body))
         return {"ok": True}
 
-    @serves(protocol.SCHEDULES, answers=content_of(schedules=several(nested(SCHEDULE))))
+    @serves(
+        protocol.SCHEDULES, rule=access.IN_HANDLER, answers=content_of(schedules=several(nested(SCHEDULE)))
+    )
     async def schedules(self, call: Call) -> dict[str, Any]:
         """Return all schedules, sorted by name."""
-        return {"schedules": [asdict(each) for each in await self._context.read(call.plane.schedules)]}
+        schedules = await self._context.read(CallerSchedules(call).listed)
+        return {"schedules": [asdict(each) for each in schedules]}
 
     @serves(
         protocol.SET_SCHEDULE,
         PRODUCERS,
+        rule=access.IN_HANDLER,
         body=SCHEDULE,
         answers=content_of(next_at=number("The next run time, in Unix seconds.")),
         payload=True,
     )
     async def set_schedule(self, call: Call) -> dict[str, Any]:
         """Add a schedule, or replace the schedule with the same name."""
-        return {"next_at": await self._context.write(call.plane.set_schedule, Schedule(**call.body))}
+        return {"next_at": await self._context.write(CallerSchedules(call).set, Schedule(**call.body))}
 
     @serves(
         protocol.SWAP_SCHEDULE,
         PRODUCERS,
+        rule=access.IN_HANDLER,
         body=SWAP_SCHEDULE,
         answers=content_of(next_at=number("The next run time, or null if nothing was stored.", default=None)),
         payload=True,
@@ -456,26 +480,32 @@ class ProducerRoutes(Routes):
     async def swap_schedule(self, call: Call) -> dict[str, Any]:
         """Add or replace a schedule, unless it has changed since the client read it."""
         expected = call.body.pop("expected")
-        next_at = await self._context.write(call.plane.swap_schedule, Schedule(**call.body), expected)
+        next_at = await self._context.write(CallerSchedules(call).swap, Schedule(**call.body), expected)
         return {"next_at": next_at}
 
     @serves(
         protocol.PAUSE_SCHEDULE,
         PRODUCERS,
+        rule=access.IN_HANDLER,
         body=Fields(
             name=name("The schedule's name."), paused=flag("False resumes the schedule.", default=True)
         ),
     )
     async def pause_schedule(self, call: Call) -> dict[str, Any]:
         """Pause or resume a schedule."""
-        return {"ok": await self._context.write(call.plane.pause_schedule, **call.body)}
+        return {"ok": await self._context.write(CallerSchedules(call).pause, **call.body)}
 
-    @serves(protocol.REMOVE_SCHEDULE, PRODUCERS, body=Fields(name=name("The schedule's name.")))
+    @serves(
+        protocol.REMOVE_SCHEDULE,
+        PRODUCERS,
+        rule=access.IN_HANDLER,
+        body=Fields(name=name("The schedule's name.")),
+    )
     async def remove_schedule(self, call: Call) -> dict[str, Any]:
         """Remove a schedule, and keep its jobs."""
-        return {"ok": await self._context.write(call.plane.remove_schedule, call.body["name"])}
+        return {"ok": await self._context.write(CallerSchedules(call).remove, call.body["name"])}
 
-    @serves(protocol.TRIM, body=TRIM, answers=_COUNTED)
+    @serves(protocol.TRIM, rule=Rule(_check_trim), body=TRIM, answers=_COUNTED)
     async def trim(self, call: Call) -> dict[str, Any]:
         """Trim a journal to its last frames; workers may only trim the checkpoints of succeeded jobs."""
         journal = call.names["id"]
@@ -487,7 +517,7 @@ class ProducerRoutes(Routes):
                 raise Refusal("forbidden", message)
         return {"count": await self._context.write(call.plane.journal_trim, journal, **call.body)}
 
-    @serves(protocol.STREAM, query=STREAM, answers={FRAMES: BYTES, ROWS: BYTES})
+    @serves(protocol.STREAM, rule=access.READS, query=STREAM, answers={FRAMES: BYTES, ROWS: BYTES})
     async def stream(self, call: Call) -> Response:
         """Stream the frames of a journal."""
         journal, since = check_name(call.names["id"], "invocation_id"), call.query["since"]
@@ -499,8 +529,23 @@ class ProducerRoutes(Routes):
             return JournalStream(self._context, call, journal, since, first, stack.pop_all())
 
 
+def _envelope(call: Call, id: str) -> bytes:
+    envelope = existing(call.plane.envelope(id), id)
+    return redaction.envelope_for(call.token, call.plane.owners_of([id]).get(id), envelope)
+
+
+def _cancel(call: Call, id: str, *, withdraw: bool = False) -> bool:
+    """Cancel a job. Record who did so, unless neither the job nor the token belongs to a user. Blocks."""
+    if call.token is not None and (call.user or call.plane.owners_of([check_id(id)]).get(id)):
+        return call.plane.cancel_as(id, call.token.holder, withdraw=withdraw)
+    return call.plane.withdraw(id) if withdraw else call.plane.cancel(id)
+
+
 def _submission(call: Call, body: Mapping[str, Any]) -> Submission:
     config = body["run_config"]
+    redaction.check_complete(body["args_blob"])
+    if key_owner := owner_in_key(config["key"]):  # that user's next cell would receive this job
+        access.check_owner(call.token, key_owner, f"key {config['key']!r}")
     return Submission(
         envelope=body["args_blob"],
         id=body["invocation_id"],
@@ -511,7 +556,7 @@ def _submission(call: Call, body: Mapping[str, Any]) -> Submission:
         after=tuple(body["after"]),
         after_any=tuple(body["after_any"]),
         tags=tuple(body["tags"]),
-        owner=None if call.token is None else call.token.user,
+        owner=call.user,
     )
 
 
@@ -625,7 +670,9 @@ class WatchRoutes(Routes):
         self._watched: Counter[str] = Counter()
         self._open = 0
 
-    @serves(protocol.LOOK, body=WATCH, answers=content_of(journals=_ANY_ROW, rows=_ANY_ROW))
+    @serves(
+        protocol.LOOK, rule=access.READS, body=WATCH, answers=content_of(journals=_ANY_ROW, rows=_ANY_ROW)
+    )
     async def watch(self, call: Call) -> dict[str, Any]:
         """Wait for changes to many journals and rows, and return them."""
         cursors, marks = call.body["journals"], call.body["rows"]
@@ -637,11 +684,15 @@ class WatchRoutes(Routes):
             finally:
                 self._open -= 1
 
-    @serves(protocol.NEWEST, body=NEWEST, answers=content_of(rows=_ANY_ROW, journals=_ANY_ROW, is_all=flag()))
+    @serves(
+        protocol.NEWEST,
+        rule=access.IN_HANDLER,
+        body=NEWEST,
+        answers=content_of(rows=_ANY_ROW, journals=_ANY_ROW, is_all=flag()),
+    )
     async def newest(self, call: Call) -> dict[str, Any]:
         """Return the rows that have changed, and a sample of the new frames."""
-        rows, journals, most = dict(call.body["rows"]), dict(call.body["journals"]), call.body["most"]
-        news = await self._context.read_repeatedly(partial(call.plane.newest, most=most), rows, journals)
+        news = await self._context.read_repeatedly(_newest, call)
         marked = {id: {"mark": mark, "row": row} for id, (mark, row) in news.rows.items()}
         return {"rows": marked, "journals": news.journals, "is_all": news.is_all}
 
@@ -674,6 +725,14 @@ class WatchRoutes(Routes):
         if not await context.is_still_valid(call):
             raise revoked()
         return news
+
+
+def _newest(call: Call) -> Newest:
+    news = call.plane.newest(dict(call.body["rows"]), dict(call.body["journals"]), most=call.body["most"])
+    for _, job in news.rows.values():
+        if job is not None and (envelope := job.get("envelope")):
+            job["envelope"] = redaction.envelope_for(call.token, job.get("owner"), envelope)
+    return news
 
 
 def _timed_news(

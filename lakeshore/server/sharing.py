@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from lakeshore.planes import protocol
+from lakeshore.server import access
 from lakeshore.server.context import Call, Routes, serves
 from lakeshore.server.fields import Fields, name, nested, several, whole
 from lakeshore.server.openapi import content_of
@@ -15,18 +16,18 @@ _COUNT = Fields(queue=name(), owner=name(default=None), queued=whole(), running=
 class SharingRoutes(Routes):
     """The handlers of these routes, none of which changes anything."""
 
-    @serves(protocol.CALLER, answers=content_of(user=name(default=None)))
+    @serves(protocol.CALLER, rule=access.READS, answers=content_of(user=name(default=None)))
     async def caller(self, call: Call) -> dict[str, Any]:
         """Return the user of the caller's token, or null if the token is not a personal one."""
-        return {"user": None if call.token is None else call.token.user}
+        return {"user": call.user}
 
-    @serves(protocol.OWNERS, answers=content_of(owners=several(nested(_COUNT))))
+    @serves(protocol.OWNERS, rule=access.READS, answers=content_of(owners=several(nested(_COUNT))))
     async def owners(self, call: Call) -> dict[str, Any]:
         """Count the queued and running jobs by queue and owner."""
         counts = await self._context.read_repeatedly(call.plane.owner_counts)
         return {"owners": [count._asdict() for count in counts]}
 
-    @serves(protocol.AHEAD, answers=content_of(count=whole(default=None)))
+    @serves(protocol.AHEAD, rule=access.READS, answers=content_of(count=whole(default=None)))
     async def ahead(self, call: Call) -> dict[str, Any]:
         """Count the queued jobs that start before a job, or return null unless it only needs a worker."""
         return {"count": await self._context.read_repeatedly(call.plane.jobs_ahead, call.names["id"])}

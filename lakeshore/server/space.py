@@ -12,17 +12,20 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from lakeshore.base import hooks
 from lakeshore.errors import PlaneUnavailable
+from lakeshore.operations import ownership
 from lakeshore.operations.left_files import Expiry, deleted_among
 from lakeshore.operations.space import N_LARGEST
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.deadline import in_thread
 from lakeshore.planes.space import Removal, Space
+from lakeshore.server import access
 from lakeshore.server.cache import QueryCache
-from lakeshore.server.context import PRODUCERS, WORKERS, Call, Routes, ServerContext, serves
-from lakeshore.server.fields import Fields, choice, flag, invocation_id, nested, seconds, several, whole
+from lakeshore.server.context import PRODUCERS, WORKERS, Call, Routes, Rule, ServerContext, serves
+from lakeshore.server.fields import Fields, choice, flag, invocation_id, name, nested, seconds, several, whole
 from lakeshore.server.file_removal import FileRemover
 from lakeshore.server.files import FileRoutes
+from lakeshore.server.http import Refusal
 from lakeshore.server.job_files import JobFiles
 from lakeshore.server.namespaces import COUNT_SHARE, PruningStore
 from lakeshore.server.openapi import content_of
@@ -41,14 +44,18 @@ _LISTING_SECONDS: Final = 3600.0
 _AGE: Final = seconds("Only jobs that finished at least this many seconds ago.")
 _STATES: Final = several(choice(sorted(TERMINAL)), "Only jobs in these states.", default=sorted(TERMINAL))
 _DRY_RUN: Final = flag("Whether to only report what would be deleted.", default=False)
+_OWNER: Final = name(
+    "Only jobs of this owner, or `*` for all jobs (default: the token's user).", default=None
+)
 PRUNE: Final = Fields(
     older_than=_AGE,
     states=_STATES,
+    owner=_OWNER,
     limit=whole("Maximum number of jobs to delete.", 0, 2**64 - 1, default=None),
 )
-PRUNABLE: Final = Fields(older_than=_AGE, states=_STATES)
+PRUNABLE: Final = Fields(older_than=_AGE, states=_STATES, owner=_OWNER)
 DELETE: Final = Fields(ids=several(invocation_id(), "The jobs to delete."), dry_run=_DRY_RUN)
-SUPERSEDED: Final = Fields(dry_run=_DRY_RUN)
+SUPERSEDED: Final = Fields(dry_run=_DRY_RUN, owner=_OWNER)
 UNKNOWN_FILES: Final = Fields(
     older_than=seconds("Only files that were written at least this many seconds ago."),
     dry_run=_DRY_RUN,
@@ -58,6 +65,7 @@ LEFT_FILES: Final = Fields(
     dry_run=_DRY_RUN,
     older_than=seconds("In a dry run, count the jobs of this age as deleted.", default=None),
     states=_STATES,
+    owner=_OWNER,
 )
 _FREED: Final = content_of(is_done=flag("Whether the server has finished."), freed_bytes=whole())
 SPACE: Final = Fields(n_jobs=whole("How many of the largest jobs to list.", 0, 100, default=5))
@@ -78,6 +86,18 @@ class _Freeing(NamedTuple):
     wanted_until: float
 
 
+def _take_owner(call: Call) -> str | None:
+    """Remove the field `owner`, and return the owner whose jobs a request applies to, or None for all."""
+    owner: str | None = call.body.pop("owner") or call.user
+    if not access.may_change(call.token, owner):
+        raise Refusal("forbidden", "a personal token needs the admin role to prune the jobs of other users.")
+    return None if owner == ownership.EVERYONE else owner
+
+
+def _check_delete(call: Call) -> None:
+    access.check_jobs(call, call.body["ids"])
+
+
 class SpaceRoutes(Routes):
     """The handlers of the routes for space."""
 
@@ -88,10 +108,10 @@ class SpaceRoutes(Routes):
         self._remover = functools.cache(
             lambda ns: FileRemover(context.plane(ns), lambda: self._list(ns), context.workers_root)
         )
-        self._freeing: dict[tuple[str, bool, Expiry | None], _Freeing] = {}
+        self._freeing: dict[tuple[str, str | None, bool, Expiry | None], _Freeing] = {}
         self._listings = functools.cache(lambda ns: _cached(lambda: self._list(ns)))
 
-    @serves(protocol.SPACE, body=SPACE, answers=_SIZES)
+    @serves(protocol.SPACE, rule=access.READS, body=SPACE, answers=_SIZES)
     async def space(self, call: Call) -> dict[str, Any]:
         """Return the size of the store, the free space of its disk, and the namespace's largest jobs."""
         space = await self._context.read(self._measure, call.ns, call.body["n_jobs"])
@@ -111,10 +131,16 @@ class SpaceRoutes(Routes):
             size_bytes=space.size_bytes + files.size_bytes, large_bytes=space.large_bytes + files.size_bytes
         )
 
-    @serves(protocol.PRUNE, PRODUCERS | WORKERS, body=PRUNE, answers=content_of(count=whole()))
+    @serves(
+        protocol.PRUNE,
+        PRODUCERS | WORKERS,
+        rule=access.IN_HANDLER,
+        body=PRUNE,
+        answers=content_of(count=whole()),
+    )
     async def prune(self, call: Call) -> dict[str, Any]:
         """Delete old finished jobs."""
-        plane = PruningStore(self._context.engine, call.ns)
+        plane = self._of_owner(call)
         count = await self._context.write(_prune, plane, **call.body)
         is_last = count != call.body["limit"]
         removal = self._remover(call.ns).remove_jobs(plane.deleted, is_last=is_last)
@@ -124,7 +150,7 @@ class SpaceRoutes(Routes):
             await self._context.write(call.plane.compact)
         return {"count": count}
 
-    @serves(protocol.LEFT_FILES, PRODUCERS, body=LEFT_FILES, answers=_FREED)
+    @serves(protocol.LEFT_FILES, PRODUCERS, rule=access.IN_HANDLER, body=LEFT_FILES, answers=_FREED)
     async def delete_left(self, call: Call) -> dict[str, Any]:
         """Delete the files that deleted jobs have left for later jobs. Repeat the request until `is_done`."""
         is_dry_run = call.body["dry_run"]
@@ -132,11 +158,14 @@ class SpaceRoutes(Routes):
         if is_dry_run and call.body["older_than"] is not None:
             expiry = Expiry(call.body["older_than"], frozenset(call.body["states"]))
         remover = self._remover(call.ns)
+        owner = _take_owner(call)
 
         def free() -> int:
+            if owner is not None:
+                return 0
             return remover.free_left(self._files.blobs(is_local_only=False), expiry, dry_run=is_dry_run)
 
-        request = (call.ns, is_dry_run, expiry)
+        request = (call.ns, owner, is_dry_run, expiry)
         now = time.monotonic()
         # The result of a request that its client has abandoned would be out of date.
         self._freeing = {key: each for key, each in self._freeing.items() if now < each.wanted_until}
@@ -159,10 +188,10 @@ class SpaceRoutes(Routes):
 
         return await self._in_storage(find, default=set())
 
-    @serves(protocol.PRUNABLE, PRODUCERS | WORKERS, body=PRUNABLE, answers=_REMOVAL)
+    @serves(protocol.PRUNABLE, PRODUCERS | WORKERS, rule=access.IN_HANDLER, body=PRUNABLE, answers=_REMOVAL)
     async def prunable(self, call: Call) -> dict[str, Any]:
         """Return the number of jobs that a prune would delete, and the bytes that it would free."""
-        plane = call.plane
+        plane = self._of_owner(call)
         removal = await self._context.read(plane.prunable, call.body["older_than"], call.body["states"])
 
         def measure_files() -> int:
@@ -171,7 +200,7 @@ class SpaceRoutes(Routes):
 
         return _with_files(removal, await self._in_storage(measure_files, default=0))
 
-    @serves(protocol.DELETE, PRODUCERS, body=DELETE, answers=_REMOVAL, payload=True)
+    @serves(protocol.DELETE, PRODUCERS, rule=Rule(_check_delete), body=DELETE, answers=_REMOVAL, payload=True)
     async def delete(self, call: Call) -> dict[str, Any]:
         """Delete finished jobs by id. Ids that do not exist are ignored."""
         is_dry_run = call.body["dry_run"]
@@ -190,13 +219,21 @@ class SpaceRoutes(Routes):
             await self._context.write(call.plane.compact)
         return _with_files(removal, file_bytes)
 
-    @serves(protocol.SUPERSEDED, PRODUCERS, body=SUPERSEDED, answers=_REMOVAL)
+    @serves(protocol.SUPERSEDED, PRODUCERS, rule=access.IN_HANDLER, body=SUPERSEDED, answers=_REMOVAL)
     async def drop_superseded(self, call: Call) -> dict[str, Any]:
         """Delete the large variables of the cells that have run again since."""
-        removal = await self._context.write(call.plane.drop_superseded, dry_run=call.body["dry_run"])
+        removal = await self._context.write(
+            self._of_owner(call).drop_superseded, dry_run=call.body["dry_run"]
+        )
         return removal._asdict()
 
-    @serves(protocol.UNKNOWN_FILES, PRODUCERS, body=UNKNOWN_FILES, answers=_REMOVAL)
+    @serves(
+        protocol.UNKNOWN_FILES,
+        PRODUCERS,
+        rule=access.shared("delete unknown files"),
+        body=UNKNOWN_FILES,
+        answers=_REMOVAL,
+    )
     async def delete_unknown(self, call: Call) -> dict[str, Any]:
         """Delete the large data and the files of jobs that the database does not list."""
         older_than = call.body["older_than"]
@@ -212,6 +249,9 @@ class SpaceRoutes(Routes):
         file_bytes = await self._context.use_storage(free_files, more_seconds=_LISTING_SECONDS)
         n_bytes = await self._context.write(call.plane.delete_unknown_files, older_than, dry_run=is_dry_run)
         return Removal(0, n_bytes + file_bytes, {})._asdict()
+
+    def _of_owner(self, call: Call) -> PruningStore:
+        return PruningStore(self._context.engine, call.ns, _take_owner(call))
 
     def _list(self, ns: str) -> JobFiles:
         with contextlib.suppress(OSError, ValueError):  # jobs do not depend on the storage of files

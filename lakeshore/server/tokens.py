@@ -45,7 +45,7 @@ class Token:
     """A stored token: its SHA-256 in hexadecimal, its role, and its namespace or `EVERYWHERE`.
 
     `name` describes its purpose. Times are Unix seconds. `former` holds the SHA-256 digests of the tokens
-    that this one replaced, as presented by the caller.
+    that this one replaced, as presented by the caller. A personal token has a `user`, who owns its jobs.
     """
 
     digest: str
@@ -63,6 +63,16 @@ class Token:
     def id(self) -> str:
         """A short id for display and logs, which reveals nothing about the secret."""
         return self.digest[:12]
+
+    @property
+    def is_member(self) -> bool:
+        """Whether the token may change only what its user owns."""
+        return self.user is not None and self.role != "admin"
+
+    @property
+    def holder(self) -> str:
+        """Who uses the token, as other users read it."""
+        return self.user or f"the {self.role} token {self.name[:50] or self.id}"
 
     @property
     def live(self) -> bool:
@@ -92,6 +102,8 @@ class Tokens:
             The token's role.
         expires : float, optional
             Seconds until the token expires.
+        user : str, optional
+            Makes a personal token, whose jobs and schedules this user owns.
 
         Raises
         ------
@@ -112,14 +124,14 @@ class Tokens:
         self._lent[digest(text)] = Token(digest(text), ns, role)
         return text
 
-    def declare(self, text: str, *, ns: str, role: str, name: str = "") -> Token:
+    def declare(self, text: str, *, ns: str, role: str, name: str = "", user: str | None = None) -> Token:
         """Register an externally generated token, such as a deployment secret. This is idempotent.
 
         Parameters
         ----------
         text : str
             The token: ``lsk_`` followed by 32 to 200 of ``A-Z a-z 0-9 _ -``, so that it cannot be guessed.
-        ns, role, name : str
+        ns, role, name, user : str
             As for `create`. The token never expires, but it can be revoked.
 
         Raises
@@ -127,14 +139,14 @@ class Tokens:
         ValueError
             If an argument is invalid. The message never contains any part of the token.
         DispatchError
-            If the token was revoked, or is already stored with another namespace or role.
+            If the token was revoked, or is already stored with another namespace, role or user.
         """
         if not _CHOSEN.fullmatch(text):
             raise ValueError(
                 f"token: expected {PREFIX} followed by 32 to 200 characters from A-Z a-z 0-9 _ -. To "
                 f"generate one, run: echo {PREFIX}$(openssl rand -hex 32)"
             )
-        new = Token(digest(text), ns, role, name)
+        new = Token(digest(text), ns, role, name, user=user)
         stored = self._read(new.digest)
         if stored is None:
             self._add(new)
@@ -147,6 +159,9 @@ class Tokens:
                 f"{stored.role} in {stored.ns!r}, so it cannot be registered as {role} in {ns!r}. "
                 "Use a different token."
             )
+        if stored.user != user:
+            whose = "without a user" if stored.user is None else f"for the user {stored.user}"
+            raise DispatchError(f"token {stored.id} is already registered {whose}, so use a different token.")
         return stored
 
     def _add(self, token: Token) -> None:
@@ -164,7 +179,7 @@ class Tokens:
             check_name(token.name, "name")
         fields = {"ns": token.ns, "role": token.role, "name": token.name, "expires_at": token.expires_at}
         if token.user is not None:
-            fields["user"] = check_user(token.user)
+            fields["user"] = check_personal(token.user, token.role)
         self._rows.submit(_QUEUE, protocol.pack(fields), id=token.digest)
 
     def find(self, text: str) -> Token | None:
@@ -247,6 +262,13 @@ class Tokens:
             row["state"] != State.QUEUED,
             user=fields.get("user"),
         )
+
+
+def check_personal(user: str, role: str) -> str:
+    """Return the user of a personal token with this role, or raise `ValueError`."""
+    if role == "worker":
+        raise ValueError("a worker token runs the jobs of all users, so create it without --user.")
+    return check_user(user, "--user")
 
 
 def digest(text: str) -> str:

@@ -13,8 +13,8 @@ from lakeshore.planes import protocol
 from lakeshore.planes.contract import KINDS, SEQ_LIMIT, Claimed, ClaimSpec
 from lakeshore.planes.protocol import NONCE_BYTES
 from lakeshore.planes.store.jobs import PASSED_SECONDS
-from lakeshore.server import legacy
-from lakeshore.server.context import WORKERS, Call, Routes, revoked, serves
+from lakeshore.server import access, legacy
+from lakeshore.server.context import WORKERS, Call, Routes, Rule, revoked, serves
 from lakeshore.server.fields import (
     Field,
     Fields,
@@ -188,6 +188,14 @@ _COMMANDS: Final = several(
 _ENDED: Final = content_of(ok=flag(), commands=_COMMANDS)
 _MANY_ENDED: Final = content_of(commands=_COMMANDS, refused=nested(Fields()))
 _APPENDED: Final = content_of(seq=whole(), duplicate=flag())
+_DELETIONS: Final = "lakeshore.deletions."
+"""The start of `worker.children.keeper.deletions_topic`, which makes a worker drop the objects of a job."""
+
+
+def _check_post(call: Call) -> None:
+    """Let a member post to any topic, except those that belong to the job of another owner."""
+    if job := stem_of(call.body["invocation_id"].removeprefix(_DELETIONS)):
+        access.check_jobs(call, [job])
 
 
 class WorkerRoutes(Routes):
@@ -348,7 +356,14 @@ class WorkerRoutes(Routes):
             )
         return [] if claimed is None else [self._command(call, claimed)]
 
-    @serves(protocol.CHUNK, body=CHUNK, answers=_APPENDED, payload=True, older=legacy.chunk)
+    @serves(
+        protocol.CHUNK,
+        rule=Rule(_check_post),
+        body=CHUNK,
+        answers=_APPENDED,
+        payload=True,
+        older=legacy.chunk,
+    )
     @serves(protocol.CHECKPOINT_CHUNK, WORKERS, body=CHUNK, answers=_APPENDED, payload=True)
     async def chunk(self, call: Call) -> dict[str, Any]:
         """Append frames to the journal of a job or topic."""

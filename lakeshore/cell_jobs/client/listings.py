@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from lakeshore.cell_jobs.reuse.earlier_cells import MOST_JOBS
+from lakeshore.operations.ownership import own_jobs
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.search import Listing
@@ -15,7 +16,7 @@ _MOST_UNFINISHED: Final = 200
 
 
 class Listings:
-    """The jobs of a queue, for one execution of a cell."""
+    """The caller's jobs in a queue, for one execution of a cell."""
 
     def __init__(self, plane: Plane, queue: str) -> None:
         self._plane = capabilities(plane)
@@ -24,7 +25,7 @@ class Listings:
 
     def with_tag(self, tag: str) -> list[JobRow]:
         """Return the jobs of the same code, newest first."""
-        same_code = Listing(self._queue, MOST_JOBS, tags=(tag,))
+        same_code = Listing(self._queue, MOST_JOBS, tags=(tag,), **own_jobs(self._plane))
         rows, queued, running = self._plane.listings([same_code, *self._of_unfinished()])
         if not rows:  # otherwise a comparison or a question may take long enough to outdate them
             self._unfinished = queued + running
@@ -39,4 +40,6 @@ class Listings:
 
     def _of_unfinished(self) -> list[Listing]:
         states = (State.QUEUED, State.RUNNING)  # in this order, a job that starts meanwhile is not missed
-        return [Listing(self._queue, _MOST_UNFINISHED, str(state)) for state in states]
+        return [
+            Listing(self._queue, _MOST_UNFINISHED, str(state), **own_jobs(self._plane)) for state in states
+        ]

@@ -18,6 +18,7 @@ from lakeshore.analysis.modules import is_fixed_module
 from lakeshore.errors import NotSupported
 from lakeshore.functions.reference import by_reference
 from lakeshore.operations.find import rows_of
+from lakeshore.operations.ownership import own_jobs
 from lakeshore.planes.contract import JobRow
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.states import State
@@ -67,8 +68,9 @@ class EarlierStudy:
 
     def _listed(self, name: str) -> dict[tuple[str, int], JobRow]:
         jobs = {}
+        plane = self._queue.plane
         try:
-            for row in rows_of(self._queue.plane, self._queue.name, name=name, limit=sys.maxsize):
+            for row in rows_of(plane, self._queue.name, name=name, limit=sys.maxsize, **own_jobs(plane)):
                 key = self._key.fullmatch(row["key"] or "")
                 if key and row["state"] not in (State.FAILED, State.CANCELLED):
                     digest, number = key.groups()

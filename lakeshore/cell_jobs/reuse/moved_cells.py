@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from lakeshore.operations.ownership import own_jobs
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.search import Listing
@@ -59,7 +60,7 @@ def find(plane: Plane, queue: str, tag: str, former_tags: Mapping[UsedFolder, st
     """Return the cell's last job if that is from a former directory."""
     if not former_tags:
         return None
-    wanted = [Listing(queue, 1, tags=(each,)) for each in (tag, *former_tags.values())]
+    wanted = [Listing(queue, 1, tags=(each,), **own_jobs(plane)) for each in (tag, *former_tags.values())]
     own, *others = capabilities(plane).listings(wanted)
     since = own[0]["submitted_at"] if own else 0.0
     found = [

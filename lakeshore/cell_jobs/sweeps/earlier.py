@@ -15,6 +15,7 @@ from lakeshore.cells.pickling.table import without_collections
 from lakeshore.notebook.interrupts import uninterrupted
 from lakeshore.notebook.notes import listed
 from lakeshore.notebook.panels.surface import can_ask
+from lakeshore.operations.ownership import own_jobs
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.space import has_lost_variables
@@ -47,7 +48,7 @@ class Reuse:
 
     def candidates(self, tag: str) -> list[JobRow]:
         """Return the jobs of a point that have succeeded, or still may."""
-        rows = self._plane.invocations(self._queue, tags=[tag], limit=MOST_JOBS)
+        rows = self._plane.invocations(self._queue, tags=[tag], limit=MOST_JOBS, **own_jobs(self._plane))
         usable = (row for row in rows if row["state"] not in (State.FAILED, State.CANCELLED))
         return [row for row in usable if not has_lost_variables(row)]
 

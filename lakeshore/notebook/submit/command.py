@@ -44,6 +44,7 @@ from lakeshore.notebook.submit.duplicates import duplicate_note
 from lakeshore.notebook.submit.following import existing_key_note, follow, variables_hint
 from lakeshore.notebook.tables import Table, say
 from lakeshore.operations.members import Members
+from lakeshore.operations.ownership import own_key
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, Submission
 from lakeshore.planes.hosted import host_of
@@ -461,11 +462,12 @@ def _submissions(
 ) -> list[Submission]:
     """Serialize all jobs before any is stored. In a fan-out, each job's key is `--key` plus its index."""
     ids: Sequence[str | None] = [None]
-    keys: Sequence[str | None] = [options.key]
+    stored_key = own_key(batch.plane, options.key)
+    keys: Sequence[str | None] = [stored_key]
     variables = [name for name in (*plan.targets, options.out) if name]
     calls[0].cfg["origin"]["variables"] = " ".join(variables)  # all calls share their origin
     if len(calls) > 1:
-        members = Members.new([options.name or call.name for call in calls], options.key, variables)
+        members = Members.new([options.name or call.name for call in calls], stored_key, variables)
         ids = members.ids()
         keys = members.keys()
         sweep = members.cfg()

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from lakeshore.base.text import age
 from lakeshore.errors import DispatchError
 from lakeshore.operations.find import rows_of
+from lakeshore.operations.ownership import own_jobs
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.wire.envelope import stored_envelope
@@ -28,7 +29,7 @@ def duplicate_note(plane: Plane, queue: str, envelopes: Iterable[bytes]) -> str 
     same: list[JobRow] = []
     # An older control plane does not support this query. Other errors are reported by the submission.
     with contextlib.suppress(DispatchError):
-        rows = rows_of(plane, queue, state=("queued", "running"), limit=COMPARED)
+        rows = rows_of(plane, queue, state=("queued", "running"), limit=COMPARED, **own_jobs(plane))
         unread = dict.fromkeys(row["id"] for row in rows)
         for _ in range(_REQUESTS):
             if not unread:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
+import contextlib
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Self
 
 from lakeshore.planes.base.core import CorePlane, finished_states, not_supported
 from lakeshore.planes.contract import check_number, check_whole, ids_of
@@ -15,6 +16,20 @@ if TYPE_CHECKING:
 
 class SpacePlane(CorePlane):
     """The part of `BasePlane` that measures and deletes stored data."""
+
+    _pruned_owner: str | None = None
+
+    @contextlib.contextmanager
+    def pruning_only(self, owner: str | None) -> Iterator[Self]:
+        """Yield a plane on which `prune`, `prunable` and `drop_superseded` apply to the jobs of one owner.
+
+        None means all jobs. Outside this block, they apply to the jobs of a personal token's user.
+        """
+        self._pruned_owner = owner
+        try:
+            yield self
+        finally:
+            self._pruned_owner = None
 
     def compact(self) -> None:
         """Reclaim the disk space of deleted jobs, if that is worthwhile and possible from this process."""

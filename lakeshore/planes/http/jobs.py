@@ -200,8 +200,12 @@ class HttpJobs(HttpBase):
                 self._has_search_many = False
         return super().listings(wanted)
 
+    @property
+    def _pruned_scope(self) -> dict[str, str]:
+        return {} if self._pruned_owner is None else {"owner": self._pruned_owner}
+
     def _prune(self, older_than: float, states: list[str], limit: int | None) -> int:
-        body = {"older_than": older_than, "states": states, "limit": limit}
+        body = {"older_than": older_than, "states": states, "limit": limit, **self._pruned_scope}
         return self._ask("count", int, "prune", protocol.PRUNE, body)
 
     def _space(self, n_jobs: int) -> Space:
@@ -211,13 +215,16 @@ class HttpJobs(HttpBase):
         raise self._client.malformed("space", "a size is missing")
 
     def _prunable(self, older_than: float, states: list[str]) -> Removal:
-        return self._removal("prunable", protocol.PRUNABLE, {"older_than": older_than, "states": states})
+        body = {"older_than": older_than, "states": states, **self._pruned_scope}
+        return self._removal("prunable", protocol.PRUNABLE, body)
 
     def _delete(self, ids: list[str], dry_run: bool) -> Removal:
         return self._removal("delete", protocol.DELETE, {"ids": ids, "dry_run": dry_run})
 
     def _drop_superseded(self, dry_run: bool) -> Removal:
-        return self._removal("drop_superseded", protocol.SUPERSEDED, {"dry_run": dry_run})
+        return self._removal(
+            "drop_superseded", protocol.SUPERSEDED, {"dry_run": dry_run, **self._pruned_scope}
+        )
 
     def _delete_unknown_files(self, older_than: float, dry_run: bool, quick: bool) -> int:
         body = {"older_than": older_than, "dry_run": dry_run, "quick": quick}
@@ -228,7 +235,7 @@ class HttpJobs(HttpBase):
 
         A dry run also counts the jobs that `prune` would delete with the age and the states in `expiry`.
         """
-        body: dict[str, Any] = {"dry_run": dry_run}
+        body: dict[str, Any] = {"dry_run": dry_run, **self._pruned_scope}
         if expiry is not None:
             body |= {"older_than": expiry[0], "states": sorted(expiry[1])}
         while True:

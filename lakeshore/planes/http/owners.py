@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import contextlib
+from collections.abc import Iterator
+from typing import Final, NamedTuple, Self
+from weakref import WeakKeyDictionary
 
 from lakeshore.errors import NotSupported
 from lakeshore.planes import protocol
+from lakeshore.planes.http.access import Secret
 from lakeshore.planes.http.base import HttpBase
 from lakeshore.planes.owners import OwnerCount
 
@@ -17,10 +21,12 @@ class _Caller(NamedTuple):
     user: str | None = None
 
 
+_callers: Final[WeakKeyDictionary[Secret, _Caller]] = WeakKeyDictionary()
+"""The answers by token, which a client shares with the results of its `with_timeout`."""
+
+
 class HttpOwners(HttpBase):
     """The part of `HttpDispatch` that asks who the caller is, and whose jobs are waiting."""
-
-    _caller: _Caller | None = None
 
     def token_user(self) -> str | None:
         """Return the user of this client's token, or None if the token is not a personal one."""
@@ -29,21 +35,34 @@ class HttpOwners(HttpBase):
     def check_fair_order(self) -> None:
         """Raise `NotSupported` if the server lacks the claim order "fair"."""
         if not self._ask_caller().knows_owners:
-            self._caller = None  # the server may be upgraded before the next try
+            _callers.pop(self._client.secret, None)  # the server may be upgraded before the next try
             raise NotSupported(
                 f"the control plane at {self._client.address.url} is too old for fair claims, so upgrade it "
                 "to lakeshore 0.5 or start the worker without --fair."
             )
 
+    @contextlib.contextmanager
+    def pruning_only(self, owner: str | None) -> Iterator[Self]:
+        """Yield a client that prunes the jobs of one owner. See `BasePlane.pruning_only`."""
+        if owner is not None and not self._ask_caller().knows_owners:  # it would prune all jobs
+            raise NotSupported(
+                f"nothing was pruned, because the control plane at {self._client.address.url} is too old to "
+                "know the owners of jobs."
+            )
+        limited = object.__new__(type(self))  # a client refuses `copy.copy`, like pickling
+        vars(limited).update(vars(self))
+        limited._pruned_owner = owner or "*"
+        yield limited
+
     def _ask_caller(self) -> _Caller:
-        caller = self._caller
+        caller = _callers.get(self._client.secret)
         if caller is None:
             try:
                 response = self._request("token_user", protocol.CALLER).body
                 caller = _Caller(True, self._client.read_field("token_user", response, "user", str, None))
             except NotSupported:
                 caller = _Caller(False)
-            self._caller = caller
+            _callers[self._client.secret] = caller
         return caller
 
     def _jobs_ahead(self, inv_id: str) -> int | None:

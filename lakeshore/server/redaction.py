@@ -1,0 +1,75 @@
+"""Hides the values of a job's environment variables from the other users of a control plane."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from lakeshore.errors import DispatchError, UnpackError
+from lakeshore.server.tokens import Token
+from lakeshore.wire.codecs import plain_packb
+from lakeshore.wire.values import decode_plain
+
+_HIDDEN: Final = "(hidden from other users)"
+_OPTION: Final = "environment"
+"""The last option of a redacted envelope. ``show`` displays it."""
+_MARK: Final = plain_packb(_OPTION) + plain_packb(_HIDDEN)
+_TAIL_BYTES: Final = 256
+"""Only the id of the parent follows the options."""
+
+
+def envelope_for(token: Token | None, owner: str | None, envelope: bytes) -> bytes:
+    """Return the envelope of a job or schedule as the holder of a token may read it."""
+    if token is None or token.role != "producer" or token.user == owner:
+        return envelope
+    return _redacted(envelope)
+
+
+def check_complete(envelope: bytes) -> None:
+    """Raise `DispatchError` for a redacted envelope, whose job would run without its variables."""
+    if _MARK in envelope[-_TAIL_BYTES:]:
+        raise DispatchError(
+            "this is a copy of another user's job, without the values of its environment variables, so it "
+            "cannot run. Ask its owner or an admin to submit it."
+        )
+
+
+def _redacted(data: bytes) -> bytes:
+    # `Envelope` would reject a newer format, which must not reach the caller with its values.
+    fields = _decoded(data)
+    match fields:
+        case {"fn": {"project": {"surroundings": dict(found)}}, "cfg": dict()} if found.get("variables"):
+            found["variables"] = b""
+        case {"cfg": {"process": _}, "kwargs": bytes(kwargs)}:
+            fields["kwargs"] = _redacted_cell(kwargs)
+            if fields["kwargs"] == kwargs:
+                return data
+        case _:
+            return data
+    fields["cfg"][_OPTION] = _HIDDEN
+    if "content" in fields:  # long values are stored as content, which anyone who knows its hash can read
+        fields["content"] = []
+    return plain_packb(fields)
+
+
+def _redacted_cell(data: bytes) -> bytes:
+    """Redact the keyword arguments of a cell's job. See `lakeshore.cells.request.Cell`."""
+    kwargs = _decoded(data)
+    match kwargs:
+        case {"cell": {"environment": variables, "identity": {"environment": compared} as identity} as cell}:
+            if not (variables or compared):
+                return data
+            cell["environment"] = _without_values(variables)
+            identity["environment"] = _without_values(compared)
+            return plain_packb(kwargs)
+    return plain_packb({})  # a very large description is stored as content, with the values in it
+
+
+def _without_values(variables: object) -> dict[str, str]:
+    return dict.fromkeys(variables, _HIDDEN) if isinstance(variables, dict) else {}
+
+
+def _decoded(data: bytes) -> Any:
+    try:
+        return decode_plain(data)
+    except UnpackError:  # a plain payload
+        return None
