@@ -21,6 +21,7 @@ from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.kernel_queues import kernel_of
+from lakeshore.planes.owners import user_of
 from lakeshore.planes.renaming import check_new_name, is_name_tag
 from lakeshore.planes.schedules import submissions_for
 from lakeshore.states import TRANSITIONS, State
@@ -184,10 +185,15 @@ def set_paused(plane: Plane, queue: str, paused: bool) -> None:
 
 def run_schedule(plane: Plane, name: str) -> str | None:
     """Submit a schedule's job now and return the job id, or None if there is no such schedule."""
-    for schedule in capabilities(plane).schedules():
-        if schedule.name == name:
-            return plane.submit_many(schedule.queue, submissions_for(schedule, new_id()))[0]
-    return None
+    schedule = next((each for each in capabilities(plane).schedules() if each.name == name), None)
+    if schedule is None:
+        return None
+    id = new_id()
+    remote = capabilities(plane).remote
+    # A job that a client submits belongs to that client. A `Schedule` from before an upgrade has no owner.
+    if remote is not None and getattr(schedule, "owner", None) != user_of(plane):
+        return id if remote.run_schedule(name, id) else None
+    return plane.submit_many(schedule.queue, submissions_for(schedule, id))[0]
 
 
 def change_schedule(plane: Plane, name: str, action: str) -> bool:

@@ -229,6 +229,7 @@ SWAP_SCHEDULE: Final = Fields(
     **SCHEDULE.fields,
     expected=data("The schedule's current envelope, or null for a new schedule.", default=None),
 )
+RUN_SCHEDULE: Final = Fields(name=name("The schedule's name."), invocation_id=_JOB["invocation_id"])
 _NEED: Final = Fields(
     id=invocation_id("The job."),
     state=choice(_STATE, "The job's state, or null if it was deleted.", default=None),
@@ -504,6 +505,12 @@ class ProducerRoutes(Routes):
     async def remove_schedule(self, call: Call) -> dict[str, Any]:
         """Remove a schedule, and keep its jobs."""
         return {"ok": await self._context.write(CallerSchedules(call).remove, call.body["name"])}
+
+    @serves(protocol.RUN_SCHEDULE, PRODUCERS, rule=access.IN_HANDLER, body=RUN_SCHEDULE)
+    async def run_schedule(self, call: Call) -> dict[str, Any]:
+        """Submit a schedule's job now, on behalf of the schedule's owner."""
+        name, id = call.body["name"], call.body["invocation_id"]
+        return {"ok": await self._context.write(CallerSchedules(call).run, name, id)}
 
     @serves(protocol.TRIM, rule=Rule(_check_trim), body=TRIM, answers=_COUNTED)
     async def trim(self, call: Call) -> dict[str, Any]:

@@ -9,8 +9,8 @@ from weakref import WeakKeyDictionary
 
 from lakeshore.errors import NotSupported
 from lakeshore.planes import protocol
-from lakeshore.planes.http.access import Secret
 from lakeshore.planes.http.base import HttpBase
+from lakeshore.planes.http.connection import HttpxConnection
 from lakeshore.planes.owners import OwnerCount
 
 
@@ -21,8 +21,8 @@ class _Caller(NamedTuple):
     user: str | None = None
 
 
-_callers: Final[WeakKeyDictionary[Secret, _Caller]] = WeakKeyDictionary()
-"""The answers by token, which a client shares with the results of its `with_timeout`."""
+_callers: Final[WeakKeyDictionary[HttpxConnection, _Caller]] = WeakKeyDictionary()
+"""The answers by connection, which a client shares with the results of its `with_timeout`."""
 
 
 class HttpOwners(HttpBase):
@@ -35,7 +35,7 @@ class HttpOwners(HttpBase):
     def check_fair_order(self) -> None:
         """Raise `NotSupported` if the server lacks the claim order "fair"."""
         if not self._ask_caller().knows_owners:
-            _callers.pop(self._client.secret, None)  # the server may be upgraded before the next try
+            _callers.pop(self._client.connection, None)  # the server may be upgraded before the next try
             raise NotSupported(
                 f"the control plane at {self._client.address.url} is too old for fair claims, so upgrade it "
                 "to lakeshore 0.5 or start the worker without --fair."
@@ -55,14 +55,14 @@ class HttpOwners(HttpBase):
         yield limited
 
     def _ask_caller(self) -> _Caller:
-        caller = _callers.get(self._client.secret)
+        caller = _callers.get(self._client.connection)
         if caller is None:
             try:
                 response = self._request("token_user", protocol.CALLER).body
                 caller = _Caller(True, self._client.read_field("token_user", response, "user", str, None))
             except NotSupported:
                 caller = _Caller(False)
-            _callers[self._client.secret] = caller
+            _callers[self._client.connection] = caller
         return caller
 
     def _jobs_ahead(self, inv_id: str) -> int | None:

@@ -84,6 +84,11 @@ class HttpRules(HttpBase):
         reply = self._request("remove_schedule", protocol.REMOVE_SCHEDULE, {"name": name})
         return self._client.read_field("remove_schedule", reply.body, "ok", bool) or reply.maybe_applied
 
+    def run_schedule(self, name: str, inv_id: str) -> bool:
+        """Have the server submit a schedule's job for the schedule's owner. Return False if there is none."""
+        body = {"name": name, "invocation_id": inv_id}
+        return self._ask("ok", bool, "run_schedule", protocol.RUN_SCHEDULE, body)
+
     def submit_due(self) -> float:
         """Return the seconds until the next scheduled time, as of the last call to `schedules`.
 
