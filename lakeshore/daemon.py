@@ -24,11 +24,13 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from lakeshore import settings
 from lakeshore.base import posix
 from lakeshore.base.gpus import with_assignment
+from lakeshore.base.gpus.pool import Pool
 from lakeshore.base.retry import Backoff, poll_until
 from lakeshore.base.text import nearest, parse_duration
 from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.default import open_plane, require_own_workers
+from lakeshore.planes.owners import FAIR
 from lakeshore.planes.workers import Share
 from lakeshore.worker import os_process, time_limit
 from lakeshore.worker.options import DRAIN, DRAIN_AT_ONCE, THREAD_INSTEAD, Event, WorkerOptions
@@ -102,6 +104,11 @@ def parser() -> _Parser:
         "LAKESHORE_ROOT, or the current directory)",
     )
     add("--once", action="store_true", help="run at most one job, then exit")
+    add(
+        "--fair",
+        action="store_true",
+        help="let the owners of jobs take turns within each priority, instead of taking the oldest job",
+    )
     add("--file", type=Path, help="use this existing SQLite file instead of the one in LAKESHORE_HOME")
     add("--url", help="URL of a control plane (default: LAKESHORE_URL)")
     add("--token", help="token for the control plane (prefer LAKESHORE_CLIENT_TOKEN or --token-file)")
@@ -275,7 +282,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     if flags.drain_on_eof:
         stop.watch_stdin()
     plane = spawned = None
-    if not flags.once and flags.isolation == "process":
+    pool = Pool.inherited()
+    if not flags.once and flags.isolation == "process" and pool is None:
         from lakeshore.worker.children.spawned import Spawned
 
         with contextlib.suppress(OSError):  # the worker retries, and reports the error
@@ -299,7 +307,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             )
         code = 1
         try:
-            code = _work(plane, flags, options, stop, spawned)
+            code = _work(plane, flags, options, stop, spawned, pool)
         finally:
             if code and detached is not None:
                 detached.fail()
@@ -400,13 +408,14 @@ def _work(
     options: WorkerOptions,
     stop: _StopRequests,
     spawned: Spawned | None,
+    pool: Pool | None,
 ) -> int:
     """Run the worker until it has drained, and return the exit code."""
     from lakeshore.queues.sync import SyncQueue
     from lakeshore.worker.loop import Worker, expire_leases_of
 
     os_process.reuse_memory()
-    q = SyncQueue(flags.queue, dispatch=plane)
+    q = SyncQueue(flags.queue, dispatch=plane, kind=FAIR if flags.fair else "fifo")
     detached, share = stop.detached, Share() if flags.no_run_cells else None
     if detached is not None:
         options, share = replace(options, on_event=partial(_record_event, detached)), detached.share
@@ -419,6 +428,7 @@ def _work(
         share=share,
         on_idle=None if detached is None else detached.end_if_idle,
         claim_wait=IDLE_SLICE,
+        pool=pool,
     )
     if detached is not None:
         detached.begin(worker)

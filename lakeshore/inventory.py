@@ -17,11 +17,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from lakeshore.base.file_names import is_usable_path
+from lakeshore.base.gpu_reports import USABLE, GpuReport
 from lakeshore.base.text import plural
 
 _METADATA: Final = re.compile(r"([^-]+)(?:-([^-]+).*)?\.(?:dist|egg)-info")
 _LONGEST: Final = 4096
 _MOST: Final = 20_000
+_MOST_GPUS: Final = 256
 
 
 @dataclass(frozen=True)
@@ -39,7 +41,11 @@ class Inventory:
     paths : tuple of str
         The directories that contain the distributions.
     gpus : tuple of str
-        The visible GPUs, by number or UUID.
+        The visible GPUs, by number or UUID. For an exclusive worker, they are all that one job can get.
+    gpu_reports : tuple of GpuReport
+        The GPUs that a worker was given, or that its job has or waits for.
+    n_unavailable_gpus : int
+        How many of `gpus` no job can get at present, for example because another program fills them.
     """
 
     python: str
@@ -48,10 +54,17 @@ class Inventory:
     modules: frozenset[str] = frozenset()
     paths: tuple[str, ...] = ()
     gpus: tuple[str, ...] = ()
+    gpu_reports: tuple[GpuReport, ...] = ()
+    n_unavailable_gpus: int = 0
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the worker cannot start a job at present, because of its GPUs."""
+        return any(report.condition not in USABLE for report in self.gpu_reports)
 
     def to_data(self) -> dict[str, Any]:
         """Return the inventory as data that JSON and msgpack can represent."""
-        return {
+        data: dict[str, Any] = {
             "python": self.python,
             "platform": self.platform,
             "packages": dict(sorted(self.packages.items())),
@@ -59,6 +72,10 @@ class Inventory:
             "paths": list(filter(is_plain_text, self.paths)),
             "gpus": list(self.gpus),
         }
+        if self.gpu_reports:
+            data["gpu_reports"] = [report._asdict() for report in self.gpu_reports]
+            data["n_unavailable_gpus"] = self.n_unavailable_gpus
+        return data
 
     @classmethod
     def from_data(cls, data: object) -> Inventory:
@@ -71,15 +88,27 @@ class Inventory:
                 "modules": list(modules),
                 "paths": list(paths),
                 "gpus": list(gpus),
+                **optional,
             }:
                 texts = [python, system, *packages, *packages.values(), *modules, *paths, *gpus]
                 if len(texts) <= _MOST and all(map(is_plain_text, texts)):
-                    return cls(python, system, packages, frozenset(modules), tuple(paths), tuple(gpus))
+                    made = cls(python, system, packages, frozenset(modules), tuple(paths), tuple(gpus))
+                    return made._with_reports(optional)
         raise ValueError(
             "inventory: expected a map with the keys python, platform, packages, modules, paths and gpus, "
             f"got {data!r:.100}. The map may contain at most {_MOST:,} strings, and every string must be "
             "printable."
         )
+
+    def _with_reports(self, data: object) -> Inventory:
+        """Return a copy with the GPU reports in `data`. Invalid ones are left out."""
+        match data:
+            case {"gpu_reports": list(entries), "n_unavailable_gpus": int(n)} if 0 <= n <= _MOST:
+                maps = (entry for entry in entries[:_MOST_GPUS] if isinstance(entry, dict))
+                reports = (GpuReport._make(map(entry.get, GpuReport._fields)) for entry in maps)
+                valid = tuple(report for report in reports if all(map(is_plain_text, report)))
+                return replace(self, gpu_reports=valid, n_unavailable_gpus=n)
+        return self
 
     @functools.cached_property
     def digest(self) -> str:

@@ -9,10 +9,10 @@ import signal
 import socket
 import time
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import typer
 from typer import Option
@@ -20,20 +20,25 @@ from typer import Option
 from lakeshore import settings
 from lakeshore.base import posix
 from lakeshore.base.gpus import gpu_environments, visible_gpus, with_assignment
+from lakeshore.base.gpus.pool import exclusive_environments
 from lakeshore.base.text import nearest, parse_duration, plural
 from lakeshore.cli import output
 from lakeshore.cli.jobs import list_workers
 from lakeshore.cli.options import Json, PlaneOptions, Queue, default_file, read_value, with_any_plane
 from lakeshore.cli.output import FAILED
 from lakeshore.cli.processes import Process, Supervisor, run_once
+from lakeshore.errors import DispatchError, NotSupported
+from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.default import is_postgres
+from lakeshore.planes.default import is_postgres, open_plane
+from lakeshore.planes.owners import check_fair
 from lakeshore.planes.workers import is_gone, none_for
 from lakeshore.worker import record
 from lakeshore.worker.cores import thread_limits
 
 worker_app = typer.Typer(help="Run, list and stop workers.", no_args_is_help=True, rich_markup_mode=None)
 
+_CHECK_SECONDS: Final = 3.0
 _DAEMON_FLAGS: dict[str, Any] = {
     "context_settings": {"allow_extra_args": True, "ignore_unknown_options": True},
     "epilog": (
@@ -67,20 +72,46 @@ def start(
             "many.",
         ),
     ] = None,
+    exclusive: Annotated[
+        bool,
+        Option(
+            "--exclusive",
+            help="Give each job its GPUs to itself, among all workers of this machine that have this option. "
+            "A job with N ranks gets N of the GPUs in --gpus.",
+        ),
+    ] = False,
 ) -> None:
     """Run workers until Ctrl-C, SIGTERM or `worker stop`."""
     environments: list[dict[str, str]] = [{}]
     if gpus is not None or gpus_per_worker is not None:
         in_groups = functools.partial(gpu_environments, group=gpus_per_worker or 1)
         environments = read_value(in_groups, "all" if gpus is None else gpus, "--gpus")
+    elif exclusive:
+        raise typer.BadParameter("--exclusive needs GPUs, so add --gpus all or omit --exclusive.")
     elif workers > 1 and (visible := visible_gpus()):
         shared = f"{len(visible)} {plural(len(visible), 'GPU')}"
         output.note(f"{workers} workers will share {shared}. To start one worker per GPU, use --gpus all")
     arguments = _daemon_arguments(context.args, context.command)
+    if exclusive:
+        environments = _exclusive(environments, arguments)
     environments *= workers
     limits = thread_limits(len(environments) * _processes_of_daemon(arguments))
     environments = [with_assignment(os.environ | limits | each) for each in environments]
     raise typer.Exit(Supervisor(arguments, environments).run())
+
+
+def _exclusive(environments: list[dict[str, str]], arguments: list[str]) -> list[dict[str, str]]:
+    """Return the environments of workers that lock their GPUs."""
+    from lakeshore import daemon
+
+    if daemon.parser().parse_args(arguments).isolation == "inline":
+        raise typer.BadParameter(
+            "--exclusive frees a GPU by ending the job's process, so omit --isolation inline."
+        )
+    try:
+        return exclusive_environments(environments)
+    except ValueError as exc:
+        raise typer.BadParameter(f"--exclusive {exc}.") from None
 
 
 def _processes_of_daemon(arguments: list[str]) -> int:
@@ -197,6 +228,8 @@ def _daemon_arguments(arguments: list[str], command: Any = None) -> list[str]:
         default_file(environment)  # rejects a LAKESHORE_HOME that is a file
     elif not is_postgres(environment.url):
         Address.read(environment.url, insecure=environment.insecure)
+        if flags.fair:
+            _check_fair(environment)
     root = flags.root or environment.root
     if root is not None and not Path(root).expanduser().exists():
         option = "--root" if flags.root else "LAKESHORE_ROOT"
@@ -204,6 +237,18 @@ def _daemon_arguments(arguments: list[str], command: Any = None) -> list[str]:
             f"{option} {str(root)!r}: directory not found. Create it, or correct the path."
         )
     return arguments
+
+
+def _check_fair(environment: settings.Settings) -> None:
+    """Report a server without fair turns once, instead of in each worker."""
+    try:
+        with closing(open_plane(environment)) as plane:
+            remote = capabilities(plane).remote
+            check_fair(plane if remote is None else remote.with_timeout(_CHECK_SECONDS))
+    except NotSupported as exc:
+        raise typer.BadParameter(exc.for_command_line()) from None
+    except DispatchError:
+        pass  # the workers wait for a server that is unavailable, and report any other error
 
 
 def _select_file(address: str) -> list[str]:

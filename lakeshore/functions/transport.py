@@ -501,8 +501,9 @@ def check_runtime(name: object, runtime: object, *, exact: bool) -> None:
             raise RuntimeMismatch(
                 f"{name!r} was pickled with {what} {theirs.get(key)}, but this worker runs {what} "
                 f"{_RUNTIME[key]} (runtime_policy={'strict' if exact else 'minor'!r}). Run a worker with "
-                f"{what} {theirs.get(key)}. Alternatively, put the function in an installed module and "
-                "submit it by reference, so that the worker imports it instead of unpickling it."
+                f"{what} {theirs.get(key)}. If it shares GPUs with other workers, start all of them with "
+                "--exclusive. Alternatively, put the function in an installed module and submit it by "
+                "reference, so that the worker imports it instead of unpickling it."
             )
     protocol = theirs.get("pickle_protocol")
     if isinstance(protocol, int) and protocol > pickle.HIGHEST_PROTOCOL:

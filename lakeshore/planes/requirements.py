@@ -85,10 +85,19 @@ class Requirements(NamedTuple):
         """Return whether an inventory has GPUs, but not one for each rank."""
         return 0 < len(inventory.gpus) < self.ranks
 
+    def waits_for_gpus(self, inventory: Inventory) -> bool:
+        """Return whether an inventory has a GPU for each rank, but too many of them are unavailable."""
+        n_gpus = len(inventory.gpus)
+        return max(1, n_gpus - inventory.n_unavailable_gpus) < self.ranks <= n_gpus
+
+    def lacks_python(self, inventory: Inventory) -> bool:
+        """Return whether an inventory has another minor version of Python."""
+        return bool(self.python) and minor(self.python) != minor(inventory.python)
+
     def unmet(self, inventory: Inventory) -> list[Difference]:
         """Return what an inventory lacks, or has in an incompatible version."""
         differences = []
-        if self.python and minor(self.python) != minor(inventory.python):
+        if self.lacks_python(inventory):
             differences.append(Difference(PYTHON, minor(self.python), minor(inventory.python)))
         for module, name, version, is_pinned in self.packages:
             wanted, found = version.partition("+")[0], inventory.packages.get(name or canonical(module))

@@ -2,28 +2,41 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import shutil
 import threading
 from dataclasses import replace
+from typing import Final
 
+from lakeshore.base.gpu_reports import GpuReport
+from lakeshore.base.gpus import Assignment, devices
 from lakeshore.inventory import Inventory, current_inventory
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 
+_DETECT_SECONDS: Final = 2.0
+
 
 class _Gpus:
-    """The GPUs of this process. A driver can take seconds to answer, so no job waits for it."""
+    """The GPUs of this process. A driver can take seconds to answer, so a thread asks it."""
 
     def __init__(self) -> None:
         self.names: tuple[str, ...] = ()
+        self.reports: tuple[GpuReport, ...] = ()
+        self.is_known = threading.Event()
         if shutil.which("nvidia-smi") is None:
             self._detect()
         else:
             threading.Thread(target=self._detect, name="lakeshore-gpus", daemon=True).start()
 
     def _detect(self) -> None:
+        if Assignment.of() is not None:  # otherwise nothing suggests that the worker's jobs use a GPU
+            with contextlib.suppress(ValueError):
+                found = devices.identified_gpus()
+                self.reports = tuple(GpuReport(gpu.id, gpu.number, gpu.product) for gpu in found)
         self.names = current_inventory().with_gpus().gpus
+        self.is_known.set()
 
 
 _gpus = functools.cache(_Gpus)
@@ -38,10 +51,14 @@ class InventoryReport:
 
     def update(self) -> None:
         """Report the inventory if it has changed."""
+        if self._last is None and Assignment.of() is not None:
+            _gpus().is_known.wait(_DETECT_SECONDS)  # after this claim, the next may be hours away
         inventory, gpus = now = current_inventory(), _gpus().names
         if now != self._last:
             self._last = now
-            self._plane.describe_worker(self._worker_id, replace(inventory, gpus=gpus))
+            self._plane.describe_worker(
+                self._worker_id, replace(inventory, gpus=gpus, gpu_reports=_gpus().reports)
+            )
 
     def close(self) -> None:
         """Stop reporting."""

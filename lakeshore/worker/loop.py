@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
@@ -30,10 +31,12 @@ from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.heartbeat import Heartbeat, RunningJob
 from lakeshore.worker.options import Event, Rules, WorkerOptions
 from lakeshore.worker.reporting.journals import Flusher
-from lakeshore.worker.slot import CLAIM_WAIT, Runner, Shared, Slot
+from lakeshore.worker.slot import CLAIM_WAIT, Shared, Slot
 
 if TYPE_CHECKING:
+    from lakeshore.base.gpus.pool import Pool
     from lakeshore.queues.sync import SyncQueue
+    from lakeshore.worker.children.process import ChildRunner
     from lakeshore.worker.children.spawned import Spawned
 
 PRUNE_AFTER: Final = 5.0
@@ -180,6 +183,8 @@ class Worker:
         Called with the worker after each claim that returned no job.
     claim_wait : float
         Seconds that an idle worker waits for a job before it checks `stop` again.
+    pool : Pool, optional
+        The GPUs of a worker whose jobs have their GPUs to themselves. See `lakeshore.worker.exclusive`.
 
     Attributes
     ----------
@@ -200,11 +205,13 @@ class Worker:
         share: Share | None = None,
         on_idle: Callable[[Worker], object] | None = None,
         claim_wait: float = CLAIM_WAIT,
+        pool: Pool | None = None,
     ) -> None:
         self.queue, self.options = q, options
         self.plane: Plane = q.plane
         self.tee, self.on_idle = tee, on_idle
         self._spawned = spawned
+        self._pool = pool
         self._keep = settings.read().keep
         remote = capabilities(self.plane).remote
         require_own_workers(self.plane)
@@ -346,7 +353,7 @@ class Worker:
         try:
             for thread in (self.flusher, self.heartbeat, *others):
                 thread.start()
-            self.slots[0].work(self._make_runner(self.slots[0].keeper, self._spawned))
+            self._work(self.slots[0], self._spawned)
         finally:
             self.drain()
             for thread in others:
@@ -360,7 +367,7 @@ class Worker:
 
     def _work_beside(self, slot: Slot) -> None:
         try:
-            slot.work(self._make_runner(slot.keeper))
+            self._work(slot)
         except BaseException as exc:  # noqa: BLE001 - `run` raises it, once the other slots have drained
             self._end_with(exc)
 
@@ -398,25 +405,37 @@ class Worker:
             raise KeyboardInterrupt
         return executed
 
-    def _make_runner(self, keeper: Keeper, spawned: Spawned | None = None) -> Runner:
-        """Create the runner for one slot. Each runner class is imported only if it is needed."""
-        if self.options.isolation == "process":
-            from lakeshore.worker.children.process import ChildRunner
+    def _work(self, slot: Slot, spawned: Spawned | None = None) -> None:
+        """Run the jobs of one slot. Each runner class is imported only if it is needed."""
+        if self._pool is not None:
+            from lakeshore.worker.exclusive.runner import ExclusiveRunner
+            from lakeshore.worker.exclusive.status import Status
 
-            return ChildRunner(
-                self.plane,
-                self.rules,
-                self.flusher,
-                keeper,
-                tee=self.tee,
-                once=self.options.once,
-                most_jobs=self.options.jobs_per_process,
-                spawned=spawned,
-                concurrency=1 if self.options.once else self.options.concurrency,
-            )
-        from lakeshore.worker.inline import InlineRunner
+            status = Status(self.plane, self.queue.name, slot.worker_id, self._pool)
+            make_runner = partial(self._child_runner, slot.keeper)
+            runner = ExclusiveRunner(status, slot.keeper, make_runner, self._is_draining)
+            slot.work(runner, runner.admit)
+        elif self.options.isolation == "process":
+            slot.work(self._child_runner(slot.keeper, spawned=spawned))
+        else:
+            from lakeshore.worker.inline import InlineRunner
 
-        return InlineRunner(self.plane, self.rules, self.flusher, keeper, tee=self.tee)
+            slot.work(InlineRunner(self.plane, self.rules, self.flusher, slot.keeper, tee=self.tee))
+
+    def _child_runner(self, keeper: Keeper, **options: Any) -> ChildRunner:
+        from lakeshore.worker.children.process import ChildRunner
+
+        return ChildRunner(
+            self.plane,
+            self.rules,
+            self.flusher,
+            keeper,
+            tee=self.tee,
+            once=self.options.once,
+            most_jobs=self.options.jobs_per_process,
+            concurrency=1 if self.options.once else self.options.concurrency,
+            **options,
+        )
 
     def _expire_leases(self) -> None:
         """On a SQLite store, expire the leases of dead processes, so that their jobs rerun immediately."""

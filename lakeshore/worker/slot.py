@@ -20,6 +20,7 @@ from lakeshore.base.retry import Backoff, poll_until
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
 from lakeshore.planes.base import capabilities, end_each
 from lakeshore.planes.contract import CHECKPOINT_SUFFIX, Claimed, ClaimSpec, Ended, Ending, Plane
+from lakeshore.planes.owners import FAIR
 from lakeshore.states import State
 from lakeshore.worker import time_limit
 from lakeshore.worker.children.keeper import Keeper
@@ -85,6 +86,10 @@ class Runner(Protocol):
         """Release the resources that are kept between jobs."""
 
 
+Admit = Callable[[Callable[[], Claimed | None]], Claimed | None]
+"""A function that decides when a slot claims. It either makes the given claim, or pauses and returns None."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shared:
     """What the slots of a worker share, and the callbacks by which they reach it."""
@@ -129,6 +134,7 @@ class Slot:
     """
 
     _runner: Runner
+    _admit: Admit | None = None
 
     def __init__(self, shared: Shared, worker_id: str, *, is_automatic: bool) -> None:
         self._shared = shared
@@ -147,10 +153,14 @@ class Slot:
         self._together = False  # whether the waiting jobs were claimed as a batch
         self._unmarked = False  # whether the plane has yet to learn that the running job has started
 
-    def work(self, runner: Runner) -> None:
-        """Run jobs until the worker drains. With `once`, run at most one."""
+    def work(self, runner: Runner, admit: Admit | None = None) -> None:
+        """Run jobs until the worker drains. With `once`, run at most one.
+
+        With `admit`, every claim goes through that function, which also reports the slot's inventory.
+        """
         shared = self._shared
         self._runner = runner
+        self._admit = admit
         try:
             while True:
                 if not self._waiting:
@@ -186,17 +196,21 @@ class Slot:
         shared, spec = self._shared, self._shared.spec
         wait = 0.0 if shared.options.once else shared.claim_wait
         began = time.monotonic()
+        claim = partial(
+            shared.plane.claim,
+            spec.queue,
+            self.worker_id,
+            kind=spec.kind,
+            temperature=spec.temperature,
+            lease=spec.lease,
+        )
         try:
             shared.before_claim()
-            self._inventory.update()
-            claimed = shared.plane.claim(
-                spec.queue,
-                self.worker_id,
-                kind=spec.kind,
-                temperature=spec.temperature,
-                lease=spec.lease,
-                wait=wait,
-            )
+            if self._admit is None:
+                self._inventory.update()
+                claimed = claim(wait=wait)
+            else:
+                claimed = self._admit(partial(claim, wait=0.0))
         except PlaneUnavailable as exc:
             self._wait_for_plane(exc)
             return
@@ -331,7 +345,7 @@ class Slot:
             self._unmarked = False
         took, age = now - self._began_at, now - self._taken_at
         is_long = took >= GATHER
-        if shared.is_draining() or shared.options.once:
+        if shared.is_draining() or shared.options.once or self._admit is not None:
             self._send(release=True)
         elif age >= GATHER or not self._waiting:
             is_late = is_long or bool(self._waiting)
@@ -340,7 +354,7 @@ class Slot:
             if took >= CLAIM_WAIT:  # a worker that is never idle also notices new packages
                 self._inventory.update()
             self._send(release=is_long, next=shared.spec)
-            if not is_late:
+            if not is_late and shared.spec.kind != FAIR:  # a job that is claimed ahead would use up a turn
                 self._size = min(2 * self._size, MOST_TOGETHER)
 
     def flush_due(self) -> None:

@@ -32,6 +32,25 @@ _RUNTIME_FILES: Final = ("/dev/nvidia-uvm", "/dev/kfd")
 """The devices that CUDA and ROCm open when they are initialized."""
 
 
+class Gpu(NamedTuple):
+    """A GPU or a MIG instance.
+
+    Attributes
+    ----------
+    id : str
+        It is the same in all processes of the machine, however they number their GPUs.
+    number, product : str
+        As nvidia-smi lists them. The second MIG instance of GPU 0 has the number ``0:1``.
+    variables : dict
+        The environment variables that restrict a process to it.
+    """
+
+    id: str
+    number: str
+    product: str
+    variables: dict[str, str]
+
+
 class _Card(NamedTuple):
     """A GPU that nvidia-smi lists, with the UUIDs of the MIG instances that it is split into."""
 
@@ -70,6 +89,22 @@ class _Nvidia:
             found = [uuid for uuid in uuids or self._inherited or [] if uuid.startswith(name)]
         return found[0] if len(found) == 1 else name
 
+    def identified(self, name: str) -> Gpu:
+        """Return the device with this name, or raise the `ValueError` of `identified_gpus`."""
+        is_mixed = len({card.product for card in self._cards}) > 1
+        if name.isdecimal() and is_mixed and not self._has_listed_numbers:
+            raise ValueError(
+                f"cannot tell which GPU the number {name} means, so set {ORDER}={BY_BUS} or use UUIDs"
+            )
+        variables = {CUDA: name, ORDER: BY_BUS}  # among equal GPUs, none is the fastest
+        uuid = self.identity(name)
+        for card in self._cards:
+            if uuid in (card.uuid, card.number):
+                return Gpu(card.uuid, card.number, card.product, variables)
+            if uuid in card.instances:
+                return Gpu(uuid, f"{card.number}:{card.instances.index(uuid)}", card.product, variables)
+        raise ValueError(f"needs a GPU, but `nvidia-smi -L` does not list GPU {name}")
+
     def products(self) -> list[str]:
         """Return the product name of each visible device. A MIG instance has that of its GPU."""
         if not self._cards:
@@ -87,9 +122,10 @@ class _Nvidia:
 class _Amd:
     """The AMD devices of this process."""
 
-    def __init__(self, count: int, environment: Mapping[str, str]) -> None:
-        self._count = count
-        outer = _inherited(environment, ROCR)
+    def __init__(self, renderers: list[str], environment: Mapping[str, str]) -> None:
+        self._renderers = renderers
+        self._count = count = len(renderers)
+        self._outer = outer = _inherited(environment, ROCR)
         self._set = [variable for variable in HIP if variable in environment]
         inner = _inherited(environment, self._set[0]) if self._set else None
         self._is_outer = inner is None or inner == outer  # SLURM may give all variables the same list
@@ -103,6 +139,15 @@ class _Amd:
     def identity(self, name: str) -> str:
         """Return the name itself."""
         return name
+
+    def identified(self, name: str) -> Gpu:
+        """Return the device with this name, or raise the `ValueError` of `identified_gpus`."""
+        try:
+            number = name if self._is_outer or self._outer is None else self._outer[int(name)]
+            renderer = self._renderers[int(number)]
+        except (IndexError, ValueError):
+            raise ValueError(f"needs the number of an AMD GPU of this machine, but got {name}") from None
+        return Gpu(renderer, number, "AMD GPU", {ROCR: number} | dict.fromkeys(self._set, "0"))
 
     def products(self) -> list[str]:
         """Return a name for each visible device."""
@@ -118,6 +163,19 @@ class _Amd:
 def visible_gpus(environment: Mapping[str, str] = os.environ) -> list[str]:
     """Return the GPUs and MIG instances that a process may use, by number or UUID."""
     return _devices(environment).visible or []
+
+
+def identified_gpus(environment: Mapping[str, str] = os.environ) -> list[Gpu]:
+    """Return the GPUs that a process may use, each of them once.
+
+    Raises
+    ------
+    ValueError
+        If one of them is unknown. The message continues a sentence that starts with an option.
+    """
+    devices = _devices(environment)
+    gpus = map(devices.identified, devices.visible or [])
+    return list({gpu.id: gpu for gpu in gpus}.values())
 
 
 def gpu_names() -> list[str]:
@@ -167,9 +225,9 @@ def _devices(environment: Mapping[str, str]) -> _Nvidia | _Amd:
     """Detect the GPU vendor and return its devices. SLURM may set the variables of both vendors."""
     if cards := _nvidia_cards(environment):
         return _Nvidia(cards, environment)
-    count = _amd_count()
-    if count or HIP[0] in environment or (ROCR in environment and CUDA not in environment):
-        return _Amd(count, environment)
+    renderers = _amd_renderers()
+    if renderers or HIP[0] in environment or (ROCR in environment and CUDA not in environment):
+        return _Amd(renderers, environment)
     return _Nvidia([], environment)
 
 
@@ -221,11 +279,12 @@ def _nvidia_cards(environment: Mapping[str, str]) -> list[_Card]:
     return cards
 
 
-def _amd_count() -> int:
-    """Return the number of amdgpu devices that this process can open. A container may expose only some."""
-    count = 0
-    for file in _AMD_NODES.glob("*/properties"):
+def _amd_renderers() -> list[str]:
+    """Return the amdgpu devices that this process can open, in order. A container may expose only some."""
+    renderers = []
+    for file in sorted(_AMD_NODES.glob("*/properties"), key=lambda file: file.parent.name.zfill(9)):
         with contextlib.suppress(OSError):
             minor = re.search(r"^drm_render_minor (\d+)", file.read_text(), re.MULTILINE)
-            count += minor is not None and os.access(_RENDERERS / f"renderD{minor[1]}", os.R_OK | os.W_OK)
-    return count
+            if minor is not None and os.access(_RENDERERS / f"renderD{minor[1]}", os.R_OK | os.W_OK):
+                renderers.append(f"renderD{minor[1]}")
+    return renderers

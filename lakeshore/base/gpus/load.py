@@ -38,6 +38,10 @@ class Loads:
                     memory = _amount(used) / (_amount(total) or math.inf)
                     self._readings.append(_Reading(number, uuid, Load(memory, _amount(percent) / 100)))
 
+    def memory_by_uuid(self) -> dict[str, float]:
+        """Return the fraction of each GPU's memory that is in use."""
+        return {each.uuid: each.load.memory for each in self._readings}
+
     def of(self, gpus: Iterable[str], variables: Mapping[str, str]) -> Load:
         """Return the highest load among some GPUs. `variables` decide how their numbers are meant."""
         has_same_numbers = variables.get(ORDER) == BY_BUS

@@ -45,8 +45,12 @@ def _better_than(
         return [other for other in workers if len(other.inventory.gpus) >= needed.ranks]
     if not needed.unmet(own.inventory):
         return []
-    able = (other for other in workers if not needed.lacks_gpus(other.inventory))
-    return [other for other in able if not needed.unmet(other.inventory)]
+    able = [other for other in workers if not needed.lacks_gpus(other.inventory)]
+    suitable = [other for other in able if not needed.unmet(other.inventory)]
+    if suitable or not needed.lacks_python(own.inventory):
+        return suitable
+    # The job may succeed without a package, but it cannot even be loaded by another Python.
+    return [other for other in able if not needed.lacks_python(other.inventory)]
 
 
 class Inventories:
@@ -85,7 +89,7 @@ class Inventories:
             "cut": params["now"] - PRESENT_SECONDS,
         }
         return [
-            DescribedWorker(row.worker_id, row.host, bool(row.running), inventory)
+            DescribedWorker(row.worker_id, row.host, bool(row.running) or inventory.is_blocked, inventory)
             for row in tx.rows("described_workers", {**params, **where})
             if not is_gone(row._asdict()) and (inventory := self._named(tx, row.stem)) is not None
         ]
@@ -101,13 +105,14 @@ class Inventories:
         return inventory
 
     def mixed(self, tx: Transaction, params: dict[str, Any]) -> dict[str, DescribedWorker]:
-        """Return the `present` workers by id, or nothing if all have the same software and size."""
+        """Return the `present` workers by id, or nothing if each of them accepts every job."""
         key, now = (params["ns"], params["queue"]), time.monotonic()
         fleet = self._fleets.get(key)
         if fleet is None or now >= fleet.until:
             workers = self.present(tx, params)
             gpu_counts = {len(worker.inventory.gpus) for worker in workers} - {0}
             is_mixed = len({worker.inventory.software for worker in workers}) > 1 or len(gpu_counts) > 1
+            is_mixed |= any(worker.inventory.n_unavailable_gpus for worker in workers)
             fleet = _Fleet(
                 {worker.worker_id: worker for worker in workers if is_mixed},
                 now + FLEET_SECONDS * max(1, len(workers) / _WORKERS_PER_SECOND),
@@ -128,7 +133,7 @@ class Inventories:
     def leaving(
         self, tx: Transaction, params: dict[str, Any], accepts: Callable[[str, int], bool]
     ) -> Callable[[int], bool] | None:
-        """Return a function that says whether the claiming worker leaves a row for a better worker.
+        """Return a function that says whether the claimant leaves a row for a better worker, or for later.
 
         Returns None if the worker leaves no rows. `accepts` says whether a worker's share includes a row.
         """
@@ -140,6 +145,8 @@ class Inventories:
 
         def leaves(seq: int) -> bool:
             needed, has_parent = self._job(tx, seq)
+            if needed.waits_for_gpus(own.inventory):
+                return True
             if needed not in better:
                 better[needed] = _better_than(own, workers.values(), needed)
             # A busy worker may be running a job that waits for this child.

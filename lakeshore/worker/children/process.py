@@ -102,7 +102,15 @@ class _Ended(NamedTuple):
 
 
 class ChildRunner:
-    """Runs the job functions of one slot in a child process, which is reused for later jobs."""
+    """Runs the job functions of one slot in a child process, which is reused for later jobs.
+
+    Parameters
+    ----------
+    spawn : callable
+        Starts a child, and takes the arguments of `Spawned`.
+    checks_gpus : bool
+        Whether to refuse a job that has more ranks than this process has GPUs.
+    """
 
     def __init__(
         self,
@@ -116,10 +124,14 @@ class ChildRunner:
         most_jobs: int | None = None,
         spawned: Spawned | None = None,
         concurrency: int = 1,
+        spawn: Callable[..., Spawned] = Spawned,
+        checks_gpus: bool = True,
     ) -> None:
         posix.require("running a job in its own process")
         self._plane, self._rules, self._flusher, self._tee = plane, rules, flusher, tee
         self._keeper = keeper
+        self._start_process = spawn
+        self._checks_gpus = checks_gpus
         self._store = store_of(plane)
         self._once, self._most_jobs, self._concurrency = once, most_jobs, concurrency
         self._ended_at = 0.0  # when the child's last job finished
@@ -244,7 +256,7 @@ class ChildRunner:
         from lakeshore.worker.ranks import environment, gpus  # few jobs have ranks
         from lakeshore.worker.ranks.group import RankGroup
 
-        if (refusal := gpus.refusal(self._plane, job.claimed, n_ranks)) is not None:
+        if self._checks_gpus and (refusal := gpus.refusal(self._plane, job.claimed, n_ranks)) is not None:
             return refusal
         self._discard()
         threads = environment.threads_of_rank(n_ranks, self._concurrency)
@@ -254,7 +266,8 @@ class ChildRunner:
                 port = endings.enter_context(environment.reserved_port())
                 for rank in range(n_ranks):
                     variables = threads | environment.variables_of(rank, n_ranks, job.claimed, port)
-                    spawned = endings.enter_context(contextlib.closing(Spawned(variables=variables)))
+                    spawned = self._start_process(variables=variables)
+                    endings.callback(spawned.close)
                     children.append(self._spawn(spawned, rank=rank))
                 for child in children:
                     child.wait_ready()
@@ -295,6 +308,11 @@ class ChildRunner:
         journals.close(has_result=isinstance(outcome, Done))
         return _Ended(outcome, conversation.holdings())
 
+    def replace_used_child(self) -> None:
+        """End the child if it has run a function, so that all of its memory is freed."""
+        if self._child is not None and self._child.n_jobs:
+            self._replace()
+
     def close(self) -> None:
         """Stop the child."""
         if self._child is not None:
@@ -306,7 +324,7 @@ class ChildRunner:
         if child is None or not child.alive():
             self._discard()
             try:
-                child = self._child = self._spawn(Spawned(self._concurrency, hash_seed))
+                child = self._child = self._spawn(self._start_process(self._concurrency, hash_seed))
             except OSError as exc:
                 raise CannotRun(f"could not start a child process to run jobs: {exc}") from exc
         child.wait_ready()
@@ -341,7 +359,7 @@ class ChildRunner:
             "max_payload": rules.max_payload,
             "remote": None if rules.remote is None else rules.remote.to_child(),
         }
-        spawned = spawned or Spawned(self._concurrency)
+        spawned = spawned or self._start_process(self._concurrency)
         return ChildProcess(spawned, str(rules.root), gates, self._registry, self._keeper.worker_id)
 
 

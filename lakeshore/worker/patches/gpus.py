@@ -29,7 +29,7 @@ SCRIPT_MODULE: Final = "IPython.core.magics.script"
 _SHELL_SCRIPT: Final = re.compile(r"(\S*/)?(ba|z|da)?sh\b")
 _PROCESSES: Final = re.compile(r"--nproc[-_]per[-_]node[= ]+(\d+)")
 """The option of torchrun for its number of processes."""
-_MORE_GPUS: Final = "To give each job more GPUs, use --gpus-per-worker with `connect`"
+_MORE_GPUS: Final = "To give each job more GPUs, use --gpus-per-worker with `connect` or `worker start`"
 
 _set: Final = type(os.environ).__setitem__
 _delete: Final = type(os.environ).__delitem__

@@ -25,17 +25,30 @@ def refusal(plane: Plane, claimed: Claimed, n_ranks: int) -> Outcome | None:
     n_gpus = len(visible_gpus())
     if not 0 < n_gpus < n_ranks:
         return None
+    problem = (
+        f"its worker has only {n_gpus} {plural(n_gpus, 'GPU')}. With `connect`, pass --gpus-per-worker "
+        f"{n_ranks} and submit the job again, since a requeued job keeps its earlier options. With "
+        "`lakeshore worker start`, restart the workers with --gpus all --exclusive, which gives each job as "
+        "many GPUs as it has ranks. If the machine has too few GPUs, use fewer ranks, or hide its GPUs with "
+        "an empty CUDA_VISIBLE_DEVICES"
+    )
+    return _left_or_failed(plane, claimed, n_ranks, problem)
+
+
+def refusal_in_pool(plane: Plane, claimed: Claimed, n_ranks: int, n_gpus: int) -> Outcome:
+    """Return the outcome of a job that has more ranks than the command of an exclusive worker has GPUs."""
+    problem = (
+        f"its workers have only {n_gpus} {plural(n_gpus, 'GPU')} on one machine. Submit the job with "
+        f"--ranks {n_gpus}, or restart the workers with more GPUs in --gpus"
+    )
+    return _left_or_failed(plane, claimed, n_ranks, problem)
+
+
+def _left_or_failed(plane: Plane, claimed: Claimed, n_ranks: int, problem: str) -> Outcome:
     # An agent's larger worker is for other options of `connect`, which `would_take` cannot tell remotely.
     workers = (each for each in described_workers(plane, claimed.queue) if not is_automatic(each.worker_id))
     larger = (worker for worker in workers if len(worker.inventory.gpus) >= n_ranks)
     if any(capabilities(plane).would_take(worker.worker_id, claimed.id) for worker in larger):
         time.sleep(_PAUSE_SECONDS)
         return Stopped("release")
-    return Failed(
-        "TooFewGPUs",
-        f"the job has {n_ranks} ranks, but its worker has only {n_gpus} {plural(n_gpus, 'GPU')}. Pass "
-        f"--gpus-per-worker {n_ranks} to `connect` or to `lakeshore worker start`, and submit the job again, "
-        "since a requeued job keeps its earlier options of `connect`. If the machine has too few GPUs, use "
-        "fewer ranks, or hide its GPUs with an empty CUDA_VISIBLE_DEVICES",
-        refused=True,
-    )
+    return Failed("TooFewGPUs", f"the job has {n_ranks} ranks, but {problem}", refused=True)
