@@ -23,6 +23,10 @@ WAKE_SECONDS = 20.0
 """The time within which a blocked call must wake. It allows for a busy machine, and is below `LONG_WAIT`."""
 
 
+class NotApplicable(Exception):
+    """A rule cannot be tested, because the plane lacks an optional capability."""
+
+
 class Case:
     """The plane and the unique names for one run of a rule. The default worker is ``"w"``.
 
@@ -34,10 +38,13 @@ class Case:
         A queue and a topic that no other rule uses.
     spec : ClaimSpec
         A claim from that queue with the default options, for ``next=``.
+    as_user : callable or None
+        See `check`.
     """
 
-    def __init__(self, plane: Plane) -> None:
+    def __init__(self, plane: Plane, as_user: Callable[[str], Plane] | None = None) -> None:
         self.plane = plane
+        self.as_user = as_user
         self._tag = uuid.uuid4().hex[:12]
         self.queue = f"q-{self._tag}"
         self.topic = f"t {self.id()}"

@@ -72,6 +72,9 @@ class RemotePlane(Plane, Protocol):
     def hand_back(self, queue: str, worker_id: str) -> None:
         """Release the surplus jobs that the client has buffered for a worker."""
 
+    def run_schedule(self, name: str, inv_id: str) -> bool:
+        """Have the server submit the job of a schedule on behalf of its owner."""
+
     def page_link(self) -> str:
         """Return a single-use URL that opens the web page of the control plane."""
 

@@ -32,4 +32,4 @@ def make_plane(
 @pytest.mark.parametrize("rule", rules())
 def test_rule(rule: str, make_plane: Callable[[], Plane]) -> None:
     (outcome,) = check(make_plane, only=[rule])
-    assert outcome.ok, outcome.detail
+    assert outcome.ok and not outcome.detail, outcome.detail

@@ -32,7 +32,7 @@ from lakeshore.planes import notifier
 from lakeshore.planes.blobs import free_bytes
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.hosted import HostedPlane
-from lakeshore.planes.sqlite import locking, one_machine, schema
+from lakeshore.planes.sqlite import locking, one_machine, owner_schema, schema
 from lakeshore.planes.sqlite.connection import (
     BUSY_SECONDS,
     OVERDUE_PAGES,
@@ -57,7 +57,6 @@ from lakeshore.planes.sqlite.files import (
 from lakeshore.planes.sqlite.machines import record_machines
 from lakeshore.planes.sqlite.reserve import Reserve
 from lakeshore.planes.sqlite.selection import Selector
-from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import Transaction
 from lakeshore.planes.store.jobs import Store
 from lakeshore.planes.workers import share_of
@@ -117,9 +116,7 @@ class Dispatch(Store, HostedPlane):
         self._ns = check_name(ns, "ns")
         self._path = None if text == ":memory:" else Path(text).expanduser().absolute()
         self._durable = durable
-        self._sql = engine.load(
-            "verbs.sql", "content.sql", "sqlite.sql", "sqlite_lists.sql", "space.sql", "owners.sql"
-        )
+        self._sql = owner_schema.statements(has_owners=False)
         self._seen: dict[tuple[str, str], float] = {}
         self._closed: str | None = None
         self._rows: Connection | None = None
@@ -393,6 +390,7 @@ class Dispatch(Store, HostedPlane):
             if self._identity is not None:
                 self._identity.check()
             tx.execute("BEGIN IMMEDIATE")
+            tx.follow_schema()
             result = work(tx)
             tx.execute("COMMIT")
         except BaseException as error:
@@ -421,7 +419,9 @@ class Dispatch(Store, HostedPlane):
     def _read(self, work: Callable[[Transaction], T]) -> T:
         if self._path is None:
             with self._write_lock.mutex:
-                return work(self._open_writer(True))
+                tx = self._open_writer(True)
+                tx.follow_schema()
+                return work(tx)
         while True:
             try:
                 reader = self._idle.pop()
@@ -436,6 +436,7 @@ class Dispatch(Store, HostedPlane):
                             reader.tx = self._connect("NORMAL")
                         if self._identity is not None:
                             self._identity.check()
+                        reader.tx.follow_schema()
                         result = work(reader.tx)
                     except (apsw.Error, UnicodeDecodeError) as error:
                         raise unavailable(self._path, error) from error

@@ -16,6 +16,7 @@ import apsw
 
 from lakeshore.base.install import install_command
 from lakeshore.errors import PlaneUnavailable
+from lakeshore.planes.sqlite import owner_schema
 from lakeshore.planes.sqlite.connection import unavailable
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import CLOSED, Migration, Version, closed_error
@@ -26,10 +27,12 @@ _ENGINE = "sqlite"
 
 
 @functools.cache
-def tables_of_schema() -> frozenset[tuple[Any, ...]]:
-    """Return the type, name and SQL of each object in a newly created file."""
+def tables_of_schema(*, has_owners: bool = False) -> frozenset[tuple[Any, ...]]:
+    """Return the type, name and SQL of each object in a newly created file, or in one that has owners."""
     with closing(apsw.Connection(":memory:")) as raw:
         _create(raw)
+        if has_owners:
+            owner_schema.apply(raw)
         return _tables(raw)
 
 
@@ -59,13 +62,15 @@ def is_plane(raw: apsw.Connection, path: Path | None) -> bool:
         version, newest = raw.pragma("user_version"), engine.newest(_ENGINE)
         if version == CLOSED:
             raise closed_error(repr(str(path)), "sqlite_transfer.sql", raw.execute)
-        if version > newest:
+        supported = max(newest, owner_schema.VERSION)
+        if version > supported:
             raise PlaneUnavailable(
                 f"{str(path)!r} was created by a newer lakeshore. The file has schema {version}, but the "
-                f"installed lakeshore only supports up to schema {newest}. Upgrade: "
+                f"installed lakeshore only supports up to schema {supported}. Upgrade: "
                 f"{install_command(upgrade=True)}"
             )
-        if version == newest and _tables(raw) != tables_of_schema():
+        expected = tables_of_schema(has_owners=True) if version > newest else tables_of_schema()
+        if version >= newest and _tables(raw) != expected:
             raise PlaneUnavailable(
                 f"the tables, columns or triggers in {str(path)!r} do not match schema {version}. Either "
                 "the file was altered, or it was created by a development version of lakeshore before the "
@@ -140,7 +145,7 @@ def version_of(path: Path) -> Version:
                 "the first time that it opens the file to store jobs."
             )
         found = raw.pragma("user_version")
-    return Version(found, engine.newest(_ENGINE), found, engine.pending(_ENGINE, found))
+    return Version(found, max(found, engine.newest(_ENGINE)), found, engine.pending(_ENGINE, found))
 
 
 def sql_of(steps: tuple[Migration, ...]) -> str:

@@ -21,7 +21,7 @@ from lakeshore.base.processes.identity import boot_id
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.planes.content.folder import PIECE_BYTES
 from lakeshore.planes.content.store import folder_name
-from lakeshore.planes.sqlite import schema
+from lakeshore.planes.sqlite import owner_schema, schema
 from lakeshore.planes.sqlite.connection import (
     Connection,
     check_sqlite_version,
@@ -81,7 +81,7 @@ class SqliteEndpoint(Endpoint):
                 if self._is_target:
                     return None
                 raise PlaneUnavailable(f"{str(self._path)!r} is empty, so there is nothing to move.")
-            if version != newest:
+            if version < newest:
                 raise PlaneUnavailable(
                     f"the lakeshore tables in {str(self._path)!r} are out of date: they have schema "
                     f"{version}, but this version of lakeshore requires schema {newest}. "
@@ -130,7 +130,10 @@ class SqliteEndpoint(Endpoint):
             tx = self._connection() if self._locked else Connection(self._path, self._sql)
             try:
                 if self._is_filled or table.name not in ("content", "content_piece"):
-                    yield from tx.execute(table.statement(self._sql, "rows"), params)
+                    query = table.statement(self._sql, "rows")
+                    if not owner_schema.is_applied(tx.raw):
+                        query = owner_schema.reading_null(query)
+                    yield from tx.execute(query, params)
                 elif table.name == "content":
                     yield from self._contents(tx, params)
                 else:
@@ -198,6 +201,8 @@ class SqliteEndpoint(Endpoint):
     def _prepare(self, found: ClosedNote | None) -> None:
         if found is None:
             schema.make(self._connection().raw, self._path)
+        if self._is_target:
+            owner_schema.apply(self._connection().raw)
 
     def finish(self, high: Counters) -> None:
         """Set the sequence counters and open the store to other programs."""
@@ -205,7 +210,8 @@ class SqliteEndpoint(Endpoint):
             self._query("forget_high")
             self._query("set_high", seq=high.seq, jid=high.jid)
             self._query("open")
-            tx.raw.pragma("user_version", engine.newest("sqlite"))
+            has_owners = owner_schema.is_applied(tx.raw)
+            tx.raw.pragma("user_version", owner_schema.VERSION if has_owners else engine.newest("sqlite"))
             try:
                 schema.is_plane(tx.raw, self._path)
             except PlaneUnavailable as error:

@@ -142,6 +142,8 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerS
     def _insert_jobs(
         self, tx: Transaction, queue: str, jobs: Sequence[Submission], in_turn: Collection[str] = ()
     ) -> list[str]:
+        if any(job.owner for job in jobs):
+            tx.enable_owners()
         seqs = tx.insert_many("submit", [self._new_row(queue, job) for job in jobs])
         payloads, tags, waiting = [], [], []
         for job, seq in zip(jobs, seqs, strict=True):
@@ -391,6 +393,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerS
         marked = {**params, "after": f"{BATCHED}{after}"} if is_batch else params
         ready = None
         if spec.kind == FAIR:
+            tx.enable_owners()
             tx.lock_turns(params)
             if n == 1 or is_batch:  # a batch would take the turns of owners who submit in the meantime
                 ready = self._claim_in_turn(tx, params)

@@ -58,7 +58,8 @@ def move(source, target, **options):
 
 def test_every_table_and_column_is_moved_or_said_to_stay(tmp_path):
     """One that is added to the schema fails here until it is moved, or has a reason to stay."""
-    with Dispatch(tmp_path / "a.sqlite"):
+    with Dispatch(tmp_path / "a.sqlite") as plane:
+        plane.claim("q", "w", kind="fair")  # this adds the columns for owners
         raw = apsw.Connection(str(tmp_path / "a.sqlite"), flags=apsw.SQLITE_OPEN_READONLY)
         names = [row[0] for row in raw.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
         columns = {
@@ -66,7 +67,7 @@ def test_every_table_and_column_is_moved_or_said_to_stay(tmp_path):
             for name in names
         }
         raw.close()
-    stays = {"worker", "sqlite_sequence"}
+    stays = {"worker", "owner_turn", "sqlite_sequence"}
     moved = {table.name: set(table.columns) for table in TABLES}
     assert {name: columns[name] for name in names if name not in stays} == moved
 

@@ -1,0 +1,136 @@
+"""Owners in a store: the fair order beside a model of it, and the schema that a SQLite file gets for them."""
+
+import contextlib
+import random
+import time
+import uuid
+
+import pytest
+from support import postgres_server
+
+from lakeshore import Dispatch, HttpDispatch, Submission
+from lakeshore.conformance import check, owners, rules
+from lakeshore.errors import UnknownInvocation
+from lakeshore.planes.schedules import Schedule
+from lakeshore.planes.sqlite.schema import version_of
+from lakeshore.server import Options, create_app
+from lakeshore.server.namespaces import PruningStore
+from lakeshore.server.run import background
+from lakeshore.server.tokens import Tokens
+
+
+@pytest.fixture(params=["sqlite", "postgres"])
+def store(request):
+    if request.param == "sqlite":
+        opened = Dispatch()
+    else:
+        dsn = postgres_server.shared_dsn()
+        from lakeshore.planes.postgres import PostgresDispatch
+
+        opened = PostgresDispatch(dsn, ns=uuid.uuid4().hex)
+    with opened:
+        yield opened
+
+
+def submit(store, id, owner, **options):
+    job = Submission(envelope=b"e", id=id, owner=owner, **options)
+    store.submit_many("q", [job])
+    return job
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_fair_claims_agree_with_a_model(store, seed):
+    rng = random.Random(seed)
+    queued, running, served = [], [], {}
+
+    def rank(job):
+        return -job.priority, sum(job.owner == other.owner for other in running), served.get(job.owner, -1)
+
+    for step in range(300):
+        action = rng.choices(["submit", "claim", "ack", "cancel"], [9, 7, 6, 1])[0]
+        if action == "submit":
+            owner = rng.choice(["a", "a", "a", "B", "é", None])
+            queued.append(submit(store, f"j{step}", owner, priority=rng.choice([0, 0, 0, 1])))
+        elif action == "claim" and queued:
+            expected = min(queued, key=rank)
+            claimed = store.claim("q", "w", kind="fair", lease=600)
+            assert (claimed.id, claimed.owner) == (expected.id, expected.owner)
+            queued.remove(expected)
+            running.append(expected)
+            served[expected.owner] = step
+        elif action == "ack" and running:
+            store.ack(running.pop(rng.randrange(len(running))).id, "w")
+        elif action == "cancel" and queued:
+            store.cancel(queued.pop(rng.randrange(len(queued))).id)
+
+
+def test_the_rules_hold_over_http_with_personal_tokens():
+    names = [name for name, rule in rules().items() if rule.__module__ == owners.__name__]
+    with Dispatch() as store, background(create_app(store, Options())) as url:
+
+        def client(user=None):
+            token, _ = Tokens(store).create(ns="default", role="producer" if user else "admin", user=user)
+            return HttpDispatch(url, token=token)
+
+        assert check(client, only=names, as_user=client) == [(name, True, "") for name in names]
+        (without_tokens,) = check(client, only=names[:1])
+        assert without_tokens.detail.startswith("skipped")
+
+
+def test_a_requeue_forgets_who_cancelled(store):
+    submit(store, "j", "a")
+    assert store.cancel_as("j", "b")
+    assert store.get("j")["cancelled_by"] == "b"
+    assert store.requeue("j") and store.cancel("j")
+    assert "cancelled_by" not in store.get("j")
+
+
+def test_pruning_for_an_owner_leaves_the_rest(store):
+    for id, owner in (("a", "a"), ("b", "b"), ("x", None)):
+        submit(store, id, owner)
+        store.cancel(id)
+    store.journal_append("a topic", None, b"news", final=True)
+    time.sleep(0.05)
+    pruning = PruningStore(store, store._ns, "a")
+    assert (pruning.prunable(0).n_jobs, pruning.prune(older_than=0)) == (1, 1)
+    assert store.owners_of("abx") == {"b": "b", "x": None}
+    assert list(store.journal_read("a topic")) == [(0, b"news")]
+
+
+def test_a_file_keeps_the_schema_of_earlier_releases_until_a_job_has_an_owner(tmp_path):
+    path = tmp_path / "store.sqlite"
+    with Dispatch(path) as store, Dispatch(path) as other:
+        for id in ("x1", "x2", "x3"):
+            submit(store, id, None)
+        other.claim("q", "w")
+        with pytest.raises(UnknownInvocation):
+            submit(store, "rejected", "a", after=("missing",))
+        assert store.invocations("q", owner="a") == []
+        assert (other.owners_of(["x1"]), other.jobs_ahead("x3")) == ({"x1": None}, 1)
+        assert other.owner_counts() == [("q", None, 2, 1)]
+        assert store.cancel_as("x3", "admin")
+        assert version_of(path).found == 4
+        submit(store, "a1", "a", priority=1)
+        assert other.get("a1")["owner"] == other.claim("q", "w").owner == "a"
+    with Dispatch(path) as store:
+        assert store.owners_of(["x1", "a1"]) == {"x1": None, "a1": "a"}
+    assert version_of(path) == (5, 5, 5, ())
+
+
+def test_the_jobs_of_a_schedule_have_its_owner(monkeypatch):
+    with contextlib.closing(Dispatch()) as store:
+        due_at = store.set_schedule(Schedule(name="n", queue="q", cron="@daily", envelope=b"e", owner="a"))
+        monkeypatch.setattr(store, "_now", lambda: due_at + 1)
+        store.submit_due()
+        assert store.claim("q", "w").owner == store.schedules()[0].owner == "a"
+
+
+def test_a_busy_worker_is_present_for_as_long_as_its_lease(store):
+    submit(store, "j", None)
+    store.claim("q", "w", lease=600)
+    time.sleep(0.05)
+    (busy,) = store.workers()
+    store.heartbeat("j", "w", lease=0)
+    time.sleep(0.05)
+    (dead,) = store.workers()
+    assert dead["seen_at"] <= store.get("j")["started_at"] < busy["seen_at"]
