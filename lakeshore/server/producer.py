@@ -258,6 +258,8 @@ class ProducerRoutes(Routes):
     async def submit(self, call: Call) -> dict[str, Any]:
         """Submit one job."""
         job, metadata = _submission(call, call.body), protocol.read_said(call.sent)
+        if metadata is not None and call.user:  # repeating a submit would attach it to the existing job
+            await self._context.read(access.check_jobs, call, [job.id])
         work = call.plane.submitting(call.body["queue"], job, metadata)
         # Such a submit can be rejected after it has written, so it cannot share a transaction with others.
         if job.after or job.after_any or content_in(job.envelope):

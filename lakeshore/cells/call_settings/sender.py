@@ -26,6 +26,7 @@ from lakeshore.errors import LakeshoreError
 from lakeshore.functions.project.surroundings import Contents
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
+from lakeshore.planes.owners import user_of
 from lakeshore.planes.place import machine_id
 
 
@@ -147,7 +148,8 @@ def read(
         rest = {name: value for name, value in (found.plain | found.private).items() if name not in stored}
         withheld = sorted(name for name, value in rest.items() if value is not None)
         if is_shared:
-            _announce(cell, frozenset(named).difference(allowed), tuple(withheld))
+            readable = () if user_of(plane) else named  # a server hides the variables of a job with an owner
+            _announce(cell, frozenset(readable).difference(allowed), tuple(withheld))
         is_hosted = host_of(plane).placement() is not None
         sent = variables.Variables(stored, withheld, list(allowed), None if is_hosted else machine_id())
         file = None if is_hosted else _file_with(plane, rest, found.everything)

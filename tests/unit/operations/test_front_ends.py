@@ -57,7 +57,7 @@ def parse(table):
 def test_ls_is_identical_in_the_shell_and_the_notebook(jobs, cli, nb):
     rows = parse(cli("ls"))
     assert rows == parse(repr(nb("%lakeshore ls")))
-    assert list(rows[0]) == [column.heading for column in summary.JOB_COLUMNS]
+    assert list(rows[0]) == [column.heading for column in summary.JOB_COLUMNS if column.heading != "owner"]
     assert {row["state"] for row in rows} == set(State)
     by_name = dict(zip(reversed(jobs), rows, strict=True))
     assert by_name["succeeded"]["job"] == "succeeded(2, …, mod=0)"

@@ -1,0 +1,129 @@
+"""Names, keys, reuse and bulk commands apply to a member's own jobs, whose variables are private."""
+
+import ast
+import os
+import subprocess
+import sys
+
+import pytest
+from released.releases import RELEASES, unpacked
+
+from lakeshore import HttpDispatch, SyncQueue, thunk
+from lakeshore.planes.contract import SIBLINGS
+
+SECRET = "hf_s3cret"
+
+
+def start_worker(lab):
+    lab.start("service", "worker", "start", "--queue", "gpu", "--allow-pickled", "--grace", "1")
+
+
+def states_of(lab, owner):
+    return [row["state"] for row in lab.queue(owner).invocations(owner=owner)]
+
+
+def test_two_members_run_the_same_notebook(lab):
+    alice, bob = lab.notebook("alice"), lab.notebook("bob")
+    define = "def train(n):\n    return n\n"
+    cells = {
+        "single": f"%%lakeshore submit gpu --text --key single\n{define}job = train(1)",
+        "sweep": f"%%lakeshore submit gpu -q --key sweep\n{define}job = [train(n) for n in range(2)]",
+        "shell": "%%lakeshore submit gpu -q --key shell -o job\n!true",
+    }
+    for key, cell in cells.items():
+        first, second, repeated = (member.ok(cell, "str(job)") for member in (alice, bob, bob))
+        assert first != second == repeated
+        alice.ok(f"%lakeshore rename {key} train")  # the server would refuse this for the newer job of bob
+    assert "key 'single' exists" in bob.run(cells["single"]).text
+    bob.ok("%lakeshore cancel single")
+    bob.ok("%lakeshore cancel --queue gpu --all")
+    assert "duplicate" not in bob.run(cells["single"].replace("--key single", "")).text
+    bob.ok("%lakeshore cancel --queue gpu --all")
+    assert (set(states_of(lab, "alice")), set(states_of(lab, "bob"))) == ({"queued"}, {"cancelled"})
+    assert bob.ok("rows = %lakeshore ls --owner alice\n{row['owner'] for row in rows}") == "{'alice'}"
+    assert bob.ok("row = %lakeshore show train --owner alice\nrow['owner']") == "'alice'"
+
+    bob.ok("%lakeshore prune --older-than 0s --yes")
+    assert "A name selects only the jobs of bob" in bob.run("%lakeshore cancel train").text
+    assert "train" in alice.run("%lakeshore").static_text
+    assert "train(" not in bob.run("%lakeshore").static_text
+    for member in (alice, bob):
+        seen = member.run(f"%%lakeshore submit gpu --cron @yearly --name nightly\n{define}train(1)")
+        assert "schedule nightly will" in seen.text
+        assert "replaced" not in seen.text
+
+
+def test_members_see_each_others_jobs_without_the_variables(lab):
+    start_worker(lab)
+    alice, bob = lab.notebook("alice"), lab.notebook("bob")
+    for member in (alice, bob):
+        member.ok(f"os.chdir({str(lab.home('project'))!r}); os.environ['HF_TOKEN'] = {SECRET!r}")
+    length = "len(os.environ['HF_TOKEN'])"
+    submit = f"%%lakeshore submit gpu --env HF_TOKEN --wait -r n\ndef count():\n    return {length}\ncount()"
+    run = f"%%lakeshore run gpu --env HF_TOKEN --allow-pickled\nn = {length}"
+    for cell in (submit, run):
+        assert alice.ok("n = 0", cell, "n") == str(len(SECRET))
+        id = ast.literal_eval(alice.ok("str(_lakeshore)"))
+        assert SECRET.encode() in lab.plane("alice").envelope(id)
+        plane = lab.plane("bob")
+        journals = {id + suffix: (-1, False) for suffix in ("", *SIBLINGS)}
+        read = plane.envelope(id), plane.newest({id: None}, {}, most=2), plane.look(journals, {}, hold=0)
+        assert SECRET not in repr(read)
+        assert "alice" in bob.ok(f"%lakeshore show {id}")
+        assert "succeeded" in bob.run(f"%lakeshore stream {id} --text --wait").text
+    assert bob.ok(f"%lakeshore load {id} --allow-pickled", "n") == str(len(SECRET))
+    alice.ok("%lakeshore release")
+    bob.ok("del n", run)
+    assert states_of(lab, "bob") == ["succeeded"]
+
+
+def test_the_children_of_a_job_inherit_its_owner(lab):
+    """A job gets no token from its worker, so a lab gives its jobs a producer token without a user."""
+
+    def submit_child(url, token):
+        return str(SyncQueue("children", dispatch=HttpDispatch(url, token=token)).submit(1))
+
+    start_worker(lab)
+    token = lab.shell("server", "token", "create").stdout.strip()
+    queue = lab.queue("alice")
+    child = queue.result(queue.submit(thunk(submit_child, lab.url, token)), timeout=120)
+    assert queue.status(child)["owner"] == "alice"
+
+
+@pytest.mark.long
+def test_a_study_does_not_reuse_the_jobs_of_another_member(lab):
+    pytest.importorskip("joblib")
+    start_worker(lab)
+    study = """import joblib, lakeshore.joblib
+with joblib.parallel_config(backend="lakeshore", queue="gpu", study="grid", n_jobs=2):
+    powers = joblib.Parallel()(joblib.delayed(pow)(2, n) for n in range(2))"""
+    for name in ("alice", "bob"):
+        assert lab.notebook(name).ok(study, study, "powers") == "[1, 2]"
+        assert states_of(lab, name) == ["succeeded"] * 2
+
+
+@pytest.mark.long
+def test_a_client_of_an_earlier_release_is_harmless_to_others(lab):
+    commit = next(each.commit for each in RELEASES if each.version == "0.4.0")
+    folder = unpacked(commit, lab.home("release"), "lakeshore")
+
+    def old(*words):
+        command = [sys.executable, "-m", "lakeshore.cli", *words]
+        env = os.environ | lab.env("bob")
+        return subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, check=False)
+
+    alice = lab.queue("alice")
+    alice.cancel(alice.submit(1))
+    job = alice.submit(thunk(pow, 2, 3))
+    alice.schedule(thunk(pow, 2, 3), "@yearly", name="nightly")
+    assert "--owner" not in old("ls", "--help").stdout
+    assert old("submit", "os:getcwd", "--queue", "gpu").returncode == 0
+    assert (
+        old("submit", "os:getcwd", "--queue", "gpu", "--cron", "@yearly", "--name", "nightly").returncode == 0
+    )
+    assert "alice" in old("show", job).stdout
+    assert "belongs to alice" in old("cancel", "--queue", "gpu", "--all", "--yes").stderr
+    assert "1 job deleted" in old("prune", "--older-than", "0s").stdout
+    assert old("schedules", "remove", "nightly").returncode == 0
+    assert states_of(lab, "alice") == ["queued", "cancelled"]
+    assert [each.owner for each in alice.schedules()] == ["alice"]
