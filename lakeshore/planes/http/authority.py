@@ -11,7 +11,8 @@ import re
 import ssl
 
 from lakeshore.base.ca_file import CA_FILE, ca_file
-from lakeshore.planes.http.access import ConfigError, certificates
+from lakeshore.errors import DispatchError
+from lakeshore.planes.http.access import certificates
 
 
 def plane_certificates() -> ssl.SSLContext:
@@ -20,7 +21,9 @@ def plane_certificates() -> ssl.SSLContext:
     Raises
     ------
     ConfigError
-        If a variable does not name a certificate file.
+        If the variable of another library does not name a certificate file.
+    DispatchError
+        If LAKESHORE_CA_FILE does not. A worker then exits, instead of waiting for the control plane.
     """
     context = certificates()
     if (file := ca_file()) is None:
@@ -29,9 +32,9 @@ def plane_certificates() -> ssl.SSLContext:
         context.load_verify_locations(cafile=file)
     except OSError as exc:
         reason = "no certificate found" if isinstance(exc, ssl.SSLError) else exc.strerror
-        raise ConfigError(
+        raise DispatchError(
             f"{CA_FILE} must be the path of a certificate in PEM format, but {str(file)!r} cannot be loaded "
-            f"({reason})"
+            f"({reason})."
         ) from None
     os.environ[CA_FILE] = str(file)  # later connections may be made from another directory
     return context

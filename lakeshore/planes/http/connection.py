@@ -271,8 +271,6 @@ class HttpxConnection:
                 response = transport.handle_request(request)
         except (httpx.HTTPError, httpx.InvalidURL, OSError, UnicodeError) as exc:
             return self.failure(exc)
-        except ConfigError as exc:
-            return ConnectionFailure(str(exc), maybe_applied=False, permanent=True)
         except RuntimeError:
             if not self._closed:
                 raise

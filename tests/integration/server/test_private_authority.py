@@ -10,7 +10,7 @@ import sys
 import pytest
 from integration.served import Process
 
-from lakeshore import HttpDispatch, PlaneUnavailable, Queue, SyncQueue, thunk
+from lakeshore import DispatchError, HttpDispatch, PlaneUnavailable, Queue, SyncQueue, thunk
 from lakeshore.planes.http.access import certificates
 from lakeshore.planes.http.authority import plane_certificates
 
@@ -91,6 +91,7 @@ def test_the_public_authorities_remain(keys, monkeypatch):
 def test_a_bad_path_gets_one_sentence(name, keys, monkeypatch):
     monkeypatch.chdir(keys)
     monkeypatch.setenv("LAKESHORE_CA_FILE", name)
-    with pytest.raises(PlaneUnavailable, match="LAKESHORE_CA_FILE must be the path") as caught:
+    with pytest.raises(DispatchError, match="LAKESHORE_CA_FILE must be the path") as caught:
         HttpDispatch("https://127.0.0.1")
+    assert not isinstance(caught.value, PlaneUnavailable), "a worker would wait forever"
     assert ". " not in str(caught.value)
