@@ -10,14 +10,12 @@ import os
 from pathlib import Path
 from typing import Final
 
-from lakeshore.base.text import unquote
-
 CA_FILE: Final = "LAKESHORE_CA_FILE"
 
 
 def ca_file() -> Path | None:
     """Return LAKESHORE_CA_FILE as an absolute path, or None if it is unset."""
-    text = unquote(os.environ.get(CA_FILE, ""))
+    text = os.environ.get(CA_FILE, "").strip().strip("'\"")
     if not text:
         return None
     expanded = os.path.expanduser(os.path.expandvars(text))  # noqa: PTH111 - pathlib raises for an unknown user
