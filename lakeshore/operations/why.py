@@ -18,9 +18,11 @@ from lakeshore import settings
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import duration, first_line, one_line, plural
 from lakeshore.operations.find import recent_names
+from lakeshore.operations.gpus import gpu_wait
 from lakeshore.operations.holders import holders
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import job_mismatch
+from lakeshore.operations.position import IN_LINE, Position, ahead_text
 from lakeshore.operations.status import open_needs, origin_of, queue_limits
 from lakeshore.operations.summary import listed_envelope, run_time
 from lakeshore.planes.base import capabilities, existing_row
@@ -87,8 +89,9 @@ class Why:
     ----------
     cause : str
         One of ``waits`` (for a dependency), ``paused``, ``later``, ``retry``, ``limit``, ``rate``,
-        ``no_worker``, ``turn`` (the workers are busy with other jobs), ``running``, ``space`` (its result
-        waits for disk space) and ``lost`` (the job's worker is gone), or the state of a finished job.
+        ``no_worker``, ``turn`` (the workers are busy with other jobs), ``gpu`` (something else uses their
+        GPUs), ``running``, ``space`` (its result waits for disk space) and ``lost`` (the job's worker is
+        gone), or the state of a finished job.
     text : str
         The cause as a sentence.
     command : str
@@ -159,7 +162,15 @@ def explain_row(plane: Plane, row: Mapping[str, Any], render: Render | None = No
         reason = replace(reason, text=text)
     if reason.cause in ("turn", "failed") and (difference := job_mismatch(plane, row)):
         reason = replace(reason, text=f"{reason.text.removesuffix('.')}. {difference}")
-    return reason.rendered(render or partial(command_for, plane))
+    return with_position(plane, row, reason).rendered(render or partial(command_for, plane))
+
+
+def with_position(plane: Plane, row: Mapping[str, Any], reason: Why) -> Why:
+    """Add the number of jobs that are ahead to the reason why a job waits."""
+    ahead = Position(plane).ahead_of(row["id"]) if reason.cause in IN_LINE else None
+    if ahead is None or not (ahead or reason.running):
+        return reason
+    return replace(reason, text=f"{reason.text.removesuffix('.')}. {ahead_text(ahead).capitalize()}")
 
 
 def why(plane: Plane, row: Mapping[str, Any]) -> Why:
@@ -174,6 +185,8 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
         if not (fault := absence(row, now)):
             if waiting is not None:
                 return Why("space", waiting)
+            if gpus := gpu_wait(plane, row):
+                return Why("gpu", gpus)
             since = duration(run_time(row, now) or 0.0)
             return Why("running", f"the job has been running for {since} on worker {row['worker_id']}")
         text = f"the job's worker {row['worker_id']} is "
@@ -194,6 +207,8 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
         subject, row = f"the job depends on {origin} ({_name_of(plane, origin)}), which", needed
     is_cancelled = row["state"] == State.CANCELLED
     outcome = "was cancelled" if is_cancelled else f"failed: {first_line(row['error'] or '', 200)}"
+    if is_cancelled and (user := row.get("cancelled_by")):
+        outcome += f" by {one_line(user, 120)}"
     return _suggesting(str(state), f"{subject} {outcome}", Suggestion("requeue", origin))
 
 
@@ -275,37 +290,49 @@ def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
             f"the job is waiting for worker {holder.worker_id} on {holder.host}, because it needs objects "
             "that exist only in that worker's process"
         )
-        held = tuple(each["id"] for each in running if each["worker_id"] == holder.worker_id)
+        held = [each for each in running if each["worker_id"] == holder.worker_id]
         if held:
             text += f". That worker is running {_running_text(plane, held)}"
-        yield Why("turn", text, running=held)
-    ahead = _occupying(plane, row, running)
-    if ahead:
-        workers = "the worker is" if len(ahead) == 1 else "the workers are"
-        text = f"the job is waiting for a free worker; {workers} busy with {_running_text(plane, ahead)}"
-        yield Why("turn", text, running=ahead)
+        yield Why("turn", text, running=_ids(held))
+    occupying, gpus = _occupying(plane, row, running), gpu_wait(plane, row)
+    if occupying:
+        workers = "the worker is" if len(occupying) == 1 else "the workers are"
+        text = f"the job is waiting for a free worker; {workers} busy with {_running_text(plane, occupying)}"
+        yield Why("turn", f"{text}; {gpus}" if gpus else text, running=_ids(occupying))
+    if gpus:
+        yield Why("gpu", gpus)
     polled = _since_poll(plane, queue)
     yield Why("turn", f"the job is waiting for a worker; a worker last polled the queue {polled} ago")
 
 
-def _occupying(plane: Plane, row: Mapping[str, Any], running: Sequence[JobRow]) -> tuple[str, ...]:
-    """Return the ids of the running jobs whose workers would accept a queued job, oldest first."""
+def _occupying(plane: Plane, row: Mapping[str, Any], running: Sequence[JobRow]) -> list[JobRow]:
+    """Return the running jobs whose workers would accept a queued job, oldest first."""
     accepts = capabilities(plane).would_take
-    return tuple(each["id"] for each in reversed(running) if accepts(each["worker_id"] or "", row["id"]))
+    return [each for each in reversed(running) if accepts(each["worker_id"] or "", row["id"])]
 
 
-def _running_text(plane: Plane, ids: Sequence[str]) -> str:
-    """Name running jobs, as in "job 01J... (cell-3 of train.ipynb, 45 %)"."""
+def _ids(rows: Sequence[JobRow]) -> tuple[str, ...]:
+    return tuple(row["id"] for row in rows)
+
+
+def _running_text(plane: Plane, rows: Sequence[JobRow]) -> str:
+    """Name running jobs, as in "job 01J... (alice's cell-3 of train.ipynb, 45 %)"."""
     named = []
-    for id in ids[:_MOST_NAMED]:
+    for row in rows[:_MOST_NAMED]:
+        id = row["id"]
         envelope = listed_envelope(plane, id)
         notebook = "" if envelope is None else one_line(Origin.of(envelope).notebook, 80)
         name = _name_of(plane, id)
+        if owner := row.get("owner"):
+            name = f"{one_line(owner, 64)}'s {name}"
         if notebook:
             name += f" of {notebook}"
         named.append(f"{id} ({name}{_progress_of(plane, id)})")
-    more = f" and {len(ids) - len(named)} more" if len(ids) > len(named) else ""
-    return f"{plural(len(ids), 'job')} {', '.join(named)}{more}"
+    rest = rows[_MOST_NAMED:]
+    more = f" and {len(rest)} more" if rest else ""
+    if owners := sorted({one_line(owner, 64) for row in rest if (owner := row.get("owner"))}):
+        more += f" ({one_line(', '.join(owners), 80)})"
+    return f"{plural(len(rows), 'job')} {', '.join(named)}{more}"
 
 
 def _awaited_holder(plane: Plane, row: Mapping[str, Any]) -> Holder | None:

@@ -12,7 +12,7 @@ from lakeshore.cell_jobs.client.status import STARTING, Status
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import PlaneUnavailable, UnknownInvocation, WaitTimeout
 from lakeshore.notebook import detached_workers, job_refs
-from lakeshore.notebook.panels.reader import turn_text
+from lakeshore.notebook.panels.turn_notes import GpuNote, TurnNotes
 from lakeshore.notebook.planes import impatient
 from lakeshore.notebook.render.text import place_text
 from lakeshore.operations.metrics import JobMetrics
@@ -46,6 +46,8 @@ class Follower:
         self._metrics = JobMetrics(self._reader, id)
         status.metrics = self._metrics
         self._facts = StoredFacts(self._reader, id)
+        self._turn = TurnNotes(self._plane)
+        self._gpu_note = GpuNote(self._plane)
         self._created_at = time.monotonic()
         self._run: int | None = None
 
@@ -138,12 +140,15 @@ class Follower:
             is_starting = detached_workers.is_starting(self._plane, self._queue)
             detail = str(why)
             if why.running:
-                detail = turn_text(why)
+                detail = self._turn.running(row, why)
             elif is_starting and why.cause in ("no_worker", "lost", "turn"):
                 detail = STARTING
+            if detail != STARTING:
+                position = self._turn.position(row, why, even_if_next=bool(why.running))
+                detail = "; ".join([*position, detail])
         self._metrics.poll(LOOK_SECONDS)
         if row["state"] == State.RUNNING:
-            detail = detail or self._metrics.reported.waiting or ""
+            detail = detail or self._metrics.reported.waiting or self._gpu_note.of(row) or ""
         self._status.show(row, detail)
 
     def show(self, item: dict[str, Any]) -> None:

@@ -24,6 +24,7 @@ from lakeshore.metrics.numbers import Yielded, add_numbers
 from lakeshore.metrics.reports import Reported
 from lakeshore.notebook import detached_workers
 from lakeshore.notebook.panels.reader import BatchReader, Cursor, WaitNotes, reader_of
+from lakeshore.notebook.panels.turn_notes import GpuNote
 from lakeshore.notebook.planes import impatient
 from lakeshore.notebook.render import panel as job_panel
 from lakeshore.notebook.render.images import Figure
@@ -179,6 +180,7 @@ class JobFeed:
         self._workers_at = 0.0
         self._has_worker = True
         self._wait_notes = WaitNotes(plane)
+        self._gpu_note = GpuNote(impatient(plane))
         self._facts = StoredFacts(impatient(plane), id)
         self._saving = Saving()
         self._saving_at = 0.0
@@ -258,6 +260,8 @@ class JobFeed:
             notes += self._wait_notes.of(row, names_running=True)
             if not self._wait_notes.is_about_allocation and not self._worker_present():
                 notes.append(no_worker_note(row["queue"], self.plane))
+        elif row["state"] == State.RUNNING and (gpus := self._gpu_note.of(row)):
+            notes.append(gpus)
         fault = absence(row, self._clock())
         if fault == "gone" and is_cell(row) and not self._worker_present():
             notes += self._replace_worker(row["queue"])

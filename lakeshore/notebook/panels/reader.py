@@ -31,10 +31,10 @@ from lakeshore.errors import (
 )
 from lakeshore.notebook import job_refs
 from lakeshore.notebook.panels.frame_buffer import FrameBuffer
+from lakeshore.notebook.panels.turn_notes import TurnNotes
 from lakeshore.notebook.render.values import clip
 from lakeshore.operations.status import open_needs
 from lakeshore.operations.summary import name_of
-from lakeshore.operations.why import Why
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.sqlite import Dispatch
@@ -150,16 +150,6 @@ class Cursor:
         return opener
 
 
-def turn_text(why: Why) -> str:
-    """Return the note for a job that waits behind running jobs."""
-    if len(why.running) > 1:
-        return why.text
-    return (
-        f"{why.text.replace(f'job {why.running[0]}', 'another job')}. "
-        f"To stop that job, run %lakeshore cancel {why.running[0]}"
-    )
-
-
 class WaitNotes:
     """Notes on why a queued job has not started: dependencies, a limit or pause, SLURM, or other jobs.
 
@@ -172,6 +162,7 @@ class WaitNotes:
 
     def __init__(self, plane: Plane) -> None:
         self._plane = plane
+        self._turn = TurnNotes(plane)
         self._read_at = -math.inf
         self._notes: list[str] = []
         self.is_about_allocation = False
@@ -199,14 +190,16 @@ class WaitNotes:
                 note += f" and {len(needs) - len(names)} more"
             return [note]
         why = job_refs.why(self._plane, row)
-        if why.cause == "allocation":
-            self.is_about_allocation = True
-            return [why.text]
-        if why.cause in ("paused", "limit", "rate"):
-            return [f"{why.text}; change this with `{why.command}`"]
-        if why.running and names_running:
-            return [turn_text(why)]
-        return []
+        self.is_about_allocation = why.cause == "allocation"
+        names_running = names_running and bool(why.running)
+        notes = self._turn.position(row, why, even_if_next=names_running)
+        if names_running:
+            notes.append(self._turn.running(row, why))
+        elif why.cause in ("allocation", "gpu"):
+            notes.append(why.text)
+        elif why.cause in ("paused", "limit", "rate"):
+            notes.append(f"{why.text}; change this with `{why.command}`")
+        return notes
 
 
 class PlaneThread:

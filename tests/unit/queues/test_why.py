@@ -150,7 +150,9 @@ def test_a_job_whose_worker_died(q):
     assert "lease expired" in why.text
 
 
-def test_the_cost_does_not_grow_with_the_queue(q):
+def test_only_the_cost_of_the_position_grows_with_the_queue(q, monkeypatch):
+    monkeypatch.setattr(Dispatch, "jobs_ahead", lambda self, id: 1)
+
     def steps_with(more_jobs):
         q.submit_many([{}] * more_jobs)
         job, steps = q.submit({}, priority=-1), []

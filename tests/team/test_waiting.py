@@ -1,0 +1,85 @@
+"""Panels, status lines and `why` say what a member's job is waiting for."""
+
+import time
+
+import pytest
+from support.waiting import wait_until
+
+from lakeshore import Dispatch, thunk
+from lakeshore.errors import NotSupported
+from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed
+from lakeshore.operations.position import Position
+from lakeshore.operations.why import explain
+
+
+def notes_with(feed, text):
+    def has_text():
+        feed.poll()
+        return any(text in note for note in feed.panel.notes)
+
+    wait_until(has_text)
+    return "\n".join(feed.panel.notes)
+
+
+def test_a_member_sees_the_jobs_that_are_ahead(lab):
+    alice, bob, plane = lab.queue("alice"), lab.queue("bob"), lab.plane("bob")
+    sweep = alice.submit_many([thunk(pow, 2, n) for n in range(6)])
+    own = bob.submit_many([thunk(abs, n) for n in range(2)])
+    assert "6 jobs are ahead" in bob.why(own[0]).text  # even without a worker
+    lab.plane("service").claim("gpu", "w", lease=600)
+    text = bob.why(own[0]).text
+    assert "5 jobs are ahead" in text and "alice's pow" in text
+
+    feeds = JobFeed(plane, own[0]), GroupFeed(plane, own)
+    for feed in feeds:
+        notes = notes_with(feed, "5 jobs are ahead")
+        assert "alice's pow" in notes and "%lakeshore cancel" not in notes
+    assert "%lakeshore cancel" in notes_with(JobFeed(plane, sweep[1]), "no job is ahead")
+
+    lab.queue("admin").cancel(sweep[1])
+    assert "was cancelled by" in alice.why(sweep[1]).text and "admin" in alice.why(sweep[1]).text
+    for feed in feeds:
+        notes_with(feed, "4 jobs are ahead")
+
+    notebook = lab.notebook("bob")
+    cell = notebook.send("%%lakeshore run gpu --allow-pickled\nx = 1")
+    seen = notebook.read_until(cell, lambda seen: "ahead" in seen.text or seen.is_idle)
+    assert "6 jobs are ahead" in seen.text
+
+
+def test_a_filled_gpu_is_named(lab):
+    (lab.root / "full0").touch()
+    lab.workers("--gpus", "0")
+    q = lab.queue("bob")
+    job = q.submit(thunk(abs, 1))
+    notes_with(JobFeed(lab.plane("bob"), job), "another program")
+    assert q.why(job).cause == "gpu"
+
+
+@pytest.mark.long
+def test_a_claimed_job_says_that_it_waits_for_its_other_gpus(lab):
+    lab.workers("--gpus", "0,1")
+    alice, bob = lab.queue("alice"), lab.queue("bob")
+    small = alice.submit(thunk(lambda: time.sleep(600)))
+    wait_until(lambda: alice.why(small).cause == "running")
+    large = bob.submit(thunk(lambda: time.sleep(600)).with_options(ranks=2))
+    feed = JobFeed(lab.plane("bob"), large)
+    notes_with(feed, "enough GPUs")
+    assert bob.why(large).cause == "gpu"
+    alice.cancel(small)
+    wait_until(lambda: feed.poll() and not feed.panel.notes)
+
+
+def test_a_plane_that_cannot_count_is_asked_once():
+    asked = []
+
+    class Older(Dispatch):
+        def jobs_ahead(self, inv_id):
+            asked.append(inv_id)
+            raise NotSupported("jobs_ahead")
+
+    with Older(":memory:") as plane:
+        plane.submit("gpu", b"", id="a")
+        position = Position(plane)
+        assert [position.ahead_of("a"), position.ahead_of("a"), asked] == [None, None, ["a"]]
+        assert explain(plane, "a").cause == "no_worker"
