@@ -36,6 +36,7 @@ from lakeshore.operations import actions
 from lakeshore.operations.comparison import ROWS
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import check_id, check_name, check_state
+from lakeshore.server import access
 from lakeshore.server.context import EVERYONE, PRODUCERS, Call, Routes, ServerContext, serves
 from lakeshore.server.fields import Check, Field, Fields, choice, invocation_id, name, text
 from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json
@@ -86,6 +87,7 @@ _ID: Final = Field((str,), _ID_SCHEMA, _blank_or(lambda value, name: check_id(va
 VIEW: Final = Fields(
     ns=replace(_NAME, check=lambda value, _: value and check_name(value, "namespace")),
     find=_NAME,
+    owner=_NAME,
     queue=_NAME,
     state=Field((str,), _STATE_SCHEMA, _blank_or(lambda value, _: check_state(value)), ""),
     tag=_NAME,
@@ -145,7 +147,7 @@ class Page(Routes):
             ),
         ]
 
-    @serves(protocol.PAGE_CODE, answers=content_of(code=text()))
+    @serves(protocol.PAGE_CODE, answers=content_of(code=text()), rule=access.READS)
     async def issue_code(self, call: Call) -> dict[str, Any]:
         """Return a one-time code for a link that opens the page."""
         _, _, token = call.request.headers.get("authorization", "").partition(" ")
@@ -173,7 +175,7 @@ class Page(Routes):
         text = template("shell.html").render(auth=auth, content=content, version=__version__, mark=mark())
         return html(text)
 
-    @serves(protocol.Route("GET", "/page/view"), query=VIEW, answers={"text/html": TEXT})
+    @serves(protocol.Route("GET", "/page/view"), query=VIEW, answers={"text/html": TEXT}, rule=access.READS)
     async def view(self, call: Call) -> Response:
         """Return the dynamic part of the page, or 304 if the browser's copy is current."""
         text = await self._render(call)
@@ -182,14 +184,24 @@ class Page(Routes):
             return Response(status_code=304, headers={**PROTOCOL, "ETag": tag})
         return html(text, ETag=tag)
 
-    @serves(protocol.Route("POST", "/page/{ns}/queue"), PRODUCERS, query=QUEUE_CHANGE)
+    @serves(
+        protocol.Route("POST", "/page/{ns}/queue"),
+        PRODUCERS,
+        query=QUEUE_CHANGE,
+        rule=access.shared("pause or resume a queue"),
+    )
     async def change_queue(self, call: Call) -> dict[str, Any]:
         """Pause or resume a queue."""
         queue, is_paused = call.query["name"], call.query["do"] == "pause"
         await self._context.write(actions.set_paused, call.plane, queue, is_paused)
         return {"ok": True}
 
-    @serves(protocol.Route("POST", "/page/{ns}/schedule"), PRODUCERS, query=SCHEDULE_CHANGE)
+    @serves(
+        protocol.Route("POST", "/page/{ns}/schedule"),
+        PRODUCERS,
+        query=SCHEDULE_CHANGE,
+        rule=access.own_schedule(lambda call: call.query["name"]),
+    )
     async def change_schedule(self, call: Call) -> dict[str, Any]:
         """Run, pause, resume or remove a schedule."""
         plane, name, action = call.plane, call.query["name"], call.query["do"]
@@ -197,7 +209,12 @@ class Page(Routes):
             return {"ok": await self._context.write(actions.run_schedule, plane, name) is not None}
         return {"ok": await self._context.write(actions.change_schedule, plane, name, action)}
 
-    @serves(protocol.Route("POST", "/page/{ns}/tag"), PRODUCERS, query=TAG_CHANGE)
+    @serves(
+        protocol.Route("POST", "/page/{ns}/tag"),
+        PRODUCERS,
+        query=TAG_CHANGE,
+        rule=access.own_job(lambda call: call.query["job"]),
+    )
     async def change_tag(self, call: Call) -> dict[str, Any]:
         """Add a tag to a job, or remove one."""
         add, remove = ([text] if (text := call.query[verb].strip()) else [] for verb in ("add", "remove"))
@@ -220,7 +237,10 @@ class Page(Routes):
         else:
             space = await context.read(self._space.shown, ns)
             name, content = "overview.html", await context.read(overview, plane, space)
+        is_producer = token is None or token.role in PRODUCERS
         return template(name).render(
+            user=call.user,
+            may_change=lambda owner: is_producer and access.may_change(token, owner),
             ns=ns,
             namespaces=sorted({ns, *namespaces}),
             states=[str(state) for state in State],

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -30,7 +30,7 @@ from lakeshore.operations.summary import (
     summarize,
     summarize_queues,
 )
-from lakeshore.operations.why import why
+from lakeshore.operations.why import why, with_position
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import JobRow, check_id, check_name, check_tags
 from lakeshore.planes.search import Search
@@ -38,13 +38,14 @@ from lakeshore.planes.space import Space
 from lakeshore.planes.workers import is_gone
 from lakeshore.server.http import Refusal, existing
 from lakeshore.server.namespaces import NamespaceStore
+from lakeshore.server.page.activity import activity_of
 from lakeshore.states import TERMINAL, State
 
 RECENT: Final = 15
 PAGE: Final = 50
 SWEEP_JOBS: Final = 5000
 """The maximum number of jobs of a sweep that are compared."""
-SEARCHED: Final = ("find", "tag", "arg", "queue", "state", "since")
+SEARCHED: Final = ("find", "tag", "arg", "owner", "queue", "state", "since")
 """The fields of the search form."""
 ARRANGED: Final = ("metric", "by", "sort", "hide", "rank")
 """The fields that arrange a comparison."""
@@ -54,14 +55,17 @@ _SEARCHED: Final = 5000
 
 
 def overview(plane: NamespaceStore, space: Space) -> dict[str, Any]:
-    """Return the queues, the schedules, the workers, the newest jobs and the size of the store."""
+    """Return the activity, the queues, schedules and workers, the newest jobs and the store's size."""
+    newest = plane.invocations(limit=RECENT)
+    activity = activity_of(plane, {row["id"] for row in newest})
     return {
+        "activity": activity,
         "queues": summarize_queues(plane, plane.job_counts.get().value),
         "schedules": [(each, each.last_id and plane.listed(each.last_id)) for each in plane.schedules()],
         "workers": [worker for worker in plane.workers() if not is_gone(worker)],
         "store_size": space_text(space),
         "largest": largest_table(plane, space),
-        **_table(plane, plane.invocations(limit=RECENT)),
+        **_table(plane, newest, also=activity.jobs),
     }
 
 
@@ -74,6 +78,7 @@ def jobs(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any]:
     try:
         search = Search(
             queue=queue or None,
+            owner=query["owner"].strip() or None,
             state=query["state"] or None,
             tags=check_tags([query["tag"].strip()] if query["tag"].strip() else []),
             args=_argument(query["arg"]) if query["arg"].strip() else {},
@@ -85,7 +90,9 @@ def jobs(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any]:
             rows = plane._invocations(search, PAGE + 1, query["before"] or None)
     except ValueError as error:
         problem = str(error)
+    owners = {count.owner for count in plane.owner_counts()} | {row.get("owner") for row in rows}
     return {
+        "owner_names": sorted(filter(None, owners)),
         "queue_names": queues,
         "tag_names": shown_tags(plane.tags()),
         "ages": AGES | ({query["since"]: query["since"]} if query["since"] not in ("", *AGES) else {}),
@@ -105,6 +112,7 @@ def _fits(plane: NamespaceStore, search: Search, row: Mapping[str, Any]) -> bool
     """Return whether a job that was found by id or key also matches the other filters."""
     return (
         search.queue in (None, row["queue"])
+        and search.owner in (None, row.get("owner"))
         and search.state in (None, row["state"])
         and row["submitted_at"] >= (search.since or 0.0)
         and search.accepts(",".join(row["tags"]), plane.envelope(row["id"]) if search.args else None)
@@ -134,12 +142,13 @@ def job(plane: NamespaceStore, id: str) -> dict[str, Any]:
     progress = None if row["state"] in (State.QUEUED, State.SUCCEEDED) else measured.progress
     if progress is not None and row["state"] != State.RUNNING:
         progress = replace(progress, left=None, is_captured=True)  # no remaining time is estimated
+    can_run_again = row["state"] in (State.FAILED, State.CANCELLED)
     return {
         "job": summary,
-        "why": why(plane, row) if row["state"] == State.QUEUED else None,
+        "why": with_position(plane, row, why(plane, row)) if row["state"] == State.QUEUED else None,
         "needs": [(need, call_of(listed_envelope(plane, need.id))) for need in plane.needs(id)],
         "ended": row["state"] in TERMINAL,
-        "requeues": origin_of(plane, id) if row["state"] in (State.FAILED, State.CANCELLED) else None,
+        "requeues": plane.listed(origin_of(plane, id)) if can_run_again else None,
         "usage": summary.usage_text(measured.usage),
         "progress": progress,
         "progress_text": progress and progress_text(progress, summary.run_time),
@@ -197,9 +206,12 @@ def _row_of(plane: NamespaceStore, id: str) -> JobRow:
     return existing(plane.listed(id), id)
 
 
-def _table(plane: NamespaceStore, rows: list[JobRow]) -> dict[str, Any]:
-    """Return the jobs for a table, and the packed request that the browser sends for their latest values."""
-    names = [row["id"] for row in rows if row["started_at"]]
+def _table(plane: NamespaceStore, rows: list[JobRow], also: Iterable[str] = ()) -> dict[str, Any]:
+    """Return the jobs for a table, and the packed request that the browser sends for their latest values.
+
+    The request includes the jobs in `also`.
+    """
+    names = dict.fromkeys([*(row["id"] for row in rows if row["started_at"]), *also])
     question = protocol.pack({"journals": [[name, -1] for name in names], "most": 6})
     return {
         "jobs": [summarize(plane, row) for row in rows],

@@ -44,7 +44,7 @@ async function show(fresh = false) {
       const message = element("p", await problem(answer), { class: "problem", role: "alert" });
       main.replaceChildren(element("h1", "Cannot display this page"), message);
     } else {
-      if (main.querySelector("#jobs .running")) askNewest();
+      if (main.querySelector("#jobs .running, .activity .news")) askNewest();
       if (statusText.dataset.away) { delete statusText.dataset.away; announce(""); }
     }
   } catch {

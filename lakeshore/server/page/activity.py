@@ -1,0 +1,87 @@
+"""The top of the overview: what is running on each GPU, and what each owner has waiting."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from lakeshore.operations.gpus import GpuState, gpu_states
+from lakeshore.operations.metrics import status_of
+from lakeshore.operations.scores import metrics_text, progress_text
+from lakeshore.operations.summary import JobSummary, summarize
+from lakeshore.planes.contract import JobRow
+from lakeshore.planes.owners import OwnerCount
+from lakeshore.planes.workers import absence
+from lakeshore.server.namespaces import NamespaceStore
+from lakeshore.states import State
+
+_MOST_WITHOUT_GPU: Final = 12
+
+
+class RunningJob(NamedTuple):
+    """A running job, with its progress as a fraction and as text, and its latest metrics."""
+
+    summary: JobSummary
+    fraction: float | None
+    progress: str
+    metrics: str
+
+    @property
+    def absence(self) -> str | None:
+        """What has become of the job's worker, or None if it is present."""
+        return self.summary.problem if absence(self.summary.row, time.time()) else None
+
+
+class Activity(NamedTuple):
+    """The current use of a namespace.
+
+    Attributes
+    ----------
+    gpus : list of GpuState
+        The GPUs of all workers.
+    jobs : dict
+        The running jobs that are shown, by id.
+    others : list of str
+        The ids of those that have no GPU.
+    n_unlisted : int
+        The number of running jobs that are not shown.
+    owners : list of OwnerCount
+        The counts of unfinished jobs. The list is empty unless one of these jobs has an owner.
+    """
+
+    gpus: list[GpuState]
+    jobs: dict[str, RunningJob]
+    others: list[str]
+    n_unlisted: int
+    owners: list[OwnerCount]
+
+
+def activity_of(plane: NamespaceStore, listed: Collection[str]) -> Activity:
+    """Return the current activity. `listed` has the ids of the jobs that the overview shows anyway."""
+    gpus, counts = gpu_states(plane), plane.owner_counts()
+    has_owners = any(count.owner for count in counts)
+    on_gpus = {id for gpu in gpus for id in gpu.jobs}
+    newest = plane.invocations(state=State.RUNNING, limit=len(on_gpus) + _MOST_WITHOUT_GPU)
+    rows = {row["id"]: row for row in newest}
+    others = [id for id in rows if id not in on_gpus][:_MOST_WITHOUT_GPU]
+    if not gpus and not has_owners and all(id in listed for id in others):
+        others = []
+    jobs = {
+        id: _running(plane, row)
+        for id in (*sorted(on_gpus), *others)
+        if (row := rows.get(id) or plane.listed(id)) is not None
+    }
+    n_running = sum(count.running for count in counts)
+    owners = sorted(counts, key=lambda count: (count.owner is None, count.owner or "", count.queue))
+    return Activity(gpus, jobs, others, max(0, n_running - len(jobs)), owners if has_owners else [])
+
+
+def _running(plane: NamespaceStore, row: JobRow) -> RunningJob:
+    summary, status = summarize(plane, row), status_of(plane, row["id"])
+    metrics = metrics_text(status.curves)
+    if status.waiting or status.progress is None:
+        return RunningJob(summary, None, status.waiting or "", metrics)
+    text = progress_text(replace(status.progress, note=None), summary.run_time)
+    return RunningJob(summary, status.progress.fraction, text, metrics)
