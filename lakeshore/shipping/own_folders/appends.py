@@ -11,6 +11,7 @@ from typing import Final, Literal
 
 from lakeshore.base import copying
 from lakeshore.planes.place import short_id
+from lakeshore.shipping.own_folders import merged_rows
 from lakeshore.shipping.own_folders.layout import JobFolder, discard
 
 MOST_BYTES: Final = 256 * 1024 * 1024
@@ -103,6 +104,8 @@ class Appends:
 
     def merge(self, name: str, added: bytes, *, is_new: bool) -> None:
         """Make `added` the job's part of the project's file. A resumed job may have taken back some rows."""
+        area = self._job.area
+        merged_rows.recover(area)
         shared = self._job.project / name
         record = self._job.merged / short_id(name)
         merged = record.read_bytes() if record.exists() else b""
@@ -116,19 +119,22 @@ class Appends:
             # Other jobs may rely on the header.
             first = merged.splitlines(keepends=True)[0]
             kept = first if is_new and self._is_header(name, first) else b""
-            _remove_rows(shared, merged.removeprefix(kept))
+            unwanted = merged.removeprefix(kept)
             merged = kept if added.startswith(kept) else b""
+            if unwanted and shared.exists():
+                content = _without_rows(shared.read_bytes(), unwanted)
+                merged_rows.replace(area, shared, content, record=record, merged=merged)
         rows = added.removeprefix(merged)
         with shared.open("a+b") as file:
             file.seek(0)
             first = file.readline(_PIECE_BYTES)
-            if is_new and not merged and self._is_header(name, first):
-                rows = rows.removeprefix(first)
-            file.write(rows)
-        record.write_bytes(added)
+        if is_new and not merged and self._is_header(name, first):
+            rows = rows.removeprefix(first)
+        merged_rows.append(area, shared, rows, record=record, merged=added)
 
     def has_merged(self, name: str) -> bool:
         """Return whether the project's file has rows of this job."""
+        merged_rows.recover(self._job.area)
         return (self._job.merged / short_id(name)).exists()
 
     def _is_header(self, name: str, line: bytes) -> bool:
@@ -144,19 +150,15 @@ def _starts_with(path: Path, start: Path, size_bytes: int) -> bool:
     return True
 
 
-def _remove_rows(path: Path, rows: bytes) -> None:
-    """Remove the last occurrence of each row from a file."""
-    if not rows or not path.exists():
-        return
-    content = path.read_bytes()
+def _without_rows(content: bytes, rows: bytes) -> bytes:
+    """Return a file's content without the last occurrence of each row."""
     before, found, after = content.rpartition(rows)
     if found and (before[-1:] in (b"", b"\n") or not rows.endswith(b"\n")):
-        path.write_bytes(before + after)
-        return
+        return before + after
     unwanted = Counter(rows.splitlines(keepends=True))
     kept = []
     for line in reversed(content.splitlines(keepends=True)):
         unwanted[line] -= 1
         if unwanted[line] < 0:
             kept.append(line)
-    path.write_bytes(b"".join(reversed(kept)))
+    return b"".join(reversed(kept))
