@@ -55,7 +55,7 @@ def fill(engine: Store) -> str:
     plane.journal_append("closed", 7, b"last", final=True)
     other = NamespaceStore(engine, ODD[:60])
     other.submit("q", b"mine", id="m0", key="k")
-    other.submit_many("q", [Submission(envelope=b"o", id=f"o{n}") for n in range(5)])
+    other.submit_many("q", [Submission(envelope=b"o", id=f"o{n}", owner="ü") for n in range(5)])
     other._write(other.submitting("q", Submission(envelope=b"s", id="said"), {"title": "a"}))
     plane.prune(older_than=0, states=("cancelled",), limit=1)
     return Tokens(engine).create(ns=ODD[:60], role="worker", name="the box")[0]

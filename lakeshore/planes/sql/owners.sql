@@ -51,6 +51,16 @@ ORDER BY coalesce(busy.n, 0), coalesce(t.served_at, 0),
 -- include: in_turn
 LIMIT :n;
 
+-- name: seq_in_turn
+-- The next ready row in the fair order.
+-- include: with_waiting_owners
+SELECT coalesce((SELECT seq
+-- include: of_top_priority
+    AND owned_by >= next_owner.owned_by ORDER BY owned_by, seq LIMIT 1), (SELECT seq FROM first_ready)) AS seq
+FROM (
+-- include: in_turn
+    LIMIT 1) AS next_owner
+
 -- name: offered_of_owner
 -- With an equality instead of the range, PostgreSQL may scan the index of all ready rows.
 -- include: offered

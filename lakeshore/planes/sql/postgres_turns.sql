@@ -6,15 +6,10 @@ SELECT 1 AS one FROM pg_advisory_xact_lock(hashtextextended(:ns || chr(1) || :qu
 -- name: claim_in_turn
 -- Claim the next ready row in the fair order, and record the turn. No row is returned if other rows are due too, or if
 -- another transaction has locked that row.
--- include: with_waiting_owners
-, next_owner AS MATERIALIZED (
--- include: in_turn
-    LIMIT 1
-), head AS MATERIALIZED (
-    SELECT seq FROM invocation
-    WHERE seq = coalesce((SELECT seq
--- include: of_top_priority
-            AND owned_by >= (SELECT owned_by FROM next_owner) ORDER BY owned_by, seq LIMIT 1), (SELECT seq FROM first_ready))
+WITH head AS MATERIALIZED (
+    SELECT seq FROM invocation WHERE seq = (
+-- include: seq_in_turn
+        )
         AND state IN ('queued', '') AND not_before IS NULL AND NOT (
 -- include: others_due
             SELECT due FROM others)

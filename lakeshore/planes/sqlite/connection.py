@@ -151,6 +151,16 @@ class Connection(Transaction):
         self.run_many("claim_ready", ({**params, "seq": row.seq} for row in rows))
         return rows
 
+    def claim_in_turn(self, params: dict[str, Any]) -> list[Row]:
+        """Claim the next ready row in the fair order, unless other rows are due too."""
+        heads = [] if self.rows("others_due", params)[0].due else self.rows("seq_in_turn", params)
+        if not heads:
+            return []
+        params = {**params, "seq": heads[0].seq}
+        self.update("claim_ready", params)
+        self.update("note_turn", params)
+        return self.rows("claimed", params)
+
     def envelope_end(self, seq: int, most: int) -> bytes:
         """Return the last `most` bytes of a job's envelope. ``substr`` would load all of a large one."""
         place = self.rows("envelope_place", {"seq": seq})[0]

@@ -66,9 +66,9 @@ class Transaction(ABC):
     def lock_turns(self, params: dict[str, Any]) -> None:  # noqa: B027 - SQLite has one writer at a time
         """Make the other fair claims of a queue wait until the commit, so that each sees the turn before."""
 
+    @abstractmethod
     def claim_in_turn(self, params: dict[str, Any]) -> list[Row]:
         """Like `claim_ready`, for one row in the fair order. Without a row, the caller must choose one."""
-        return []
 
     @abstractmethod
     def run_many(self, name: str, params: Iterable[dict[str, Any]]) -> None:
