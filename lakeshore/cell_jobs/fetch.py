@@ -1,4 +1,4 @@
-"""The files that jobs wrote on the host of an agent: their automatic return, and `%lakeshore fetch`."""
+"""The files that jobs wrote on a host or in their owner's directory: their return, and `%lakeshore fetch`."""
 
 from __future__ import annotations
 
@@ -20,15 +20,18 @@ from lakeshore.errors import LakeshoreError, NotSupported
 from lakeshore.keys import KeyNotFound
 from lakeshore.notebook.notes import Remark
 from lakeshore.operations.stored import Written
+from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.host_files import OwnFiles
 from lakeshore.planes.hosted import host_of
+from lakeshore.planes.owners import user_of
 from lakeshore.planes.place import working_folder
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.shipping.manifest import FILE_BYTES
 from lakeshore.shipping.returned import Returned, names_by_reason
 from lakeshore.shipping.shipment import SentFiles
+from lakeshore.shipping.standby import source_of
 from lakeshore.states import TERMINAL
 from lakeshore.tracking.accesses import unobserved
 from lakeshore.tracking.stamps import Stamp, stamp_of
@@ -53,6 +56,8 @@ def bring_back(
     folder = working_folder()
     if stored.folder is None or folder is None:
         return []
+    if agent_url(stored.plane) is None and row.get("owner") != user_of(stored.plane):
+        return []  # the files of another owner's job come only on request
     sent = shipment or SentFiles(at=row["submitted_at"], files={})
     notes: list[str] = []
     with unobserved():
@@ -80,6 +85,8 @@ def bring_back(
 def bring_back_all(plane: Plane, ids: list[str]) -> list[str]:
     """Call `bring_back` for those of the jobs that have finished, and were submitted from this directory."""
     if len(ids) > _MOST_JOBS:
+        if agent_url(plane) is None and not Stored.of(plane, ids[0]).written:  # they may have run in place
+            return []
         return ["the files that these jobs wrote are on the host. To download them, use %lakeshore fetch"]
     notes = []
     for row, stored in reversed(_finished(plane, ids)):  # so that each file is downloaded only once
@@ -92,7 +99,8 @@ def _bring_back_here(row: JobRow, stored: Stored, loaded: OwnFiles | None = None
     if data is None:
         return []
     envelope = Envelope.from_bytes(data, copy=False)
-    if envelope.cfg["origin"]["folder"] != working_folder():
+    place = envelope.cfg.get("standby") or envelope.cfg.get("origin", {})
+    if place.get("folder") != working_folder():
         return []
     cell = cell_of(envelope)
     return bring_back(row, stored, None if cell is None else cell["identity"].get("shipment"), loaded)
@@ -103,7 +111,7 @@ def load_files(plane: Plane, id: str, check_trust: Callable[[], None], *, is_wan
     row = plane.get(id)
     if row is None or row["state"] not in TERMINAL:
         return []
-    stored = Stored.of(plane, id, until_ending=agent_url(plane) is None)
+    stored = Stored.of(plane, id, until_ending=source_of(plane) is None)
     if stored.area is not None:
         check_trust()
     loaded = own_files(stored, load=is_wanted)
@@ -121,8 +129,9 @@ def _finished(plane: Plane, ids: list[str]) -> list[tuple[JobRow, Stored]]:
     rows = [row for row in map(plane.get, ids) if row is not None and row["state"] in TERMINAL]
     jobs = []
     for row in sorted(rows, key=lambda row: row["finished_at"] or 0.0):
-        stored = Stored(plane, row["id"])
-        stored.read_all(row)
+        stored = Stored.of(plane, row["id"])
+        if stored.folder is not None and not stored.has_listed_files:
+            stored.read_all(row)
         jobs.append((row, stored))
     return jobs
 
@@ -170,19 +179,28 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
     Raises
     ------
     NotSupported
-        If the plane is not that of an agent.
+        If the plane is not that of an agent, and the jobs have no owner.
     KeyNotFound
         If a pattern matches none of the jobs' files.
     """
-    if host_of(plane).placement() is None:
+    finished = _finished(plane, ids)
+    is_owned = capabilities(plane).remote is not None and any(row.get("owner") for row, _ in finished)
+    if host_of(plane).placement() is None and not is_owned:
         raise NotSupported(
             "%lakeshore fetch only works for jobs on a host that you connected to with `%lakeshore connect`, "
-            f"but this job is stored in {plane!r}. To get a file that the job wrote with run.write, "
-            "use q.fetch(ID, KEY)."
+            f"and for jobs of personal tokens, but this job is stored in {plane!r}. To get a file that the "
+            "job wrote with run.write, use q.fetch(ID, KEY)."
         )
     returned = Returned(Path.cwd())
-    latest = _latest_versions([JobFiles(row, stored, returned, {}) for row, stored in _finished(plane, ids)])
+    jobs = [JobFiles(row, stored, returned, {}) for row, stored in finished]
+    latest = _latest_versions(jobs)
+    notes = list(dict.fromkeys(note for job in jobs for note in job.notes)) if is_owned else []
     subject = f"job {ids[0]}" if len(ids) == 1 else f"the {len(ids)} jobs"
+    if is_owned and all(stored.folder is None for _, stored in finished):
+        notes.append(f"{subject} stored no files. A job that runs in your own directory leaves them there")
+    yield from notes
+    if notes and not latest:
+        return
     for pattern in patterns:
         if not any(_matches(name, pattern) for name in latest):
             known = some(list(latest)) or "none"

@@ -24,7 +24,7 @@ from lakeshore.notebook.job_refs import envelope_of
 from lakeshore.notebook.notes import listed
 from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.default import agent_url
+from lakeshore.shipping.standby import source_of
 from lakeshore.wire.origin import Origin
 
 
@@ -132,7 +132,7 @@ def load_on_click(shell: Any, plane: Plane, id: str) -> list[str]:
         # A front end may deliver a click in another thread, which must not update objects that a cell uses.
         if session_of(shell).lineage.is_in_statement and BackgroundLoad.of(shell, plane, id) is not None:
             return ["not loaded, because a cell is running. Click again when it has finished"]
-        notes = [] if agent_url(plane) is None else bring_back_all(plane, [id])
+        notes = [] if source_of(plane) is None else bring_back_all(plane, [id])
         return load_into(shell, plane, id, check_trust, now=True) + notes
     except PickleRefused as error:
         return [f"not loaded: {error}"]

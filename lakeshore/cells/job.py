@@ -55,6 +55,7 @@ from lakeshore.errors import JobCancelled, LakeshoreError, NotImportable, Transp
 from lakeshore.operations.stored import Ending, files_frames, hardware_frames
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import machine_id
+from lakeshore.shipping import standby
 from lakeshore.shipping.job_imports import importing
 from lakeshore.shipping.manifest import modules_in
 from lakeshore.shipping.moved_values import with_paths_of_host
@@ -149,21 +150,22 @@ def _result(shell: JobShell, variables: str) -> Any:
 
 def _is_beside_kernel(cell: Cell) -> bool:
     """Return whether the kernel's paths mean the same here."""
-    return has_files_of(cell["machine"], cell["folder"])
+    return not standby.is_in_use() and has_files_of(cell["machine"], cell["folder"])
 
 
 @contextlib.contextmanager
 def _job_environment(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Iterator[None]:
     """Set the environment and the import path, which libraries read when they are imported."""
     path: list[str] = []
-    modules = cell["modules"]
+    has_sent_modules = standby.is_in_use() and "shipment" in cell["identity"]
+    modules = {} if has_sent_modules else cell["modules"]
     saved: Sources = {}
     if _is_beside_kernel(cell):
         environment.take_over(run.invocation_id or "", take_all=sink.is_automatic)
         path = cell["path"]
         saved = snapshots.sources_of(snapshot, sink.content.open) | modules
         modules = {}
-    elif snapshot is not None:  # an earlier attempt may have left the credentials of its clients
+    elif snapshot is not None or standby.is_in_use():  # an attempt or the kernel may have left credentials
         with contextlib.suppress(OSError, LakeshoreError):
             environment.take_over(run.invocation_id or "", take_all=False)
     if cell["python"] != sys.prefix:  # the kernel's packages may be incompatible with this interpreter
@@ -298,7 +300,7 @@ def _execute(
     """Run the cell and store its changes. Return the error that it raised, or None."""
 
     own = running.current.get()
-    is_elsewhere = cell["machine"] is not None and not has_files_of(cell["machine"])
+    is_elsewhere = cell["machine"] is not None and not (standby.is_in_use() or has_files_of(cell["machine"]))
 
     def write_uses(uses: dict[str, FileUse]) -> None:
         nonlocal is_elsewhere

@@ -81,7 +81,7 @@ class Stored(StoredFacts):
             self.read()
 
     def _has_all(self) -> bool:
-        return self.is_complete and (self.folder is None or self.has_listed_files)
+        return self.is_complete if self.folder is None else self.has_listed_files  # the files come last
 
     def may_come(self, row: Mapping[str, Any], now: float) -> bool:
         """Return whether a finished job may still be storing its variables, as a cancelled job does."""

@@ -533,6 +533,8 @@ class Thunk:
             cfg["origin"] = {"folder": working_folder(), **cfg.get("origin", {}), **placement}
             files = self._file_options(cfg["origin"]["folder"], plane, shared, split)
             cfg.update(cast("JobConfig", files))
+        elif plane is not None and hasattr(plane, "token_user"):
+            cfg.update(self._standby_options(plane, shared, split))
         context = active_context()
         prefix = "" if context is None else context.prefix
         if parent is None and context is not None:
@@ -541,6 +543,18 @@ class Thunk:
         if "holds" in cfg:  # content that is already stored, and that the job opens by name
             content = tuple(dict.fromkeys([*content, *cfg.pop("holds")]))
         return Envelope(id, described, args, kwargs, prefix, key, cfg, parent, 1, content, ACCEPTS)
+
+    def _standby_options(self, plane: Plane, batch: dict[Any, Any] | None, split: Split | None) -> JobConfig:
+        """Return the options that send the files of a job with an owner. See `lakeshore.shipping.standby`."""
+        from lakeshore.shipping import standby  # only a submit to a control plane needs it
+
+        if (shipment := self._cfg.get("standby")) is not None:  # of a cell or a notebook
+            return {"files": shipment.option(split), "standby": shipment.standby_option()}
+        folder = working_folder() if standby.is_needed(plane) else None
+        if folder is None:
+            return {}
+        files = cast("JobConfig", self._file_options(folder, plane, batch, split))
+        return files | {"standby": standby.option_for(folder, "function")}
 
     def _file_options(
         self, folder: str | None, plane: Plane | None, batch: dict[Any, Any] | None, split: Split | None

@@ -22,7 +22,9 @@ from lakeshore.planes.base import capabilities, stores_content
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import machine_id
+from lakeshore.shipping import standby
 from lakeshore.shipping.shipment import Shipment
+from lakeshore.shipping.standby_limits import limits_of_calls
 from lakeshore.wire import Envelope
 from lakeshore.worker.outcome import Document
 
@@ -72,6 +74,11 @@ class _NotebookCall(Thunk):
             }
         elif plane is not None and capabilities(plane).path is None and not capabilities(plane).in_memory:
             call.fn = fn.with_files(self.kwargs, stores_content=stores_content(plane))
+            if standby.is_needed(plane):
+                folder = Path(fn.folder)
+                limits = limits_of_calls(plane, folder)
+                shipment = Shipment(folder, [self.kwargs], fn.code(), kind="notebook", standby=limits)
+                call._cfg = {**call._cfg, "standby": shipment}
         envelope = Thunk.__envelope__(call, plane=plane, **options)
         envelope.fn["where"] = str(Path(fn.folder, fn.__name__))
         return envelope

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import os
 import re
 import socket
 import tempfile
@@ -28,6 +29,7 @@ from lakeshore.notebook_jobs.inject import inject
 from lakeshore.notebook_jobs.kernel import Kernel, find_kernel
 from lakeshore.notebook_jobs.relay import Receiver, receiving
 from lakeshore.planes.paths import has_files_of
+from lakeshore.shipping import standby
 from lakeshore.worker import display, output
 from lakeshore.worker.display import COLOUR
 from lakeshore.worker.outcome import Document, Reported, how_ended
@@ -108,10 +110,12 @@ def _note_doubts(content: Any, parameters: Mapping[str, Any]) -> None:
 
 def _folder_of(notebook: Notebook, machine: str | None, scratch: Path) -> Path:
     """Return the working directory: the notebook's own, or on another host a copy of the files it sent."""
+    if standby.is_in_use():
+        return Path.cwd()
     own = Path(notebook.folder).absolute()
     # Without files the plane is local, so this is the same machine even if its host name has changed.
     is_here = notebook.files is None or has_files_of(machine) or notebook.host == socket.gethostname()
-    if is_here and own.is_dir():
+    if is_here and os.path.isdir(own):  # noqa: PTH112 - it raises no error in a private home
         return own
     if notebook.files is None:
         raise FileNotFoundError(

@@ -1,10 +1,11 @@
-"""Free the files that deleted jobs have written with `run.write`."""
+"""Free the files that deleted jobs have written with `run.write`, or in the directories of their owners."""
 
 from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
@@ -14,6 +15,7 @@ from lakeshore.operations.frames import newest_of
 from lakeshore.operations.space import prunable
 from lakeshore.outputs import freeing
 from lakeshore.outputs.layout import known_ledgers
+from lakeshore.outputs.owner_folders import OwnerFolder
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.space import Removal
@@ -69,14 +71,16 @@ def _free_files(
     remote = capabilities(plane).remote
     if remote is not None:
         sizes[_ON_SERVER] = freeing.Freed(remote.free_left_files(dry_run, expiry), [])
-    for ledger in known_ledgers(root):
+    places: dict[Path, Callable[..., freeing.Freed]] = {each.path: each.free for each in OwnerFolder.all()}
+    places |= {ledger.root: partial(freeing.free, ledger) for ledger in known_ledgers(root)}
+    for path, free in places.items():
         try:
-            sizes[str(ledger.root)] = freeing.free(
-                ledger, store_of(plane), lambda ids: deleted_among(plane, ids, expiry), dry_run=dry_run
+            sizes[str(path)] = free(
+                store_of(plane), lambda ids: deleted_among(plane, ids, expiry), dry_run=dry_run
             )
         except OSError as exc:
             raise DispatchError(
-                f"cannot free the files in {ledger.root} ({exc}). Check the permissions of that directory."
+                f"cannot free the files in {path} ({exc}). Check the permissions of that directory."
             ) from None
     return {place: freed for place, freed in sizes.items() if freed.n_bytes or freed.names}
 

@@ -49,8 +49,13 @@ class FileRemover:
             if ledger := self._ledger():
                 freeing.discard(ledger, ids, None, is_last=True)
 
-    def free_left(self, blobs: BlobStore | None, expiry: Expiry | None, *, dry_run: bool) -> int:
-        """Remove the latest versions that deleted jobs have written, and return their size. Blocks."""
+    def free_left(
+        self, blobs: BlobStore | None, expiry: Expiry | None, *, dry_run: bool, owner: str | None = None
+    ) -> int:
+        """Remove the latest versions that deleted jobs have written, and return their size. Blocks.
+
+        With `owner`, the files of other owners and those without an owner stay.
+        """
         plane = self._plane
         with self._turn:
             files = JobFiles(blobs, plane._ns).with_latest_versions()
@@ -59,10 +64,13 @@ class FileRemover:
             unknown = (absent & files.jobs_with_own_keys()) - FileNotes(plane).jobs()
             expired = set() if expiry is None else plane.expired(*expiry)
             ids = (absent - unknown) | expired
+            if owner is not None:
+                own = {id for id, each in plane.owners_of(list(expired)).items() if each == owner}
+                ids &= own | files.jobs_of(owner)
             n_bytes = files.freed_by(ids)
             if not dry_run:
                 files.remove(ids)
-            if ledger := self._ledger():
+            if owner is None and (ledger := self._ledger()):
                 # The workers of all namespaces have this root, but a note names only the jobs of this one.
                 ours = ids | FileNotes(plane).jobs()
                 n_bytes += freeing.free(

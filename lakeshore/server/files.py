@@ -17,7 +17,7 @@ import logging
 import re
 import secrets
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, Any, Final
@@ -47,6 +47,7 @@ from lakeshore.planes.protocol import (
     read_digest,
     read_range,
 )
+from lakeshore.server import access, file_owners
 from lakeshore.server.blobs import (
     UPLOAD_SECONDS,
     BlobStore,
@@ -82,6 +83,7 @@ _SLOWEST_STORAGE: Final = 1024 * 1024
 """The minimum transfer rate expected of a storage, in bytes per second."""
 _BUFFER_BYTES: Final = 256 * 1024
 """How much of an upload is held in memory."""
+_MOST_RUNNING: Final = 200
 
 
 def _check_size(value: int, name: str) -> int:
@@ -168,7 +170,10 @@ PRESIGN_FIELDS: Final = Fields(
     sizeBytes=Field(
         (int,), {"type": "integer", "minimum": 0, "maximum": OBJECT_BYTES}, _check_size, OBJECT_BYTES
     ),
-    invocation_id=invocation_id("The job that writes the file. Its claim must be current.", default=None),
+    invocation_id=invocation_id(
+        "The job that writes the file, whose claim must be current, or that reads its owner's file.",
+        default=None,
+    ),
     fence=whole("The fence of that claim.", default=None),
     worker_id=text("The worker that holds the claim.", default=None),
 )
@@ -277,13 +282,21 @@ class FileRoutes(Routes):
                 )
         files.blobs.remove_broken_writes(UPLOAD_SECONDS)
 
-    @serves(PRESIGN, body=PRESIGN_FIELDS, answers={JSON: ANY_MAP}, media=JSON)
+    @serves(PRESIGN, body=PRESIGN_FIELDS, rule=access.IN_HANDLER, answers={JSON: ANY_MAP}, media=JSON)
     async def presign(self, call: Call) -> Response:
         """Sign a URL for one operation on one file."""
         body, headers, storage = call.body, call.request.headers, check_name(call.names["name"], "storage")
         key = body["key"]
+        stored = ObjectKey(call.ns, storage, key)
         claim: Claim | None = None
         if body["operation"] == "put":
+            is_of_job = storage == JOBS or body["invocation_id"] is not None
+            if is_of_job and not access.may_change(call.token, None):
+                raise Refusal(
+                    "forbidden",
+                    f"cannot upload {key[:80]!r}: only a job's worker can store the files of that job. To "
+                    "upload a file under a key of your own, use `lakeshore put`.",
+                )
             if body["invocation_id"] is not None:
                 if body["fence"] is None:
                     raise ValueError(
@@ -291,20 +304,40 @@ class FileRoutes(Routes):
                         "that you received when you claimed the job."
                     )
                 claim = body["invocation_id"], body["fence"], None
-                claim = await self._context.read(self._check_claim, call.ns, claim, body["worker_id"], call)
+                claim = await self._context.read(self._check_claim, stored, claim, body["worker_id"], call)
             if storage == JOBS:
                 claim = await self._context.read(self._claim_for, call, key, claim)
+        if not file_owners.is_for_all(stored):
+            stored = file_owners.owned(stored, await self._context.read(self._owner_for, call))
         signer, _ = self._opened or await self._context.use_storage(self._open)
         until = time.time() + min(body["expiresIn"], _LONGEST_URL_SECONDS)
         token = "" if call.token is None else call.token.digest
-        signed = signer.sign(
-            Grant(ObjectKey(call.ns, storage, key), body["operation"], body["sizeBytes"], until, claim, token)
-        )
+        signed = signer.sign(Grant(stored, body["operation"], body["sizeBytes"], until, claim, token))
         # Set by a proxy that terminates TLS. A chain of proxies may produce a comma-separated list.
         scheme = headers.get("x-forwarded-proto", "").partition(",")[0].strip().lower()
         if scheme not in ("http", "https"):
             scheme = call.request.scope["scheme"]
         return in_json({"url": f"{scheme}://{headers['host']}/v1/files/{signed}", "expiresAt": until})
+
+    def _owner_for(self, call: Call) -> str | None:
+        """Return the owner whose key a request means. Blocks."""
+        id, token = call.body["invocation_id"], call.token
+        if id is not None:
+            return call.plane.owners_of([id]).get(id)
+        if token is None:
+            return None
+        if token.role != "worker" or call.body["operation"] == "put":
+            return token.user
+        # A worker of 0.4.0 does not say for which job it reads. That is only certain if all have one owner.
+        running = call.plane.invocations(state=State.RUNNING, limit=_MOST_RUNNING)
+        if len(running) == _MOST_RUNNING or not any(job.get("owner") for job in running):
+            return None
+        owners = set()
+        for job in running:
+            row = call.plane.row_of(job["id"])
+            if row is not None and self._context.is_maker(token, row, job["fence"]):
+                owners.add(job.get("owner"))
+        return owners.pop() if len(owners) == 1 else None
 
     def _claim_for(self, call: Call, key: str, claim: Claim | None) -> Claim | None:
         """Return the claim for writing a key in `JOBS`, which must belong to the key's job. Blocks.
@@ -325,17 +358,21 @@ class FileRoutes(Routes):
                 f"cannot upload {key[:80]!r}: the storage area {JOBS!r} only accepts the files of running "
                 "jobs, and this key does not belong to a running job. Choose another storage area.",
             )
-        return self._check_claim(call.ns, (id, holder.fence, holder.row), None, call)
+        return self._check_claim(ObjectKey(call.ns, JOBS, key), (id, holder.fence, holder.row), None, call)
 
     def _check_claim(
-        self, ns: str, claim: Claim, worker: str | None = None, call: Call | None = None
+        self, key: ObjectKey, claim: Claim, worker: str | None = None, call: Call | None = None
     ) -> Claim:
         """Return a claim with its row, or raise `ClaimLost` if it is stale or not the caller's. Blocks."""
         id, fence, row = claim
-        holder = self._context.plane(ns).holder(id)
+        plane = self._context.plane(key.ns)
+        holder = plane.holder(id)
+        # An owner has no other way to get the checkpoint of a job that they have cancelled.
+        is_cancelled = holder is not None and holder.state == State.CANCELLED
+        may_finish = is_cancelled and key.storage == JOBS and plane.owners_of([id]).get(id) is not None
         if (
             holder is None
-            or holder.state != State.RUNNING
+            or (holder.state != State.RUNNING and not may_finish)
             or holder.fence != fence
             or row not in (None, holder.row)
             or worker not in (None, holder.worker_id)
@@ -394,6 +431,10 @@ class FileRoutes(Routes):
                 "new URL with a valid token.",
             )
 
+    def _is_of_member(self, grant: Grant) -> bool:
+        """Return whether a personal producer token has requested the URL. Blocks."""
+        return bool(grant.token) and not access.may_change(self._context.tokens.get(grant.token), None)
+
     def _check_grant(self, request: Request, grant: Grant) -> None:
         """Raise unless the file may still be written: the token is valid and the claim is current. Blocks."""
         id = job_of(grant.key.name) if grant.key.storage == JOBS else None
@@ -404,12 +445,15 @@ class FileRoutes(Routes):
             raise PlaneUnavailable("the request ended before the file was stored. Retry the upload.")
         self._check_token(grant)
         if grant.claim is not None:
-            self._check_claim(grant.key.ns, grant.claim)
+            self._check_claim(grant.key, grant.claim)
 
     async def _get(self, request: Request, files: FileStore, grant: Grant) -> Response:
         key = grant.key
         use_storage = self._context.use_storage
         record = await use_storage(files.find, key)
+        if record is None and file_owners.owner_of(key) is not None:
+            key = file_owners.common(key)
+            record = await use_storage(files.find, key)
         if record is None:
             raise Refusal("not_found", f"file {key.name!r} not found in storage {key.storage!r}.")
         headers = {
@@ -474,6 +518,13 @@ class FileRoutes(Routes):
             if not is_met:
                 return Response(status_code=412, headers=PROTOCOL)
         digest = read_digest(headers.get("repr-digest"))
+        named = file_owners.digest_in(key)
+        if named is not None and digest != named and await self._context.read(self._is_of_member, grant):
+            raise Refusal(
+                "bad_digest",
+                f"cannot upload {key.name!r}: other owners' jobs may use this archive, so Repr-Digest must "
+                "be the digest in its name. Choose another key.",
+            )
         media = headers.get("content-type", FILE).partition(";")[0].strip().lower()
         media = media if media in (FILE, FOLDER) else FILE
         if "content-range" not in headers:
@@ -640,18 +691,26 @@ class Signer:
         return hmac.digest(self._secret, b"lakeshore file url 2\0" + body, "sha256")
 
 
+def _code_id(ns: str, fields: Mapping[str, Any], owner: str | None) -> str:
+    names = [ns, fields["remote"], fields["commit"]]
+    if owner is not None:
+        names.append(owner)
+    return f"code-{hash_names(*names)}"
+
+
 class CodeRoutes(Routes):
-    """The handlers for stored code. The store has one record per remote and commit, shared by all servers."""
+    """The handlers for stored code. The store has one record per owner, remote and commit."""
 
     def __init__(self, context: ServerContext) -> None:
         super().__init__(context)
         self._rows = SystemStore(context.engine)
 
-    @serves(LOOKUP, query=LOOKUP_FIELDS, answers={JSON: ANY_MAP})
+    @serves(LOOKUP, query=LOOKUP_FIELDS, rule=access.READS, answers={JSON: ANY_MAP})
     async def lookup(self, call: Call) -> Response:
         """Find the stored code of a commit."""
-        id = hash_names(call.ns, call.query["remote"], call.query["commit"])
-        row = await self._context.read(self._find, f"code-{id}")
+        row = await self._context.read(self._find, _code_id(call.ns, call.query, call.user))
+        if row is None and call.user is not None:
+            row = await self._context.read(self._find, _code_id(call.ns, call.query, None))
         if row is None:
             raise Refusal(
                 "not_found",
@@ -660,11 +719,12 @@ class CodeRoutes(Routes):
             )
         return in_json(row)
 
-    @serves(REGISTER, PRODUCERS, body=REGISTER_FIELDS, answers={JSON: ANY_MAP}, media=JSON)
+    @serves(
+        REGISTER, PRODUCERS, body=REGISTER_FIELDS, rule=access.IN_HANDLER, answers={JSON: ANY_MAP}, media=JSON
+    )
     async def register(self, call: Call) -> Response:
         """Register stored code, replacing any earlier record of the same remote and commit."""
-        id = hash_names(call.ns, call.body["remote"], call.body["commit"])
-        await self._context.write(self._store, f"code-{id}", call.body)
+        await self._context.write(self._store, _code_id(call.ns, call.body, call.user), call.body)
         return in_json(call.body)
 
     def _find(self, id: str) -> dict[str, Any] | None:

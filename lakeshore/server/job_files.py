@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, Self
 
 from lakeshore.planes.files import FILES, JOBS, job_of
 from lakeshore.planes.space import JobSize
+from lakeshore.server import file_owners
 from lakeshore.server.blobs import BlobStore, ObjectKey, hash_names
 
 _LINK_SECONDS: Final = 60.0
@@ -59,7 +60,7 @@ class JobFiles:
         for files in self._by_digest.values():
             twins = _jobs_by_key(files)
             for n, file in enumerate(files):
-                if file.key.storage == FILES:
+                if file_owners.common(file.key).storage == FILES:
                     files[n] = file._replace(job=self._writer_of(file, twins))
         return self
 
@@ -69,6 +70,11 @@ class JobFiles:
         with contextlib.suppress(FileNotFoundError):
             return twins.get(file.key.name) or str(json.loads(self._blobs.read(file.label)))
         return None  # it may be from `lakeshore put`
+
+    def jobs_of(self, owner: str) -> set[str]:
+        """Return the jobs that have written the latest versions of an owner's keys."""
+        every = (file for files in self._by_digest.values() for file in files)
+        return {file.job for file in every if file.job and file_owners.owner_of(file.key) == owner}
 
     def jobs_with_own_keys(self) -> set[str]:
         """Return the jobs that have files for `fetch`."""

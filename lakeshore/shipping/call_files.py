@@ -11,9 +11,11 @@ from pathlib import Path
 from typing import Any
 
 from lakeshore.planes.contract import Plane
+from lakeshore.shipping import standby
 from lakeshore.shipping.hidden import not_sent
 from lakeshore.shipping.manifest import HIDDEN, FileOptions, Manifest
 from lakeshore.shipping.shipment import Shipment
+from lakeshore.shipping.standby_limits import limits_of_calls
 from lakeshore.wire.content import Split
 
 
@@ -24,7 +26,11 @@ class CallFiles:
         self._folder = folder
         self._fn = fn  # a batch finds this object by the function's id, which must not be reused
         self._warn = warn
-        self._shipment = Shipment(folder, [fn], kind="function", plane=plane)
+        if plane is not None and standby.is_needed(plane):
+            self._warn = lambda _: None  # the job may find the file in place, and otherwise its log says so
+            self._shipment = Shipment(folder, [fn], kind="function", standby=limits_of_calls(plane, folder))
+        else:
+            self._shipment = Shipment(folder, [fn], kind="function", plane=plane)
         self._warn_of_hidden(self._shipment.manifest)
 
     def options(self, arguments: Iterable[Any], split: Split | None) -> FileOptions:

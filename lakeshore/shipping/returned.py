@@ -67,9 +67,9 @@ class Origin(NamedTuple):
     @classmethod
     def of(cls, row: JobRow, stored: StoredFacts) -> Self:
         """Return the origin of a job's files."""
-        from lakeshore.planes.default import agent_url
+        from lakeshore.shipping.standby import source_of
 
-        return cls(agent_url(stored.plane) or "", stored.id, row["finished_at"] or 0.0, stored.folder or "")
+        return cls(source_of(stored.plane) or "", stored.id, row["finished_at"] or 0.0, stored.folder or "")
 
 
 class HostFile(NamedTuple):

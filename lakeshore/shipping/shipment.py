@@ -43,6 +43,8 @@ from lakeshore.shipping.named_paths import PathSearch
 from lakeshore.shipping.outside_files import Boundary, announce
 from lakeshore.shipping.project import Rest, Wanted, is_project, small_files, without_private
 from lakeshore.shipping.returned import Returned
+from lakeshore.shipping.standby import Standby, option_for
+from lakeshore.shipping.standby_limits import StandbyLimits
 from lakeshore.shipping.upload import LABEL, Upload
 from lakeshore.wire.content import Split, name_of, size_of
 from lakeshore.wire.large import Source
@@ -95,6 +97,8 @@ class Shipment:
         The cells that the notebook has run, if the job would run again with a file that it lacks.
     most_bytes : int, optional
         The limit for the total size of the files, if they are carried to a worker that is on no host.
+    standby : StandbyLimits, optional
+        The limits, if the files go to a control plane. See `lakeshore.shipping.standby`.
     """
 
     def __init__(
@@ -108,10 +112,13 @@ class Shipment:
         wanted: Wanted | None = None,
         history: Sequence[str] | None = None,
         most_bytes: int | None = None,
+        standby: StandbyLimits | None = None,
     ) -> None:
         from lakeshore.planes.ssh.plane import SshDispatch  # a local plane does not need it
 
         self._folder = folder
+        self._kind = kind
+        self._standby = standby
         self._is_notebook = kind == "notebook"
         self._is_call = kind == "function"
         self._host = plane if isinstance(plane, SshDispatch) else None
@@ -119,7 +126,9 @@ class Shipment:
         self._is_uploaded = most_bytes is None and not self._is_in_place
         self._modest = _Limits(MODEST_FILES, FILE_BYTES, most_bytes or JOB_BYTES)
         self._limits = self._modest
-        if self._is_uploaded:
+        if standby is not None:
+            self._limits = _Limits(standby.n_files, standby.total_bytes, standby.total_bytes)
+        elif self._is_uploaded:
             self._limits = _Limits(MOST_FILES, MOST_BYTES, MOST_BYTES)
         self._wanted = wanted or Wanted()
         self._total_bytes = 0
@@ -197,9 +206,10 @@ class Shipment:
         each = ""
         if limits.file_bytes < limits.total_bytes:
             each = f"{size(limits.file_bytes)} per file and "
+        condition = f", {self._standby.condition}" if self._standby and self._standby.condition else ""
         return (
             f"at most {limits.n_files:,} files can be sent with a job, up to "
-            f"{each}{size(limits.total_bytes)} in total"
+            f"{each}{size(limits.total_bytes)} in total{condition}"
         )
 
     def _size(self, name: str) -> int:
@@ -263,7 +273,11 @@ class Shipment:
         if is_project(self._folder):
             candidates.update(filterfalse(Boundary(self._folder).is_outside, rest.files))
         public = without_private(self._folder, list(candidates))
-        manifest.unnamed = small_files({name: rest.files[name].size_bytes for name in public})
+        room_bytes = self._limits.total_bytes - self._total_bytes
+        for name in small_files({name: rest.files[name].size_bytes for name in public}):
+            if rest.files[name].size_bytes <= room_bytes:
+                room_bytes -= rest.files[name].size_bytes
+                manifest.unnamed.append(name)
         self._sizes |= {name: rest.files.pop(name).size_bytes for name in manifest.unnamed}
         manifest.listed = rest.files
         manifest.unlisted = rest.unlisted
@@ -282,6 +296,9 @@ class Shipment:
         returned = Returned(self._folder)
         n_small_bytes = sum(n_bytes for n_bytes in self._sizes.values() if n_bytes < _INLINE_BYTES)
         inline_bytes = _INLINE_BYTES if n_small_bytes <= _INLINE_BYTES else 1
+        may_grow = set(unnamed)
+        if self._standby is not None:  # a job may be running in this very directory, and writing any of them
+            may_grow.update(small_files(self._sizes))
         with Bar("reading", max(1, sum(self._sizes.values()))) as bar:
             for name, n_bytes in self._sizes.items():
                 path = self._folder / name
@@ -289,7 +306,7 @@ class Shipment:
                 bar.begin(lambda: LABEL, n_bytes)
                 try:
                     name.encode()  # a manifest cannot hold a name that is not valid UTF-8
-                    is_busy = name in unnamed and self._at - path.stat().st_mtime < _BUSY_SECONDS
+                    is_busy = name in may_grow and self._at - path.stat().st_mtime < _BUSY_SECONDS
                     file = read_file(path, keeps_data=is_inline or is_busy, progress=bar.advance)
                 except (OSError, UnicodeError) as error:
                     if name not in unnamed:
@@ -332,6 +349,8 @@ class Shipment:
             if self._is_uploaded:
                 contents = {name: each for name, each in self._contents().items() if name not in on_host}
                 host = "the host" if self._host is None else self._host.host
+                if self._standby is not None:
+                    host = "the control plane"
                 announce(self._folder, contents, host, is_call=self._is_call)
         if split is not None:
             split.parts |= self._upload.parts
@@ -348,6 +367,10 @@ class Shipment:
             if file.data is None and name not in spare
         }
         return self._host.matching_files(self._folder, versions)
+
+    def standby_option(self) -> Standby:
+        """Return the job's ``standby`` option."""
+        return option_for(str(self._folder), self._kind)
 
     def content(self, name: str) -> bytes:
         """Return the bytes of one of the manifest's files."""

@@ -82,6 +82,12 @@ class HostedJob:
         A job of a sweep gets its own version of the directory, once its files are in place.
     id, rank : str or None, int or None
         The job's id, and which of its ranks this process is. Rank 0 reports the files of all.
+    move : type
+        Translates the job's absolute paths.
+    stores_all : bool
+        Whether to store large files and those of calls too, because no agent serves the directory.
+    advice : str
+        How the user can provide data that is not sent.
     """
 
     options: FileOptions
@@ -100,6 +106,9 @@ class HostedJob:
     swept: SweptJob | None = None
     id: str | None = None
     rank: int | None = None
+    move: type[Move] = Move
+    stores_all: bool = False
+    advice: str = _COPY_IT
 
 
 @contextlib.contextmanager
@@ -113,14 +122,16 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
     """
     folder = Path.cwd()
     manifest, owner = _read(job, folder)
-    move = Move(job.submitted_from, str(folder), manifest.root, job.is_in_users_folder, manifest.links)
+    move = job.move(
+        job.submitted_from or str(folder), str(folder), manifest.root, job.is_in_users_folder, manifest.links
+    )
     moved.set(move)  # each job has its own context
     state = job.root / STATE
     state.mkdir(exist_ok=True)
     changed = traces.changed_copies(job.remembered())
     copies = Copies(state, folder, manifest, is_users=job.is_in_users_folder, changed=changed, job=job.id)
     with copies.placed(job.open_content, job.note), _importing(manifest, folder, job.mount, owner):
-        _note_left(manifest.left, copies, job.note)
+        _note_left(manifest.left, copies, job)
         unsent = UnsentFiles(copies, manifest, move)
         _fail_if_lacking(job, unsent)
         accesses = _Accesses(copies, folder, manifest)
@@ -136,7 +147,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
             outside = OutsideLookups(own.own, Path(f"{own.tree}{job.notebook_folders.resolve()}"))
         tracer = None
         # Many calls run in one directory at once, and each would store the files of all the others.
-        if not job.options.get("is_call"):
+        if job.stores_all or not job.options.get("is_call"):
             job.report(WorkspaceReport(folder=os.fsencode(folder)))
             near = (f"{folder}{os.sep}", f"{job.notebook_folders.resolve()}{os.sep}")
             tracer = Tracer(Snapshot(folder), near, copies, accesses.paths, job.remember)
@@ -165,9 +176,10 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
         except Exception as error:
             unsent.note_error(error)
             if unsent.error() is None and _is_missing_file(error):
+                place = "on another machine" if job.move is Move else "in another directory"
                 job.note(
-                    "the job ran on another machine. If the missing file is on your own machine, "
-                    f"{_NAME_IT}, so that the file is sent with the job. Alternatively, {_COPY_IT}"
+                    f"the job ran {place}. If the missing file is on your own machine, "
+                    f"{_NAME_IT}, so that the file is sent with the job. Alternatively, {job.advice}"
                 )
             if unsent.error() is None:
                 raise
@@ -175,7 +187,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
             respell(None)
             if not job.is_forked():
                 copies.adopt_written()
-                accesses.explain(job.note, is_in_place=job.submitted_from == str(folder))
+                accesses.explain(job.note, job.advice, is_in_place=job.submitted_from == str(folder))
                 for text in unsent.notes():
                     job.note(text)
                 if tracer is not None:
@@ -230,7 +242,7 @@ def _store_written(job: HostedJob, copies: Copies, tracer: Tracer, own: JobFolde
         opened = {path: found for path, found in written.items() if path in tracer.paths.opened}
         job.report(_own_report(job, own, opened, copies.sent_contents()))
         return
-    report = tracer.before.report(written, copies.sent_contents(), job.store)
+    report = tracer.before.report(written, copies.sent_contents(), job.store, is_only_way=job.stores_all)
     report["is_shared"] = copies.is_shared
     job.report(report)
 
@@ -248,7 +260,8 @@ def _own_report(
             elif kind == "written" and (own.kept / name).is_file():
                 shared.pop(str(own.project / name), None)
                 kept[str(own.kept / name)] = (own.kept / name).stat()
-    files = store_all(own.kept, kept, job.store) + store_all(own.project, shared, job.store)
+    files = store_all(own.kept, kept, job.store, is_only_way=job.stores_all)
+    files += store_all(own.project, shared, job.store, is_only_way=job.stores_all)
     touched = {*changes, *(file.name for file in files)}
     return WorkspaceReport(
         written=list(map(list, files)),
@@ -292,12 +305,12 @@ class _Accesses:
     def _is_visible(self, path: str) -> bool:
         return self.visible is None or path.removeprefix(f"{self._folder}{os.sep}") in self.visible
 
-    def explain(self, note: Callable[[str], None], *, is_in_place: bool) -> None:
+    def explain(self, note: Callable[[str], None], advice: str, *, is_in_place: bool) -> None:
         if self._listed:
             note(
                 f"the job listed the directory {some([repr(name) for name in sorted(self._listed)])}, but "
                 "only some of its files were sent. To send the files, write a pattern such as 'data/*.csv' "
-                f"in the job's code. Alternatively, {_COPY_IT}"
+                f"in the job's code. Alternatively, {advice}"
             )
         if self._foreign and not is_in_place:  # there, the kernel reads the very same files
             note(
@@ -306,13 +319,13 @@ class _Accesses:
             )
 
 
-def _note_left(left: Mapping[str, LeftFile], copies: Copies, note: Callable[[str], None]) -> None:
+def _note_left(left: Mapping[str, LeftFile], copies: Copies, job: HostedJob) -> None:
     """Name the paths that were not sent, unless the host has them."""
     by_text = defaultdict[str, list[str]](list)
     for name, file in left.items():
         path = Path(os.path.abspath(os.path.expanduser(name)))  # noqa: PTH100, PTH111 - they raise no error
         if not _is_on_host(str(path), copies):
-            fix = f"If the job needs it, {_COPY_IT}"
+            fix = f"If the job needs it, {job.advice}"
             if file.reason == HIDDEN:
                 fix = how_to_send("the directory that you submit from")
             by_text[f"was not sent, because {file.reason}. {fix}"].append(name)
@@ -320,7 +333,7 @@ def _note_left(left: Mapping[str, LeftFile], copies: Copies, note: Callable[[str
             text = f"on the host differs from your version. Your version was not sent, because {file.reason}"
             by_text[text].append(name)
     for text, names in by_text.items():
-        note(f"{some(names)} {text}")
+        job.note(f"{some(names)} {text}")
 
 
 def _is_on_host(pattern: str, copies: Copies) -> bool:

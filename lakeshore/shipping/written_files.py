@@ -17,7 +17,7 @@ from lakeshore.base.file_names import is_usable_path
 from lakeshore.base.file_version import FileVersion
 from lakeshore.operations.stored import WorkspaceReport, Written, key_of
 from lakeshore.shipping.hidden import is_hidden
-from lakeshore.shipping.manifest import content_name
+from lakeshore.shipping.manifest import MODEST_FILES, MOST_BYTES, content_name
 from lakeshore.shipping.spelling_links import has_spelling_link, is_spelling_link, remove_spelling_links
 
 STORED_FILES: Final = 200
@@ -83,7 +83,12 @@ class Snapshot:
         }
 
     def report(
-        self, written: dict[str, os.stat_result], sent: Mapping[str, str], store: Callable[[Path, str], bool]
+        self,
+        written: dict[str, os.stat_result],
+        sent: Mapping[str, str],
+        store: Callable[[Path, str], bool],
+        *,
+        is_only_way: bool = False,
     ) -> WorkspaceReport:
         """Store the files that `changed` has found, and return the report of all that the job has changed.
 
@@ -92,7 +97,7 @@ class Snapshot:
         sent : mapping
             The content name of each file that was sent with the job.
         """
-        files = store_all(self._folder, written, store)
+        files = store_all(self._folder, written, store, is_only_way=is_only_way)
         existed = {*self._before.files, *self._before.folders}
         existed.update(os.path.normpath(self._folder / name) for name in sent)
         gone = {path for path in existed - self._after.files.keys() if not os.path.lexists(path)}
@@ -171,19 +176,27 @@ def scan_folder(folder: Path, since: float = float("inf")) -> _Scan:
 
 
 def store_all(
-    folder: Path, files: dict[str, os.stat_result], store: Callable[[Path, str], bool]
+    folder: Path,
+    files: dict[str, os.stat_result],
+    store: Callable[[Path, str], bool],
+    *,
+    is_only_way: bool = False,
 ) -> list[Written]:
-    """Store files up to the limits. Those nearest to the top come first, as a data set has subdirectories."""
+    """Store files up to the limits. Those nearest to the top come first, as a data set has subdirectories.
+
+    The limits are higher if a stored copy `is_only_way` for the user to get a file.
+    """
     names = {os.path.relpath(path, folder): found for path, found in files.items()}
     written = []
-    room_bytes = STORED_BYTES
+    room_bytes = MOST_BYTES if is_only_way else STORED_BYTES
+    most_files = MODEST_FILES if is_only_way else STORED_FILES
     n_stored = 0
     for name in sorted(names, key=lambda name: (name.count("/"), names[name].st_size, name)):
         if not is_reported(name):
             continue
         found = names[name]
         content = None
-        fits = n_stored < STORED_FILES and found.st_size <= room_bytes
+        fits = n_stored < most_files and found.st_size <= room_bytes
         may_be_secret = is_hidden(name) or (folder / name).is_symlink()
         if fits and not may_be_secret and store(folder / name, key_of(name)):
             content = content_name(folder / name)

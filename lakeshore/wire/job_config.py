@@ -51,6 +51,8 @@ class JobConfig(TypedDict, total=False):
     """The manifest of the files that only the arguments need."""
     is_call: bool
     """Whether the job is a function call, whose written files are not stored."""
+    standby: Any
+    """Marks the files of a control plane's job, which it may not need. See `lakeshore.shipping.standby`."""
 
     # ``%%lakeshore submit``
     env: list[str]

@@ -441,6 +441,7 @@ class ChildMain:
         self._is_unusable = False
         self._is_replaceable = False
         self._kernel: str | None = None  # `kernel_of` the calls so far
+        self._owner: str | None = None  # of the jobs so far
         self._collector = Collector()
         self._directory, self._state = Path.cwd(), ProcessState(environ=True)
         self._last_directory: Path | str = self._directory
@@ -543,12 +544,14 @@ class ChildMain:
         os_process.exit_if_forked(self._line.process)  # a module may fork while it is imported
         self._line.send("ready", "", 0)
 
-    def _job(self, id: str, envelope: bytes, attempt: int, queue: str, fence: int) -> None:
+    def _job(
+        self, id: str, envelope: bytes, attempt: int, queue: str, fence: int, owner: str | None = None
+    ) -> None:
         self._is_asked_to_stop = False
         signal.signal(signal.SIGTERM, self._on_term)  # a job may have replaced the handler
         for stream in self._streams:
             stream.restore()
-        claimed = Claimed(id, envelope, attempt, queue, fence)
+        claimed = Claimed(id, envelope, attempt, queue, fence, owner=owner)
         cancel = self._cancel = SignalCancelScope(self._is_draining)
         reports = Reports(
             self._line,
@@ -565,7 +568,10 @@ class ChildMain:
 
                 job = become(self._rules.rank, job)
             with contextlib.suppress(OSError):  # `perform` then says where the job runs
-                if self._rules.job_folders and (folder := job_folder.folder_to_enter(job.cfg)) is not None:
+                if (
+                    self._rules.job_folders
+                    and (folder := job_folder.folder_to_enter(job.cfg, owner)) is not None
+                ):
                     os.chdir(folder)
                     self._last_directory = folder
             began = time.process_time()
@@ -598,13 +604,14 @@ class ChildMain:
     def _perform(
         self, job: wire.Envelope, claimed: Claimed, reports: Reports, cancel: CancelScope
     ) -> Outcome:
-        """Run a job, unless this process has the settings and the random state of another notebook."""
+        """Run a job, unless this process has the settings and the random state of another submitter."""
         may_move = self._is_replaceable and self._kernel is not None
         if job.fn.get("kind") != NOTICE:
             kernel = kernel_of(job) if self._rules.allow_pickled else ""
-            if may_move and kernel != self._kernel:
-                return Failed(OutdatedProcess.__name__, "the process has served another notebook")
+            if may_move and (kernel != self._kernel or claimed.owner != self._owner):
+                return Failed(OutdatedProcess.__name__, "the process has served another submitter")
             self._kernel = kernel
+            self._owner = claimed.owner
         return perform(job, claimed, self._rules, reports, cancel, may_move=may_move)
 
     def _end_cell(self, reports: Reports) -> None:

@@ -261,13 +261,15 @@ class _Run:
         )
         return job_context(
             prefix=envelope.prefix,
-            root=rules.root if folder is None else Path(folder),
+            root=self._state.root() if folder is None else Path(folder),
             invocation_id=self._state.claimed.id,
             attempt=self._state.claimed.attempt,
             fence=self._state.claimed.fence,
             on_progress=self._progress,
             on_display=self._show,
-            on_missing=None if rules.remote is None else rules.remote.fetch,
+            on_missing=None
+            if rules.remote is None
+            else partial(rules.remote.fetch, job=self._state.claimed.id),
             on_checkpoint=self._checkpointer.save,
             on_resume=self._checkpointer.resume,
             cancelled=self._state.cancel.stopping,

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from lakeshore.errors import LakeshoreError
+from lakeshore.functions import transport
 from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.worker import patches
@@ -36,7 +39,8 @@ class InlineRunner:
 
     Three kinds of job still get child processes: cells of ``%%lakeshore run``, jobs with ranks, and jobs from
     a notebook in another directory, because other code may depend on this process's working directory.
-    So does a job that needs another version of a module whose top level must not run twice.
+    So does a job that needs another version of a module whose top level must not run twice, and a job
+    with an owner, which shares no process with the jobs of others.
     """
 
     def __init__(
@@ -70,7 +74,8 @@ class InlineRunner:
 
     def run(self, job: RunningJob, envelope: Envelope) -> Outcome:
         """Run one job function and return its outcome."""
-        if envelope.cfg and self._needs_child(envelope.cfg):
+        is_separated = job.claimed.owner is not None and self._can_separate_owners
+        if is_separated or (envelope.cfg and self._needs_child(envelope.cfg)):
             return self._run_in_child(job, envelope)
         began = time.monotonic()
         outcome = self._run_here(job, envelope)
@@ -100,6 +105,16 @@ class InlineRunner:
                 except OSError:
                     pass  # the function removed it
                 self._state.put_back()
+
+    @functools.cached_property
+    def _can_separate_owners(self) -> bool:
+        """Whether there can be a child process, which needs the registered functions."""
+        try:
+            for fn in self._rules.registry.values():
+                transport.describe(fn)
+        except LakeshoreError:
+            return False
+        return hasattr(os, "fork")
 
     def _needs_child(self, cfg: JobConfig) -> bool:
         if "process" in cfg or "ranks" in cfg:

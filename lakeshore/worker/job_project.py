@@ -96,16 +96,18 @@ class JobProject:
 
     def _open_modules(self, project: Project, mount: Mount | None, *, may_move: bool) -> None:
         from lakeshore.functions.project import loader  # many jobs have no modules
+        from lakeshore.shipping.moved_paths import moved
 
         cfg = self._envelope.cfg
         pooled = self._envelope.fn.get("pooled")
+        is_hosted = "directory" in cfg.get("origin", ()) or ("files" in cfg and moved.get() is not None)
         site = loader.Site(
             is_child=self._rules.is_child,
             open_content=self._open_content,
             note=self._note,
             mount=mount,
             pool=(pooled.get("caller") or {}).get("pool", "") if isinstance(pooled, dict) else None,
-            files=cast("str", cfg.get("files", "")) if "directory" in cfg.get("origin", ()) else None,
+            files=cast("str", cfg.get("files", "")) if is_hosted else None,
         )
         modules = loader.prepare(project, site, self._ending)
         if modules.needs_new_process() and may_move:

@@ -71,13 +71,25 @@ class RemoteFiles:
                 self._plane = HttpDispatch(**self._connection)
             return self._plane
 
+    def _reader(self, job: str | None) -> RemotePlane:
+        """Return a client that reads the files of a job's owner."""
+        client = self._client()
+        return client if job is None else cast("HttpDispatch", client)._reading_for(job)
+
+    @property
+    def namespace(self) -> str:
+        """The namespace of the jobs."""
+        if self._connection is not None:
+            return str(self._connection["namespace"])
+        return cast("HttpDispatch", self._plane).namespace
+
     def code_of(self, cfg: JobConfig) -> str:
         """Return the digest of the code that a job was submitted with, or "" if no code is mounted."""
         code = cfg.get("code")
         return str(code.get("digest") or "") if self.code_mounts and isinstance(code, dict) else ""
 
     @contextmanager
-    def mounted(self, cfg: JobConfig) -> Iterator[Mount | None]:
+    def mounted(self, cfg: JobConfig, job: str | None = None) -> Iterator[Mount | None]:
         """Put this job's code first on the import path, in place of any other job's code.
 
         Raises
@@ -97,7 +109,7 @@ class RemoteFiles:
 
             def fetch(into: BinaryIO) -> None:
                 found = retry_while_unavailable(
-                    lambda: self._client().get_file(storage, key, into, most=BOUNDS.bytes),
+                    lambda: self._reader(job).get_file(storage, key, into, most=BOUNDS.bytes),
                     "downloading the job's code",
                     _never,
                 )
@@ -147,18 +159,24 @@ class RemoteFiles:
             lambda: "the job was asked to stop" if stopping() else None,
         )
 
-    def fetch(self, full: str, path: Path) -> bool:
-        """Download a key that another worker wrote. Return False if it does not exist."""
-        channel = self._client()
+    def fetch(self, full: str, path: Path, job: str | None = None) -> bool:
+        """Download a key that another worker wrote, for a job. Return False if it does not exist."""
+        channel = self._reader(job)
         return retry_while_unavailable(
             lambda: channel.keeps_files and files.bring(channel, full, path),
             f"reading the key {full!r}",
             _never,
         )
 
-    def describe(self, storage: str, key: str) -> StoredFile | None:
+    def has_key(self, full: str, job: str) -> bool:
+        """Return whether `fetch` would find a key."""
+        return retry_while_unavailable(
+            lambda: self.describe(files.FILES, full, job) is not None, f"reading the key {full!r}", _never
+        )
+
+    def describe(self, storage: str, key: str, job: str | None = None) -> StoredFile | None:
         """Identify a stored file without downloading it. Return None if it does not exist."""
-        channel = self._client()
+        channel = self._reader(job)
         return channel.describe_file(storage, key) if channel.keeps_files else None
 
     def fetch_own(self, inv_id: str, full: str, path: Path) -> bool:

@@ -60,6 +60,7 @@ from lakeshore.notebook.windows import require_cell_worker
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import JobRow, Plane, check_name
 from lakeshore.planes.hosted import host_of
+from lakeshore.planes.owners import user_of
 from lakeshore.shipping.project import Wanted
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.large import LARGE
@@ -181,7 +182,7 @@ class Run:
             wanted.can_ask = False
         last_job = self._session.unloaded.last_job_of(key)
         is_hosted = host.placement() is not None
-        if last_job is not None and is_hosted:  # nobody has followed it to its end
+        if last_job is not None and (is_hosted or user_of(plane)):  # nobody has followed it to its end
             wanted.add(resend.lacked_paths(StoredFacts.of(plane, last_job)))
         may_retry = options.retries != 0
         job_options = JobOptions(options.env, may_retry, is_hosted, is_automatic, wanted=wanted)

@@ -8,6 +8,7 @@ import site
 import sys
 from collections.abc import Collection
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path, PurePath
 from types import CodeType
 from typing import Any, Final, NamedTuple
@@ -41,9 +42,11 @@ from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.errors import CaptureError
 from lakeshore.functions.uses import imports_of
 from lakeshore.planes.place import machine_id
+from lakeshore.shipping import standby
 from lakeshore.shipping.module_sources import loaded_sources
 from lakeshore.shipping.project import Wanted
 from lakeshore.shipping.shipment import Shipment
+from lakeshore.shipping.standby_limits import limits_for
 from lakeshore.tracking.accesses import LONGEST_PATH
 from lakeshore.wire.last_changes import LastChange
 from lakeshore.wire.parcel_records import Kind, label_of, records_to_stored
@@ -103,7 +106,7 @@ class Inputs:
     private : dict
         The environment variables that are not stored.
     shipment : Shipment or None
-        The files and modules for the host of an agent.
+        The files and modules for the host of an agent, or the standby files.
     used : set of str
         The modules that the cell imports, or that the variables which it needs refer to.
     references : dict
@@ -213,16 +216,18 @@ def collect(
     python = [code.text, *code.inner]
     shipment = None
     modules = own.sources({*collector.modules, *own.rewritten})
-    if options.is_hosted:
+    plane = job_inputs.link.plane
+    if options.is_hosted or (options.wanted is not None and standby.is_needed(plane)):
         can_ask = options.wanted is not None and options.wanted.can_ask and not job_inputs.groups
         history = shell.history_manager.input_hist_raw if can_ask else None
-        plane = job_inputs.link.plane
-        shipment = Shipment(
-            Path.cwd(), mentioned, python, plane=plane, wanted=options.wanted, history=history
-        )
+        ship = partial(Shipment, Path.cwd(), mentioned, python, wanted=options.wanted, history=history)
+        if options.is_hosted:
+            shipment = ship(plane=plane)
+        else:
+            shipment = ship(standby=limits_for(plane, job_inputs.link.queue, Path.cwd()))
         identity["shipment"] = shipment.identity()
         own.ship(shipment, identity)
-    elif not job_inputs.link.is_local:
+    if not (options.is_hosted or job_inputs.link.is_local):
         modules |= own.sources(loaded_sources(Path.cwd(), mentioned, python))
     editable = {name: modules.pop(name) for name in list(modules) if is_editable(name)}
     cell = Cell(
@@ -235,7 +240,7 @@ def collect(
         sources=_sources(shell, file, collector, in_code),
         texts=[packer.hidden.redacted(line, ()) if packer.hidden else line for line in _lines_of(texts)],
         imports=imports,
-        modules=modules if shipment is None else {},
+        modules={} if options.is_hosted else modules,
         unsent_modules=[label_of(name) for name in packer.refused if Kind.MODULE.includes(name)],
         environment=stored,
         private=sorted(private),

@@ -18,6 +18,7 @@ from lakeshore.planes.host_files import AgentFiles, Range
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import working_folder
 from lakeshore.shipping.returned import Returned
+from lakeshore.shipping.standby import source_of
 from lakeshore.states import State
 from lakeshore.tracking.accesses import unobserved
 from lakeshore.tracking.stamps import FileUse, time_stamp_of
@@ -32,10 +33,9 @@ def overwritten_notes(plane: Plane, id: str) -> list[str]:
     row = plane.get(id)
     if row is None or row["state"] != State.SUCCEEDED:  # otherwise it may have left its files unfinished
         return []
-    is_hosted = agent_url(plane) is not None
-    stored = Stored.of(plane, id, until_ending=not is_hosted)
+    stored = Stored.of(plane, id, until_ending=source_of(plane) is None)
     with unobserved():
-        if is_hosted:
+        if stored.folder is not None or agent_url(plane) is not None:
             return _on_host(row, stored)
         if stored.machine is None or has_files_of(stored.machine):
             return _on_this_machine(stored)
@@ -88,6 +88,8 @@ def _differs_here(job: JobFiles, file: Written, *, is_changed_on_host: bool) -> 
 
 
 def _changed_on_host(stored: Stored, folder: str, files: list[Written]) -> list[Written]:
+    if agent_url(stored.plane) is None:
+        return []
     ranges = [Range(posixpath.join(folder, file.name), 0, 0) for file in files]
     try:
         pieces = AgentFiles(stored.plane).read(ranges) if ranges else []

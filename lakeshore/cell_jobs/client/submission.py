@@ -192,7 +192,7 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         self._items.append(item)
         self._name_stored_variables(inputs)
         is_file = capabilities(plane).path is not None  # so the worker may be an automatic one
-        if (inputs.private and inputs.shipment is None) or is_file:
+        if (inputs.private and not cell.options.is_hosted) or is_file:
             environment.hand_over(id, inputs.private, with_all=is_file)
         return id
 
@@ -243,8 +243,10 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
             params=[],
             logging=None,
         )
-        if inputs.shipment is not None:
+        if cell.options.is_hosted:
             call = call.with_cfg(files=inputs.shipment)
+        elif inputs.shipment is not None:
+            call = call.with_cfg(standby=inputs.shipment)
         if kernel_seed() is not None:
             call = call.with_cfg(hash_seed=kernel_seed())
         holder = job_inputs.holder()

@@ -15,6 +15,7 @@ from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.notes import Remark
 from lakeshore.operations.stored import Written
 from lakeshore.planes.contract import JobRow
+from lakeshore.planes.default import agent_url
 from lakeshore.planes.host_files import AgentFiles, OwnFiles
 from lakeshore.shipping.conflicts import LocalUpdate, Outcome, back_up
 from lakeshore.shipping.returned import (
@@ -62,6 +63,14 @@ _WARNINGS: Final[dict[Outcome, str]] = {
     ),
 }
 _FAILED: Final = "could not update {names} ({why}). To try again: %lakeshore fetch {id}"
+_UNLISTED: Final = (
+    "the job ended before it could store its files, which stay in {} on the worker. To get one, run "
+    "`!touch FILE` in a %%lakeshore run cell"
+)
+_UNSTORED: Final = (
+    "{} was not stored with the job, and stays in {} on the worker. To get it, pack it into an archive in a "
+    "%%lakeshore run cell"
+)
 
 
 class JobFiles:
@@ -73,6 +82,8 @@ class JobFiles:
         The files that the job wrote. A name that no worker would report is left out.
     removed : list of str
         The files and directories that it removed.
+    notes : list of str
+        Sentences about the files that cannot be downloaded, because no agent serves the job's directory.
     """
 
     def __init__(self, row: JobRow, stored: Stored, returned: Returned, sent: Mapping[str, str]) -> None:
@@ -84,7 +95,14 @@ class JobFiles:
         self.removed = stored.removed
         self._is_loaded = False
         was_killed = not stored.has_listed_files and row["state"] != State.SUCCEEDED
-        if stored.folder and was_killed and stored.area is None:
+        self.notes: list[str] = []
+        if agent_url(stored.plane) is None:
+            if stored.folder and was_killed:
+                self.notes.append(_UNLISTED.format(stored.folder))
+            if unstored := [file.name for file in written if file.content is None]:
+                self.notes.append(_UNSTORED.format(some(unstored), stored.folder))
+            written = [file for file in written if file.content is not None]
+        elif stored.folder and was_killed and stored.area is None:
             changed = AgentFiles(stored.plane).changed(stored.folder, row["submitted_at"])
             written = [Written(*fields) for fields in changed]
         self.written = [file for file in written if is_returnable(file.name)]
@@ -160,7 +178,7 @@ class Delivery:
             self._returned.save()
             update_pending(wanted)
         self._download_small(wanted)
-        return list(self._notes())
+        return [*self._notes(), *self._job.notes]
 
     def _local(self, name: str, file: Written | None) -> Local:
         """Classify the local path of a file that the job has written, or with None, has removed."""

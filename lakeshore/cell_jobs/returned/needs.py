@@ -30,6 +30,7 @@ from lakeshore.shipping.returned import (
     state_of,
     update_pending,
 )
+from lakeshore.shipping.standby import source_of
 from lakeshore.tracking import accesses
 
 _LIKELY_BYTES: Final = 1024 * 1024 * 1024
@@ -142,9 +143,10 @@ class Needs:
                 self._fetch_from(url, [file for file in wanted if file.origin.url == url])
 
     def _fetch_from(self, url: str, files: list[HostFile]) -> None:
-        host = SshAddress.read(url).name
-        planes = [plane for plane in (chosen_plane(), *named_planes()) if _host_of(agent_url(plane)) == host]
-        why = f"this kernel is not connected to it; first run %lakeshore connect {host}"
+        host = _host_of(url)
+        planes = [plane for plane in (chosen_plane(), *named_planes()) if _host_of(source_of(plane)) == host]
+        command = "plane" if agent_url(url) is None else "connect"
+        why = f"this kernel is not connected to it; first run %lakeshore {command} {host}"
         problems = dict.fromkeys((file.name for file in files), why)
         if planes and planes[0] is not None:
             try:
@@ -175,7 +177,7 @@ class _Stat(Wrapper):
 
 
 def _host_of(url: str | None) -> str | None:
-    return None if url is None else SshAddress.read(url).name
+    return url if url is None or agent_url(url) is None else SshAddress.read(url).name
 
 
 def _tell(files: list[HostFile], problem: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 
 from lakeshore.base.text import some
@@ -20,6 +21,9 @@ def own_files(stored: StoredFacts, *, load: bool = False) -> OwnFiles | None:
         return None
     if agent_url(stored.plane) is not None:
         return AgentFiles(stored.plane).own(stored.id, load=load)
+    if stored.folder is not None:  # a control plane has them. Only a load replaces a local file
+        existing = [] if load else [file.name for file in stored.written if os.path.lexists(file.name)]
+        return OwnFiles(names=existing, unloaded=existing)
     if stored.hardware is not None and not has_files_of(stored.hardware["machine"]):
         place = f"{stored.area}/jobs/{stored.id}/kept on {stored.hardware['host']}"
         return OwnFiles(notes=[f"any files that the job wrote are in {place}"])

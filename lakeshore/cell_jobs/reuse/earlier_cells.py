@@ -215,7 +215,8 @@ def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs, role: repea
     if "replay" not in cell:  # otherwise that sets the generators
         found.unsure += _differing_generators(earlier.cell, cell, stored)
     files = Files()
-    if "shipment" in old and "shipment" in new:
+    ran_in_place = "standby" in earlier.envelope.cfg and stored.hardware is not None and stored.folder is None
+    if "shipment" in old and "shipment" in new and not ran_in_place:
         files = HostFiles(old["shipment"], new["shipment"], earlier.row, stored)
         found.add(files.sent_differences())
     elif stored.machine is None or has_files_of(stored.machine):

@@ -13,11 +13,13 @@ from pathlib import Path
 from typing import Final, cast, get_args
 
 from lakeshore import settings
-from lakeshore.cell_jobs.reuse.stale_files import Differences, Files, Finding
+from lakeshore.cell_jobs.reuse.stale_files import Differences, Files, Finding, LocalFiles
 from lakeshore.errors import NotSupported
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import JobRow
 from lakeshore.planes.host_files import MISSING, AgentFiles
+from lakeshore.planes.paths import has_files_of
+from lakeshore.shipping import standby
 from lakeshore.shipping.file_versions import local_content
 from lakeshore.shipping.hidden import is_hidden
 from lakeshore.shipping.returned import Origin, Returned
@@ -46,6 +48,9 @@ class HostFiles(Files):
         self._all_old = _all_of(old)
         self._all_new = _all_of(new)
         self._stored = stored
+        self._has_agent = not standby.is_needed(stored.plane)
+        self._local_files = LocalFiles()
+        self._local_files.expect(stored.uses)
         self._origin = Origin.of(row, stored)
         self._returned = Returned(Path.cwd())
         self._written = {each.name: each for each in stored.written}
@@ -72,7 +77,7 @@ class HostFiles(Files):
     def check(self, path: str, use: FileUse) -> Finding:
         """Compare a file with the earlier job's use of it."""
         name = self.name_of(path)
-        finding = self._on_host(path)
+        finding = self._on_host(path, use)
         if use.kind == "tree":
             if self._has_changes_below(name):
                 return "differs"
@@ -117,7 +122,25 @@ class HostFiles(Files):
             return "unknown"  # it may be on the compute node's own disk
         return "differs" if use.kind == "read" else "gone"
 
-    def _on_host(self, path: str) -> str:
+    def _without_agent(self, path: str, use: FileUse) -> str:
+        """Return the finding for a job that ran with its standby files, whose outputs have all come back."""
+        name = self.name_of(path)
+        if name.startswith("/"):
+            return self._local_files.check(path, use) if has_files_of(self._stored.machine) else "unknown"
+        if name in self._changed_by_job or use in ABSENCES:
+            return "same"
+        if name in self._stored.found or (self._is_the_hosts(name) and not self._is_as_job_had_it(name)):
+            return "unknown"  # another job has written it
+        if use.kind == "pattern":
+            matches = [os.path.normpath(f"{self._stored.folder}/{each}") for each in stamps.matches_of(name)]
+            return "same" if stamps.stamp_of_names(matches) == use.stamp else "unknown"
+        if use.kind != "tree" and name in self._folders:
+            return self._local_files.check(name, use)
+        return MISSING if use.kind == "tree" or name in self._all_old else "unknown"
+
+    def _on_host(self, path: str, use: FileUse) -> str:
+        if not self._has_agent:
+            return self._without_agent(path, use)
         return "unknown" if self._findings is None else self._findings.get(path, "same")
 
     @functools.cached_property

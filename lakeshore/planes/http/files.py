@@ -89,6 +89,8 @@ class _PushedTrees:
 class FileTransfers:
     """The methods of `HttpDispatch` for files and code."""
 
+    _reading_job: str | None = None
+
     def __init__(self, client: HttpClient) -> None:
         self._client = client
         self._pushed = _PushedTrees()
@@ -354,6 +356,8 @@ class FileTransfers:
     def _url(self, operation: str, storage: str, key: str, **more: object) -> str:
         """Return the signed URL for an operation: a path on the control plane, or another server's URL."""
         body = {"key": key, "operation": operation, "expiresIn": _URL_SECONDS, **more}
+        if operation == "get" and self._reading_job is not None and not self._client.legacy:
+            body["invocation_id"] = self._reading_job
         answer = self._exchange(
             "presign",
             "POST",

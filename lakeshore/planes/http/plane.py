@@ -155,6 +155,12 @@ class HttpDispatch(FileTransfers, HttpJobs, HttpJournals, HttpRules, HttpWorkers
             "LAKESHORE_CLIENT_TOKEN": token or "",
         }
 
+    def _reading_for(self, job: str) -> HttpDispatch:
+        """Return a client that reads keys as the owner of a job would."""
+        reader = self.with_timeout(self.timeout)
+        reader._reading_job = job
+        return reader
+
     def with_timeout(self, seconds: float) -> HttpDispatch:
         """Return the same plane with a different `timeout`.
 

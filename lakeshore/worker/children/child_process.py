@@ -111,7 +111,7 @@ class ChildProcess:
                 else:
                     self._ahead.append((claimed.id, claimed.fence, self._sent))
                 fields = claimed.id, claimed.envelope, claimed.attempt, claimed.queue, claimed.fence
-                messages.append(["job", *fields])
+                messages.append(["job", *fields, claimed.owner])
             pipe.send(self._socket, *messages)
             os.write(self._spawned.grants[1], pipe.BEGIN * len(messages))
 

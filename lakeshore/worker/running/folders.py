@@ -1,4 +1,4 @@
-"""Give a job its code and its working directory: locally, in a sweep, or on a host."""
+"""Give a job its code and its working directory: locally, in a sweep, on a host, or for its owner."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from lakeshore import settings
 from lakeshore.errors import TransportError
+from lakeshore.queues.notice import KIND as NOTICE
 from lakeshore.worker import job_folder, os_process
 from lakeshore.worker.outcome import Done, Failed, failed
 from lakeshore.worker.running.state import RunState
@@ -21,7 +22,13 @@ if TYPE_CHECKING:
     from lakeshore.shipping.manifest import FileOptions
     from lakeshore.shipping.moved_values import MoveCall
     from lakeshore.shipping.own_folders.running import SweptJob
+    from lakeshore.shipping.workspace import HostedJob
     from lakeshore.worker.remote import RemoteFiles
+
+_SHARED_PROCESS: Final = (
+    "this job shares its process and its directory with the jobs of other owners, because the worker runs on "
+    "Windows, or has registered functions that cannot be sent to a child process"
+)
 
 
 class Folders:
@@ -48,13 +55,13 @@ class Folders:
     def _call_mounted(self, remote: RemoteFiles) -> Done | Failed:
         """Call the function with the job's own code first on the import path."""
         try:
-            with remote.mounted(self._state.envelope.cfg) as mount:
+            with remote.mounted(self._state.envelope.cfg, self._state.claimed.id) as mount:
                 origin = self._state.envelope.cfg.get("origin")
                 # A thread of a kernel must not change that kernel's directory or modules.
                 is_in_kernel = settings.kernel_host() and not os_process.owns_the_process()
                 is_hosted = settings.client_environment() and not is_in_kernel
                 if isinstance(origin, dict) and "directory" in origin and is_hosted:
-                    return self._call_hosted(mount, origin, remote)
+                    return self._call_hosted(mount, origin)
                 return self._call_here(mount)
         except TransportError as exc:
             if exc.code == "archive_refused":
@@ -64,10 +71,13 @@ class Folders:
     def _call_here(self, mount: Mount | None) -> Done | Failed:
         """Call the function in the working directory, of which a job of a sweep gets its own version."""
         rules, cfg = self._state.rules, self._state.envelope.cfg
-        if rules.job_folders and "process" in cfg:
-            has_started = self._state.claimed.fence > 1
-            if why := job_folder.why_refused(cfg, has_started=has_started, is_automatic=rules.is_automatic):
-                return Failed("DirectoryGone", why, refused=True)
+        if self._state.claimed.owner is not None and self._state.envelope.fn.get("kind") != NOTICE:
+            if not rules.is_child:
+                self._state.note(_SHARED_PROCESS)
+            elif rules.job_folders and (displacement := job_folder.displacement_of(self._state.envelope)):
+                return self._call_displaced(mount, displacement)
+        if rules.job_folders and "process" in cfg and (refusal := self._refusal_of_cell()):
+            return refusal
         if rules.job_folders and (note := job_folder.why_elsewhere(self._state.envelope)):
             self._state.note(note)
         swept = self._swept()
@@ -78,13 +88,33 @@ class Folders:
         with own_folder(swept, tree_for(swept, settings.read().home)):
             return self._call(mount, None)
 
-    def _call_hosted(self, mount: Mount | None, origin: dict[str, Any], remote: RemoteFiles) -> Done | Failed:
+    def _refusal_of_cell(self) -> Failed | None:
+        state = self._state
+        why = job_folder.why_refused(
+            state.envelope.cfg, has_started=state.claimed.fence > 1, is_automatic=state.rules.is_automatic
+        )
+        return None if why is None else Failed("DirectoryGone", why, refused=True)
+
+    def _call_displaced(self, mount: Mount | None, displacement: job_folder.Displacement) -> Done | Failed:
+        """Call the function in the directory of its owner and project, with the files that were sent."""
+        from lakeshore.worker.running.owner_workspace import OwnerWorkspace  # few workers need shipping
+
+        place = OwnerWorkspace(self._state, displacement)
+        has_started_elsewhere = self._state.claimed.fence > 1 and not place.has_started_here
+        if (
+            has_started_elsewhere
+            and "process" in self._state.envelope.cfg
+            and (refusal := self._refusal_of_cell())
+        ):
+            return refusal
+        return place.run(partial(self._hosted_job, mount, displacement.folder), partial(self._call, mount))
+
+    def _call_hosted(self, mount: Mount | None, origin: dict[str, Any]) -> Done | Failed:
         """Call the function in its directory on the host of an agent, with the files that were sent."""
         from lakeshore.shipping.job_imports import unload_kept_modules  # only a host needs shipping
 
         cfg = self._state.envelope.cfg
         root = self._state.rules.root
-        claimed = self._state.claimed
         try:
             os_process.enter_hosted_folder(origin, root)
         except OSError as exc:
@@ -98,19 +128,29 @@ class Folders:
         if "files" not in cfg:
             unload_kept_modules()
             return self._call(mount, None)
-        from lakeshore.shipping.workspace import HostedJob, workspace
+        from lakeshore.shipping.workspace import workspace
 
-        job = HostedJob(
+        job = self._hosted_job(mount, origin["folder"], is_in_users_folder=origin["directory"] is not None)
+        with workspace(job) as relocate:
+            return self._call(mount, relocate)
+
+    def _hosted_job(self, mount: Mount | None, folder: str, *, is_in_users_folder: bool = False) -> HostedJob:
+        from lakeshore.shipping.workspace import HostedJob
+
+        cfg = self._state.envelope.cfg
+        root = self._state.rules.root
+        claimed = self._state.claimed
+        return HostedJob(
             options=cast("FileOptions", cfg),
-            submitted_from=origin["folder"],
-            is_in_users_folder=origin["directory"] is not None,
+            submitted_from=folder,
+            is_in_users_folder=is_in_users_folder,
             root=root,
             notebook_folders=root / os_process.NOTEBOOK_FOLDERS,
             mount=mount,
             open_content=self._state.open,
             note=self._state.note,
             report=self._report,
-            store=partial(self._uploads.attach, remote),
+            store=self._uploads.attach,
             is_forked=self._state.is_forked,
             remember=self._state.sink.remember,
             remembered=self._state.sink.remembered if claimed.fence > 1 else list,
@@ -118,8 +158,6 @@ class Folders:
             id=claimed.id,
             rank=self._state.rules.rank,
         )
-        with workspace(job) as relocate:
-            return self._call(mount, relocate)
 
     def _swept(self) -> SweptJob | None:
         cfg = self._state.envelope.cfg

@@ -10,7 +10,7 @@ from pathlib import Path, PurePath
 from typing import TYPE_CHECKING
 
 from lakeshore.context import RunContext
-from lakeshore.keys import strings
+from lakeshore.keys import inside, strings
 from lakeshore.outputs.entries import parents_of
 from lakeshore.outputs.records import Author
 from lakeshore.outputs.writing import Writer, before_reading
@@ -95,10 +95,22 @@ class JobOutputs:
             if path is not None and path.exists():
                 return path
             path = before_reading(root, key)
+            if self._state.claimed.owner is not None and root == self._root and not path.exists():
+                path = self._common_path(key) or path
             if self._received is not None and (warning := self._received.warning_for(root, key, path)):
                 self._note(warning)
             return path
         return root / key
+
+    def _common_path(self, key: str) -> Path | None:
+        """Return the file without an owner in the worker's root, unless the control plane has the key."""
+        rules = self._state.rules
+        if not (rules.root / key).exists():
+            return None
+        if rules.remote is not None and rules.remote.has_key(key, self._state.claimed.id):
+            return None
+        inside(rules.root, key, "key", key)
+        return before_reading(rules.root, key)
 
     def _download_earlier(self, root: Path, key: str) -> None:
         """Download the version that an earlier attempt has uploaded, unless this root has a newer one."""

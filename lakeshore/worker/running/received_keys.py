@@ -76,7 +76,7 @@ class ReceivedKeys:
             return False
         if path.is_file():
             return _digest_of(path, stamp_of(path)) != sent.digest
-        return remote.describe(FILES, key) not in (None, sent)
+        return remote.describe(FILES, key, self._state.claimed.id) not in (None, sent)
 
 
 @functools.lru_cache(maxsize=_MOST_CHECKS)  # many jobs may read one large input

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from lakeshore import wire
 from lakeshore.errors import ClaimLost, DispatchError, LakeshoreError
+from lakeshore.outputs import owner_folders
 from lakeshore.planes.contract import Claimed
 from lakeshore.worker import os_process
 from lakeshore.worker.cancel import CancelScope
@@ -45,6 +47,19 @@ class RunState:
         """Write a note to the job's log."""
         if not self.rules.rank:  # rank 0 has the same note
             self.sink.write("stderr", f"lakeshore: {text}\n")
+
+    def owner_name(self) -> str:
+        """Return the name of the directories of the job's owner."""
+        remote = self.rules.remote
+        return owner_folders.name_of(
+            self.claimed.owner or "", "default" if remote is None else remote.namespace
+        )
+
+    def root(self) -> Path:
+        """Return the root of the job's keys."""
+        if self.claimed.owner is None:
+            return self.rules.root
+        return owner_folders.root_of(self.rules.root, self.owner_name())
 
     def open(self, name: str) -> memoryview:
         """Return stored content by its name."""

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from lakeshore.context import RunContext, stamp_of
 from lakeshore.errors import ClaimLost, DispatchError, KeyContractError, LakeshoreError
@@ -14,9 +13,6 @@ from lakeshore.keys import join, strings
 from lakeshore.worker.full_disk import NoSpace
 from lakeshore.worker.running.outputs import JobOutputs
 from lakeshore.worker.running.state import RunState
-
-if TYPE_CHECKING:
-    from lakeshore.worker.remote import RemoteFiles
 
 
 class Uploads:
@@ -78,10 +74,12 @@ class Uploads:
             with suppress(LakeshoreError, OSError):  # the next job is changing the key, and will upload it
                 remote.share(claimed.id, claimed.fence, root / full, full)
 
-    def attach(self, remote: RemoteFiles, path: Path, key: str) -> bool:
+    def attach(self, path: Path, key: str) -> bool:
         """Store a copy of a file that the job wrote on a host. Return whether this call has stored it."""
         claimed = self._state.claimed
-        if self._state.cancel.stopping():
+        remote = self._state.rules.remote
+        # An agent serves the files of a stopped job from its directory, which a control plane cannot.
+        if remote is None or (self._state.cancel.stopping() and claimed.owner is None):
             return False
         try:
             full = join(self._state.envelope.prefix, key, "key")

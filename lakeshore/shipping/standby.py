@@ -1,0 +1,76 @@
+"""The files that go with the job of a personal token, in case its worker cannot use the job's directory.
+
+Only the worker knows whether it can. If so, it ignores these *standby* files, as earlier releases always do.
+Otherwise it runs the job as a host would. See `lakeshore.worker.running.owner_workspace`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import Literal, TypedDict
+
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.default import agent_url
+from lakeshore.planes.owners import user_of
+from lakeshore.planes.place import machine_id
+from lakeshore.shipping.moved_paths import Move, moved
+
+Kind = Literal["cell", "function", "notebook"]
+
+
+class Standby(TypedDict):
+    """A job's ``standby`` option: the directory that its files are from, and what the job runs."""
+
+    folder: str
+    machine: str
+    kind: Kind
+
+
+class StandbyMove(Move):
+    """The move of a job that runs with its standby files. Paths that the worker can write to stay."""
+
+    __slots__ = ()
+
+    def _match_to_host(self, match: re.Match[str]) -> str:
+        top = match["folder"]
+        entry = top + "/".join(match["rest"].split("/")[:2])
+        if os.access(entry if os.path.lexists(entry) else top, os.W_OK):
+            return match[0]
+        return super()._match_to_host(match)
+
+
+class FarMove(StandbyMove):
+    """The same on another machine, where an equal path is another file."""
+
+    __slots__ = ()
+    _match_to_host = Move._match_to_host
+
+
+def is_in_use() -> bool:
+    """Return whether the running job uses its standby files."""
+    return isinstance(moved.get(), StandbyMove)
+
+
+def is_needed(plane: Plane) -> bool:
+    """Return whether jobs get standby files. A job's children have its owner, but the worker's token."""
+    if not hasattr(plane, "token_user") or agent_url(plane) is not None:
+        return False
+    return is_in_use() or user_of(plane) is not None
+
+
+def option_for(folder: str, kind: Kind) -> Standby:
+    """Return the option of a job that is submitted from a directory. A child gets its parent's project."""
+    move = moved.get()
+    if move is not None:
+        folder = move.to_submitter(folder)
+    return Standby(folder=folder, machine=machine_id(), kind=kind)
+
+
+def source_of(plane: Plane | None) -> str | None:
+    """Return the address from which the files that jobs have written come back, or None if they do not."""
+    remote = None if plane is None else capabilities(plane).remote
+    if remote is None:
+        return None
+    return remote.url if agent_url(remote) is not None or user_of(remote) is not None else None

@@ -1,0 +1,135 @@
+"""Run a job whose worker cannot use its directory in a lasting one of its owner, with its standby files."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import os
+import socket
+import time
+from collections.abc import Callable
+from typing import Final
+
+from lakeshore.base.text import some
+from lakeshore.operations.stored import WorkspaceReport, Written
+from lakeshore.outputs.owner_folders import JobRecord, OwnerFolder
+from lakeshore.shipping import traces
+from lakeshore.shipping.manifest import FileOptions, Manifest
+from lakeshore.shipping.moved_values import MoveCall
+from lakeshore.shipping.standby import FarMove, StandbyMove
+from lakeshore.shipping.workspace import HostedJob, workspace
+from lakeshore.shipping.written_files import changed_since
+from lakeshore.worker.job_folder import Displacement
+from lakeshore.worker.outcome import Done, Failed
+from lakeshore.worker.running.state import RunState
+
+_SHARE_IT: Final = (
+    "put the data outside the project, in a directory that the worker can read, and use its absolute path"
+)
+_TICK_SECONDS: Final = 0.02
+"""How far file times may lag behind the clock."""
+
+
+class OwnerWorkspace:
+    """One attempt in the directory of a job's owner and project."""
+
+    def __init__(self, state: RunState, displacement: Displacement) -> None:
+        self._state = state
+        self._displacement = displacement
+        self._owners = OwnerFolder(state.owner_name())
+        self._folder = self._owners.counterpart_of(displacement.folder)
+        self._earlier = self._owners.record_of(state.claimed.id) if state.claimed.fence > 1 else None
+        self._record = self._earlier or JobRecord(state.claimed.id, state.rules.store, time.time(), {})
+
+    @property
+    def has_started_here(self) -> bool:
+        """Whether an earlier attempt of the job has run in this directory."""
+        return self._earlier is not None
+
+    def run(
+        self, describe: Callable[[], HostedJob], call: Callable[[MoveCall | None], Done | Failed]
+    ) -> Done | Failed:
+        """Enter the directory, and make the `call` there. `describe` returns the job as a host has it."""
+        with contextlib.ExitStack() as ending:
+            try:
+                ending.enter_context(self._owners.in_use())
+                self._folder.mkdir(parents=True, exist_ok=True)
+                os.chdir(self._folder)
+            except OSError as exc:
+                return Failed(
+                    type(exc).__name__,
+                    f"the worker cannot create the job's directory {self._folder} ({exc.strerror}). Give the "
+                    "worker a LAKESHORE_HOME that is writable and has free space",
+                )
+            self._explain()
+            if not self._state.rules.allow_pickled:  # a sent file can make the worker run code
+                return call(None)
+            return self._run_with_files(self._adapted(describe()), call)
+
+    def _explain(self) -> None:
+        cfg = self._state.envelope.cfg
+        if self._displacement.why:
+            self._state.note(
+                f"{self._displacement.why}, so this job runs in {self._folder} on {socket.gethostname()}"
+            )
+        if "files" in cfg and not self._state.rules.allow_pickled:
+            self._state.note("the job's files are not transferred, because the worker lacks --allow-pickled")
+        elif "origin" in cfg and "standby" not in cfg:
+            self._state.note(
+                "no files were sent with this job. To send them, upgrade lakeshore in your kernel"
+            )
+
+    def _adapted(self, job: HostedJob) -> HostedJob:
+        options = job.options
+        if "files" not in options:
+            options = FileOptions(files=Manifest().packed(), is_call="origin" not in options)
+        return dataclasses.replace(
+            job,
+            options=options,
+            root=self._owners.path,
+            notebook_folders=self._owners.projects,
+            report=lambda facts: self._report(job, facts),
+            move=StandbyMove if self._displacement.is_near else FarMove,
+            stores_all="pooled" not in self._state.envelope.fn,
+            advice=_SHARE_IT,
+        )
+
+    def _run_with_files(
+        self, job: HostedJob, call: Callable[[MoveCall | None], Done | Failed]
+    ) -> Done | Failed:
+        is_recorded = job.stores_all and not job.rank
+        if is_recorded:
+            self._owners.save(self._record)
+        with workspace(job) as relocate:
+            self._adopt_earlier_files()
+            try:
+                outcome = call(relocate)
+            finally:
+                if self._state.cancel.stopping() and not job.is_forked():
+                    self._state.sink.finish()  # so that a cancelled job can still list its files
+        if is_recorded and isinstance(outcome, Done) and not self._record.files:
+            self._owners.forget(self._record.job)
+        return outcome
+
+    def _adopt_earlier_files(self) -> None:
+        """Count the files of earlier attempts as written. An attempt that was killed has stored none."""
+        tracer = traces.current.get()
+        if tracer is not None and self._earlier is not None:
+            files = changed_since(self._folder, self._earlier.started_at - _TICK_SECONDS)
+            tracer.add_written(str(self._folder / file.name) for file in files)
+
+    def _report(self, job: HostedJob, facts: WorkspaceReport) -> None:
+        written = [Written(*fields) for fields in facts.get("written", ())]
+        for file in written:
+            self._record.files[str(self._folder / file.name)] = [file.size_bytes, file.modified_ns]
+        if written:
+            self._owners.save(self._record)
+        job.report(facts)
+        if self._state.cancel.stopping() or "process" in self._state.envelope.cfg:  # a cell's kernel says it
+            return
+        if found := facts.get("found"):
+            job.note(f"the job used {some(found)}, which an earlier job of yours left on the worker")
+        if stored := [file.name for file in written if file.content is not None]:
+            job.note(f"the job wrote {some(stored)}. To download: %lakeshore fetch {job.id}")
+        if unstored := [file.name for file in written if file.content is None]:
+            job.note(f"{some(unstored)} was not stored with the job, and stays in {self._folder}")

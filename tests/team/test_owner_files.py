@@ -1,0 +1,303 @@
+"""Owners share no process, working directory or file key, and get their files to and from the worker."""
+
+import hashlib
+import io
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from support.lab_machine import needs_sshd
+from support.team import CLI, Lab
+from support.waiting import wait_until
+
+from lakeshore import DispatchError, run, thunk
+from lakeshore.planes import files
+
+WORKER = ["worker", "start", "--queue", "gpu", "--allow-pickled", "--grace", "1"]
+MODES = {"a": 0o750, "b": 0o755}
+SUBMIT = "%%lakeshore submit gpu -q"
+RUN = "%%lakeshore run gpu --allow-pickled"
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    """A lab whose worker may use only its own files, even if it runs as root."""
+    with pytest.MonkeyPatch.context() as patch:
+        lab = Lab(tmp_path_factory.mktemp("lab"), patch)
+        try:
+            lab.serve()
+            command = [*CLI, *WORKER]
+            if not needs_sshd.args[0]:
+                command = ["setpriv", "--bounding-set=-dac_override,-dac_read_search", *command]
+            env = os.environ | lab.env("service")
+            lab.processes.append(subprocess.Popen(command, env=env, cwd=lab.home("service")))
+            yield lab
+        finally:
+            lab.close()
+
+
+@pytest.fixture(scope="module")
+def kernels():
+    return {}
+
+
+@pytest.fixture
+def member(shared, kernels, request):
+    """Return a function that gives a member's kernel a new project, and returns both."""
+
+    def enter(name, *, is_writable=False):
+        if name not in kernels:
+            kernels[name] = shared.notebook(name)
+        project = shared.home(name) / request.node.originalname
+        project.mkdir()
+        for path, mode in (project.parent, MODES[name]), (project, 0o777 if is_writable else 0o755):
+            os.chown(path, 60_000 + ord(name), 60_000 + ord(name))
+            path.chmod(mode)
+        kernels[name].ok(f"from pathlib import Path; os.chdir({str(project)!r})")
+        return kernels[name], project
+
+    return enter
+
+
+def call(lab, name, fn, *args):
+    queue = lab.queue(name)
+    return queue.result(queue.submit(thunk(fn, *args)), timeout=120)
+
+
+def submit(lab, name, kernel, code, flags=""):
+    job = eval(kernel.ok(f"{SUBMIT} {flags}\n{code}", "job"))
+    return job, lab.queue(name).result(job, timeout=120)
+
+
+def put(plane, storage, key, data, **options):
+    plane.put_file(storage, key, io.BytesIO(data), len(data), hashlib.sha256(data).hexdigest(), **options)
+
+
+def get(plane, storage, key):
+    file = io.BytesIO()
+    return plane.get_file(storage, key, file) and file.getvalue()
+
+
+@needs_sshd
+@pytest.mark.parametrize(("name", "reason"), [("a", "cannot be entered"), ("b", "is not writable")])
+def test_a_job_gets_its_files_and_a_lasting_directory(shared, member, name, reason):
+    kernel, project = member(name)
+    code = """def train():
+    with open("checkpoint.pt", "a") as file:
+        file.write(Path("data.csv").read_text())
+    return Path("checkpoint.pt").read_text()
+job = train()"""
+    (project / "data.csv").write_text(name)
+    first, _ = submit(shared, name, kernel, code)
+    (project / "data.csv").write_text("edited")
+    assert submit(shared, name, kernel, code)[1] == f"{name}edited"
+    log = shared.shell(name, "logs", first)
+    assert f"{project} {reason}" in log.stdout + log.stderr
+    kernel.ok("%lakeshore fetch job")
+    assert (project / "checkpoint.pt").read_text() == f"{name}edited"
+    assert shared.queue("c").fetch(first, "checkpoint.pt").read_text() == name
+
+
+@needs_sshd
+def test_a_worker_that_can_use_the_directory_uses_the_files_in_place(shared, member):
+    kernel, project = member("b", is_writable=True)
+    with (project / "large.bin").open("wb") as file:
+        file.truncate(300 * 1024**3)
+    code = 'def f():\n    return os.getcwd(), Path("large.bin").stat().st_size\njob = f()'
+    assert tuple(submit(shared, "b", kernel, code)[1]) == (str(project), 300 * 1024**3)
+    (project / "large.bin").unlink()
+
+
+@needs_sshd
+def test_a_cell_gets_its_modules_and_files_and_returns_what_it_writes(member):
+    kernel, project = member("a")
+    (project / "reader.py").write_text("def read():\n    return open(__file__[:-9] + 'in.txt').read()")
+    (project / "in.txt").write_text("text")
+    kernel.ok("import reader", "here = Path.cwd()")
+    kernel.ok(f"""{RUN}
+(here / "out.txt").write_text(reader.read())
+Path("large.bin").write_bytes(bytes(17 * 1024**2))""")
+    assert (project / "out.txt").read_text() == "text"
+    assert (project / "large.bin").is_symlink()
+    assert kernel.ok("len(Path('large.bin').read_bytes())") == str(17 * 1024**2)
+    assert kernel.ok("os.getcwd()") == repr(str(project))
+
+
+@needs_sshd
+@pytest.mark.long
+@pytest.mark.parametrize("name", "ab")
+def test_a_new_kernel_uses_an_earlier_job_until_its_input_changes(shared, member, name):
+    _, project = member(name, is_writable=name == "b")
+    cell = f"{RUN}\ntext = open('in.txt').read()\nwith open('out.txt', 'w') as f: f.write(text)"
+    jobs = []
+    for text in "one", None, "other":
+        if text:
+            (project / "in.txt").write_text(text)
+        kernel = shared.notebook(name)
+        jobs.append(kernel.ok(f"os.chdir({str(project)!r})", cell, "_lakeshore"))
+    assert jobs[0] == jobs[1] != jobs[2]
+    assert (project / "out.txt").read_text() == "other"
+
+
+@needs_sshd
+@pytest.mark.long
+def test_a_load_brings_the_files_of_the_best_job_of_a_sweep(member):
+    kernel, project = member("a")
+    (project / "in.txt").write_text("width")
+    kernel.ok(f"""{RUN} --grid width=[4,8,2]
+width = 1
+Path("model.txt").write_text(f"{{Path('in.txt').read_text()}} {{width}}")
+print(f"val_loss={{1 / width}}")""")
+    kernel.ok("%lakeshore load --allow-pickled")
+    assert (project / "model.txt").read_text() == "width 8"
+
+
+@needs_sshd
+@pytest.mark.long
+def test_the_files_of_all_ranks_come_back(shared, member):
+    kernel, project = member("a")
+    (project / "in.txt").write_text("text")
+    code = 'def f():\n    Path(os.environ["RANK"] + ".out").write_text(Path("in.txt").read_text())\njob = f()'
+    submit(shared, "a", kernel, code, "--ranks 2 --wait")
+    assert [(project / f"{rank}.out").read_text() for rank in (0, 1)] == ["text", "text"]
+
+
+@needs_sshd
+@pytest.mark.long
+def test_an_editable_package_in_a_private_home_is_sent(shared, member):
+    kernel, project = member("a")
+    source, site = shared.home("a") / "repository", shared.home("a") / "site-packages"
+    contents = {
+        source / "mine/__init__.py": "",
+        source / "mine/net.py": "import pathlib\ndef size():\n"
+        "    return (pathlib.Path(__file__).parent / 'size.txt').read_text()",
+        source / "mine/size.txt": "7",
+        site / "__editable__.mine-1.pth": str(source),
+        site / "mine-1.dist-info/METADATA": "Metadata-Version: 2.1\nName: mine\nVersion: 1\n",
+        site / "mine-1.dist-info/top_level.txt": "mine\n",
+        site / "mine-1.dist-info/RECORD": "__editable__.mine-1.pth,,\n",
+        site / "mine-1.dist-info/direct_url.json": f'{{"url": "{source.as_uri()}", '
+        '"dir_info": {"editable": true}}',
+    }
+    for path, text in contents.items():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+    kernel = shared.notebook("a")
+    kernel.ok(f"import site; site.addsitedir({str(site)!r}); os.chdir({str(project)!r})", "import mine.net")
+    assert submit(shared, "a", kernel, "def f():\n    return mine.net.size()\njob = f()")[1] == "7"
+    assert submit(shared, "a", kernel, "job = mine.net.size()")[1] == "7"
+    assert kernel.ok(f"{RUN}\nn = mine.net.size()", "n") == "'7'"
+
+
+@needs_sshd
+@pytest.mark.long
+def test_a_notebook_job_returns_its_files(shared, member):
+    import nbformat
+
+    kernel, project = member("a")
+    (project / "in.txt").write_text("text")
+    cell = nbformat.v4.new_code_cell("import shutil; shutil.copy('in.txt', 'out.txt')")
+    nbformat.write(nbformat.v4.new_notebook(cells=[cell]), project / "whole.ipynb")
+    code = "lakeshore.SyncQueue('gpu').submit(lakeshore.notebook_job('whole.ipynb'))"
+    job = eval(kernel.ok("import lakeshore", code))
+    shared.queue("a").result(job, timeout=120)
+    assert shared.queue("a").fetch(job, "out.txt").read_text() == "text"
+
+
+@needs_sshd
+@pytest.mark.long
+def test_the_checkpoint_of_a_cancelled_job_can_be_fetched(shared, member):
+    kernel, project = member("a")
+    code = 'import time\ndef f():\n    Path("last.pt").write_text("x")\n    time.sleep(600)\njob = f()'
+    job = eval(kernel.ok(f"{SUBMIT}\n{code}", "job"))
+    wait_until(lambda: any(path.read_text() for path in shared.home("service").rglob("last.pt")), 120)
+    shared.plane("a").cancel(job)
+    kernel.ok("%lakeshore fetch job")
+    assert (project / "last.pt").read_text() == "x"
+
+
+@pytest.mark.long
+def test_the_files_of_a_killed_attempt_are_stored_by_the_next(shared):
+    def train():
+        if run.attempt == 1:
+            Path("best.pt").write_text("x")
+            os._exit(1)
+
+    queue = shared.queue("c")
+    job = queue.submit(thunk(train).with_options(retries=1, backoff=0))
+    queue.result(job, timeout=120)
+    assert queue.fetch(job, "best.pt").read_text() == "x"
+
+
+def test_the_calls_of_two_owners_share_no_process_directory_or_key(shared, tmp_path, monkeypatch):
+    def train(name):
+        paths = [Path("state.pt"), run.write("state")]
+        for path in paths:
+            if not path.exists():
+                path.write_text(name)
+        (tmp_path / name).touch()
+        return ["state", vars(sys).setdefault("trained_by", name), *(path.read_text() for path in paths)]
+
+    monkeypatch.chdir(tmp_path)
+    for name in "cd":
+        assert call(shared, name, train, name) == ["state", name, name, name]
+        assert (tmp_path / name).exists()
+    assert [get(shared.plane(name), "files", "state") for name in "cde"] == [b"c", b"d", None]
+
+
+def test_a_job_reads_its_owners_key_or_else_one_without_an_owner(shared):
+    for name, key in ("admin", "both"), ("admin", "common"), ("d", "both"), ("d", "local"), ("c", "both"):
+        put(shared.plane(name), "files", key, name.encode())
+    for key in "local", "old":
+        (shared.home("service") / key).write_text("root")
+    found = call(
+        shared, "d", lambda: [run.read(key).read_text() for key in ("both", "common", "local", "old")]
+    )
+    assert found == ["d", "admin", "d", "root"]
+    assert get(shared.plane("admin"), "files", "both") == b"admin"
+
+
+def test_a_worker_on_a_thread_gives_each_owner_a_process(shared):
+    with shared.queue("service", "thread").worker(allow_pickled=True):
+        queues = [shared.queue(name, "thread") for name in "ccd"]
+        pids = [queue.result(queue.submit(thunk(lambda: os.getpid())), timeout=120) for queue in queues]
+    assert os.getpid() not in pids
+    assert pids[0] == pids[1] != pids[2]
+
+
+def test_a_member_cannot_replace_the_files_or_the_code_of_others(shared):
+    job = shared.queue("c", "by hand").submit(b"")
+    worker = shared.plane("service")
+    claim = job, worker.claim("by hand", "worker").fence
+    archive = f"{hashlib.sha256(b'c').hexdigest()}.tar.gz"
+    put(shared.plane("c"), "code", archive, b"c")
+    put(worker, "files", "model", b"c", claim=claim)
+    put(worker, "jobs", files.job_key(job, "model"), b"c", claim=claim)
+    for storage, key, options in [
+        ("code", archive, {}),
+        ("files", "model", {"claim": claim}),
+        ("jobs", files.job_key(job, "model"), {}),
+    ]:
+        with pytest.raises(DispatchError, match="cannot upload"):
+            put(shared.plane("d"), storage, key, b"d", **options)
+        assert get(worker, storage, key) == b"c"  # without a job's id, as a worker of 0.4.0 reads
+    shared.plane("c").cancel(job)
+
+
+@pytest.mark.long
+def test_pruning_frees_only_the_files_of_deleted_jobs(shared):
+    def write(name):
+        Path(f"{name}.pruned").write_text(name)
+        run.write(f"{name}.pruned").write_text(name)
+        return run.invocation_id, f"{name}.pruned"
+
+    jobs = {name: call(shared, name, write, name)[0] for name in "efg"}
+    for name in "ef":
+        shared.plane(name).delete([jobs[name]])
+    assert shared.shell("e", "prune", "--files", "--yes").returncode == 0
+    assert [get(shared.plane(name), "files", f"{name}.pruned") for name in "efg"] == [None, b"f", b"g"]
+    env = os.environ | shared.env("service") | {"LAKESHORE_CLIENT_TOKEN": shared.token("admin")}
+    subprocess.run([*CLI, "prune", "--files", "--yes"], env=env, check=True)
+    assert [path.name for path in shared.home("service").rglob("*.pruned")] == ["g.pruned"] * 2
