@@ -12,7 +12,8 @@ The workers have no coordinator. Each GPU has four `locks` instead:
 
 Only the last two are needed for safety. A deadlock is impossible: ``turn`` is ignored after a few seconds,
 ``wanted`` is taken in the order of the GPUs' ids, ``job`` is taken for all GPUs or none, and whoever has
-``memory`` without ``job`` gives it up on request.
+``memory`` without ``job`` gives it up on request. The workers of one command also share the lock ``claim``,
+so that a job reserves its GPUs before the job behind it is claimed.
 
 `admission` decides when a slot may claim a job, `runner` gets the GPUs for that job, and `tenants` clears
 them afterwards, with `leftovers`. `gauge` detects other programs, and `status` informs the plane.

@@ -41,6 +41,7 @@ class Admission:
 
     def claim(self, claim: Callable[[], Claimed | None]) -> Claimed | None:
         """Call `claim` if the GPU is free, or pause briefly. After a job was returned, call `end_turn`."""
+        self._claim.release()  # an invalid job does not reach the runner
         if not self._has_turn():
             time.sleep(TICK_SECONDS)
             return None

@@ -20,7 +20,7 @@ FULL_MEMORY: Final = 0.5
 ANSWER_SECONDS = 10.0
 """How long a worker waits for nvidia-smi. With a failed driver, that program may not even be killable."""
 _HEALTHY_SECONDS: Final = 5.0
-_FAULTY_SECONDS: Final = 1.0
+_FAULTY_SECONDS: Final = 2.0
 
 _log = logging.getLogger("lakeshore.worker")
 

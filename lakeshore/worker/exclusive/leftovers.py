@@ -65,12 +65,18 @@ def end(families: Collection[Family]) -> bool:
         found = tree.programs_among(
             tree.all_processes(),
             is_marked=lambda process: any(family.includes(process) for family in families),
-            is_exempt=lambda process: exemptions.is_service(tree.command_of(process)),
+            is_exempt=_is_exempt,
         )
         if not found:
             return True
         tree.stop(found, ending.GRACE_SECONDS)
     return False
+
+
+def _is_exempt(process: Process) -> bool:
+    """Spare services, and the guard of an attempt, whose record may name programs that show no mark."""
+    command = tree.command_of(process)
+    return exemptions.is_service(command) or ending.__name__ in command
 
 
 if __name__ == "__main__":

@@ -17,7 +17,6 @@ from lakeshore.base.locks import Lock
 from lakeshore.errors import DispatchError
 from lakeshore.planes.contract import Claimed
 from lakeshore.planes.schedules import NOTICE
-from lakeshore.planes.workers import is_traceable
 from lakeshore.states import State
 from lakeshore.wire import Envelope
 from lakeshore.wire.ranks import ranks_of
@@ -36,7 +35,6 @@ from lakeshore.worker.ranks.gpus import refusal_in_pool
 CLEAR_SECONDS: Final = 30.0
 """How long a job waits for the processes of an earlier job to exit, before it returns to its queue."""
 _PARENTS_SECONDS: Final = 5.0
-_MOST_LISTED: Final = 500
 _PAUSE_SECONDS: Final = 1.0
 """How long a worker keeps a job that it cannot start. An older control plane offers that job again."""
 _WATCH_SECONDS: Final = 0.2
@@ -50,7 +48,7 @@ class _NotStarted(Exception):
 
 
 class ExclusiveRunner:
-    """A `Runner` that wraps the runner which `make_runner` returns for a function that starts children."""
+    """Wraps the `ChildRunner` of one slot. `make_runner` creates that runner, given further options."""
 
     def __init__(
         self,
@@ -132,23 +130,13 @@ class ExclusiveRunner:
             self._pause(job)
             status.refresh()
             if time.monotonic() >= parents_at:
-                self._find_parents(job)
+                status.find_parents(job.claimed.id)
                 parents_at = time.monotonic() + _PARENTS_SECONDS
 
     def _cost(self, gpu: Gpu) -> tuple[bool, bool]:
         """Prefer the slot's own GPUs, and then those without a notebook's process."""
         is_own = any(gpu.id == own.id for own in self._pool.own)
         return not is_own, self._tenants.memory.is_taken(gpu.id)
-
-    def _find_parents(self, job: RunningJob) -> None:
-        """Find the running jobs that would never finish if they wait for a child that this job holds up."""
-        plane, queue = self._status.plane, self._status.queue
-        with contextlib.suppress(DispatchError):
-            running = plane.invocations(queue, state=State.RUNNING, limit=_MOST_LISTED)
-            waiting = plane.invocations(queue, state=State.QUEUED, limit=_MOST_LISTED)
-            waiting += [row for row in running if row["id"] == job.claimed.id]
-            here = {row["id"] for row in running if is_traceable(row["worker_id"] or "")}
-            self._status.parents |= here.intersection(row["parent"] for row in waiting) - {job.claimed.id}
 
     def _pause(self, job: RunningJob) -> None:
         """Wait for a moment. Raise `_NotStarted` if the job must stop waiting."""
@@ -231,6 +219,7 @@ class ExclusiveRunner:
     def close(self) -> None:
         """Stop the child, and release all locks."""
         self._closed.set()
+        self._status.close()
         self._admission.end_turn()
         with self._lock:
             self._runner.close()

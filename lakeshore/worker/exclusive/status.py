@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import math
-import time
+import socket
+import threading
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final
@@ -13,9 +13,10 @@ from typing import Final
 from lakeshore.base.gpu_reports import Condition, GpuReport
 from lakeshore.base.gpus.devices import Gpu
 from lakeshore.base.gpus.pool import Pool
+from lakeshore.base.locks import Lock
 from lakeshore.errors import DispatchError
 from lakeshore.inventory import Inventory, current_inventory
-from lakeshore.operations.gpus import NOTES
+from lakeshore.operations.gpus import NOTES, gpu_states
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.states import State
@@ -24,6 +25,7 @@ from lakeshore.worker.exclusive.locks import Locks
 
 _PLANE_SECONDS: Final = 3.0
 _ANNOUNCE_SECONDS: Final = 5.0
+_MOST_LISTED: Final = 500
 
 _log = logging.getLogger("lakeshore.worker")
 
@@ -37,8 +39,8 @@ class Status:
         The worker's plane with a short timeout, because other workers may be waiting for this one.
     stuck : set of str
         The ids of the GPUs whose memory an earlier job has not freed in time.
-    parents : set of str
-        The ids of the running jobs that may be waiting for a queued job, and so may not free their GPUs.
+    parents : dict
+        By the number of a GPU, the id of its job, if that job may be waiting for a child that needs a GPU.
     """
 
     def __init__(self, plane: Plane, queue: str, worker_id: str, pool: Pool) -> None:
@@ -48,11 +50,13 @@ class Status:
         self.pool = pool
         self.gauge = Gauge(pool.gpus)
         self.stuck: set[str] = set()
-        self.parents: set[str] = set()
+        self.parents: dict[str, str] = {}
         self._worker_id = worker_id
         self._reported: Inventory | None = None
-        self._announce_at = -math.inf
         self._logged: Mapping[str, Condition] = {}
+        self._sending = Lock()  # so that no report overtakes a later one
+        self._closed = threading.Event()
+        threading.Thread(target=self._repeat, name="lakeshore-presence", daemon=True).start()
 
     @property
     def faults(self) -> dict[str, Condition]:
@@ -69,9 +73,21 @@ class Status:
         self.gauge.refresh()
         self.stuck = set(filter(Locks("memory").is_taken, self.stuck))
         with contextlib.suppress(DispatchError):
-            rows = filter(None, map(self.plane.get, self.parents))
-            self.parents = {row["id"] for row in rows if row["state"] == State.RUNNING}
+            rows = filter(None, map(self.plane.get, self.parents.values()))
+            running = {row["id"] for row in rows if row["state"] == State.RUNNING}
+            self.parents = {number: job for number, job in self.parents.items() if job in running}
         self._log_changes()
+
+    def find_parents(self, waiting: str) -> None:
+        """Find the jobs that would never finish if they wait for a child that the job `waiting` holds up."""
+        places = {(socket.gethostname(), gpu.number) for gpu in self.pool.gpus}
+        with contextlib.suppress(DispatchError):
+            gpus = [gpu for gpu in gpu_states(self.plane) if (gpu.host, gpu.index) in places]
+            rows = [self.plane.get(waiting)]
+            for queue in {queue for gpu in gpus for queue in gpu.queues}:
+                rows += self.plane.invocations(queue, state=State.QUEUED, limit=_MOST_LISTED)
+            parents = {row["parent"] for row in rows if row is not None}
+            self.parents |= {gpu.index: job for gpu in gpus for job in gpu.jobs if job in parents}
 
     def _log_changes(self) -> None:
         faults = self.faults
@@ -84,7 +100,7 @@ class Status:
         self._logged = faults
 
     def report(self, gpus: Iterable[Gpu], conditions: Mapping[str, Condition]) -> None:
-        """Tell the plane about these GPUs. This also keeps a worker present that does not claim jobs."""
+        """Tell the plane about these GPUs, if anything has changed."""
         usual = Condition.UNMEASURED if self.gauge.is_silent else Condition.OWN
         reports = [
             GpuReport(gpu.id, gpu.number, gpu.product, conditions.get(gpu.id, usual).value) for gpu in gpus
@@ -95,13 +111,23 @@ class Status:
             gpu_reports=tuple(reports),
             n_unavailable_gpus=self.n_unavailable,
         )
-        is_due = time.monotonic() >= self._announce_at
-        if inventory == self._reported and not is_due:
-            return
-        self._reported = inventory
-        self.plane.describe_worker(self._worker_id, inventory)
-        try:
-            self.plane.announce_worker(self.queue, self._worker_id)
-        except DispatchError as exc:  # an outage or an older control plane must not delay jobs
-            _log.debug("could not report the state of the GPUs: %s", exc)
-        self._announce_at = time.monotonic() + _ANNOUNCE_SECONDS
+        if inventory != self._reported:
+            self._reported = inventory
+            self._announce()
+
+    def close(self) -> None:
+        """Stop reporting."""
+        self._closed.set()
+
+    def _repeat(self) -> None:
+        """Keep a worker present that does not claim, and make up for a report that an outage has lost."""
+        while not self._closed.wait(_ANNOUNCE_SECONDS):
+            self._announce()
+
+    def _announce(self) -> None:
+        with self._sending:
+            self.plane.describe_worker(self._worker_id, self._reported)
+            try:
+                self.plane.announce_worker(self.queue, self._worker_id)
+            except DispatchError as exc:  # an outage or an older control plane must not stop jobs
+                _log.debug("could not report the state of the GPUs: %s", exc)

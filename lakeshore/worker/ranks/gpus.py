@@ -26,11 +26,10 @@ def refusal(plane: Plane, claimed: Claimed, n_ranks: int) -> Outcome | None:
     if not 0 < n_gpus < n_ranks:
         return None
     problem = (
-        f"its worker has only {n_gpus} {plural(n_gpus, 'GPU')}. With `connect`, pass --gpus-per-worker "
-        f"{n_ranks} and submit the job again, since a requeued job keeps its earlier options. With "
-        "`lakeshore worker start`, restart the workers with --gpus all --exclusive, which gives each job as "
-        "many GPUs as it has ranks. If the machine has too few GPUs, use fewer ranks, or hide its GPUs with "
-        "an empty CUDA_VISIBLE_DEVICES"
+        f"its worker has only {n_gpus} {plural(n_gpus, 'GPU')}. Pass --gpus-per-worker {n_ranks} to "
+        "`connect`, or restart `lakeshore worker start` with --gpus all --exclusive. Then submit the job "
+        "again, since a requeued job keeps its earlier options of `connect`. If the machine has too few "
+        "GPUs, use fewer ranks, or hide its GPUs with an empty CUDA_VISIBLE_DEVICES"
     )
     return _left_or_failed(plane, claimed, n_ranks, problem)
 
