@@ -5,17 +5,18 @@ import time
 
 import pytest
 from support.team import Lab
+from support.waiting import wait_until
 
-from lakeshore import thunk
+from lakeshore import Dispatch, SyncQueue, thunk
+from lakeshore.server import Options, create_app
+from lakeshore.server.run import background
 
 axe = pytest.importorskip("axe_playwright_python.sync_playwright")
 pytestmark = pytest.mark.browser
-TRAINING = """%%lakeshore submit gpu -q --env HF_TOKEN
+TRAINING = """%%lakeshore submit gpu -q --key baseline --env HF_TOKEN
 import time
-from lakeshore import run
 def train(lr):
-    run.progress(45, 100)
-    yield {"loss": 0.25}
+    yield {"progress": 0.45, "loss": 0.25}
     time.sleep(900)
 jobs = [train(n / 100) for n in range(1, 31)]"""
 
@@ -43,6 +44,9 @@ def enter(page, lab, name):
 
 def test_the_page_of_a_lab(page, lab, tmp_path):
     def evaluate(split):
+        from lakeshore import run
+
+        run.progress(3, 12)
         time.sleep(900)
 
     notebook = lab.notebook("alice")
@@ -57,10 +61,11 @@ def test_the_page_of_a_lab(page, lab, tmp_path):
     enter(page, lab, "bob")
     rows = page.locator("#gpus tbody tr")
     rows.filter(has_text="alice").filter(has_text="45%").filter(has_text="0.25").wait_for()
-    rows.filter(has_text="bob").filter(has_text="evaluate").wait_for()
+    rows.filter(has_text="bob").filter(has_text="3 of 12").wait_for()
     rows.filter(has_text="GPU 2").filter(has_text="another program").wait_for()
     assert page.locator("caption").all_inner_texts()[:2] == ["GPUs", "Owners"]
-    assert page.locator("#owners tbody").inner_text().split() == "alice gpu 29 1 bob (you) gpu 1 1".split()
+    counts = "alice gpu 29 1 bob (you) gpu 1 1".split()
+    wait_until(lambda: page.locator("#owners tbody").inner_text().split() == counts)
     assert page.locator("#queues button").count() == 0
     assert [row.locator("button").count() for row in page.locator("#schedules tbody tr").all()] == [0, 3]
     for scheme, width in (("light", 400), ("dark", 1400), ("light", 1400)):
@@ -69,12 +74,14 @@ def test_the_page_of_a_lab(page, lab, tmp_path):
         page.screenshot(path=tmp_path / f"overview-{scheme}-{width}.png")
         assert page.evaluate("document.documentElement.scrollWidth") <= width
     page.locator("#pause").click()
-    assert axe.Axe().run(page).response["violations"] == []
+    wait_until(lambda: not axe.Axe().run(page).response["violations"], 120)  # a refresh may be under way
 
     page.locator("#own-jobs").click()
     assert page.locator("#owner").input_value() == "bob"
     assert page.locator("#jobs tbody tr").count() == 2
     page.screenshot(path=tmp_path / "own-jobs.png")
+    page.goto(f"{lab.url}/?sweep={sweep[0]}")
+    page.locator(f"#runs #j-{sweep[1]}").wait_for()
     page.goto(f"{lab.url}/?owner=bob&find={sweep[0]}")
     page.get_by_text("No jobs match").wait_for()
 
@@ -92,3 +99,17 @@ def test_the_page_of_a_lab(page, lab, tmp_path):
     enter(page, lab, "admin")
     assert page.locator("#queues button").count() == 1
     assert page.locator("#schedules button").count() == 6
+
+
+def test_a_single_user_sees_neither_owners_nor_gpus(page, tmp_path):
+    with Dispatch(":memory:") as plane, background(create_app(plane, Options(auth=False))) as url:
+        q = SyncQueue("default", dispatch=plane)
+        first = q.submit(thunk(abs, "<b>"))
+        plane.claim("default", "w", lease=600)
+        page.goto(url)
+        assert page.locator("caption").all_text_contents()[:3] == ["Queues", "Workers", "Newest jobs"]
+        q.submit_many([thunk(abs, n) for n in range(20)])  # they displace the running job from the newest
+        assert "<b>" in page.locator(f"#running-{first}").text_content()
+        assert "owner" not in page.locator("main").inner_text().lower()
+        page.screenshot(path=tmp_path / "single-user.png")
+        page.goto("about:blank")

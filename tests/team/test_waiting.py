@@ -1,5 +1,6 @@
 """Panels, status lines and `why` say what a member's job is waiting for."""
 
+import json
 import time
 
 import pytest
@@ -47,6 +48,19 @@ def test_a_member_sees_the_jobs_that_are_ahead(lab):
     assert "6 jobs are ahead" in seen.text
 
 
+def test_a_busy_worker_does_not_look_absent(lab):
+    q = lab.queue("bob")
+    _, waiting = q.submit_many([{}, {}])
+    lab.plane("service").claim("gpu", "busy", lease=600)
+    with Dispatch(lab.home("server") / "dispatch.sqlite") as store:
+        store._write(lambda tx: tx.raw.execute("UPDATE worker SET seen_at = seen_at - 3000"))
+    began = time.time()
+    (worker,) = json.loads(lab.shell("bob", "workers", "--json").stdout)
+    assert worker["seen_at"] > began - 600
+    assert q.why(waiting).cause == "turn"
+
+
+@pytest.mark.long
 def test_a_filled_gpu_is_named(lab):
     (lab.root / "full0").touch()
     lab.workers("--gpus", "0")

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from lakeshore.operations.gpus import GpuState, gpu_states
+from lakeshore.operations.gpus import GpuState, gpu_states, gpu_wait
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.scores import metrics_text, progress_text
 from lakeshore.operations.summary import JobSummary, summarize
@@ -18,6 +18,9 @@ from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.states import State
 
 _MOST_WITHOUT_GPU: Final = 12
+_MOST_FOLLOWED: Final = 24
+"""For how many jobs the yielded values are read. `Followed` keeps twice as many readers."""
+_READ_SECONDS: Final = 0.05
 
 
 class RunningJob(NamedTuple):
@@ -68,20 +71,24 @@ def activity_of(plane: NamespaceStore, listed: Collection[str]) -> Activity:
     others = [id for id in rows if id not in on_gpus][:_MOST_WITHOUT_GPU]
     if not gpus and not has_owners and all(id in listed for id in others):
         others = []
-    jobs = {
-        id: _running(plane, row)
-        for id in (*sorted(on_gpus), *others)
-        if (row := rows.get(id) or plane.listed(id)) is not None
-    }
+    jobs: dict[str, RunningJob] = {}
+    for id in (*sorted(on_gpus), *others):
+        if (row := rows.get(id) or plane.listed(id)) is not None:
+            follows, may_await_gpus = len(jobs) < _MOST_FOLLOWED, bool(gpus) and id not in on_gpus
+            jobs[id] = _running(plane, row, follows=follows, may_await_gpus=may_await_gpus)
     n_running = sum(count.running for count in counts)
     owners = sorted(counts, key=lambda count: (count.owner is None, count.owner or "", count.queue))
     return Activity(gpus, jobs, others, max(0, n_running - len(jobs)), owners if has_owners else [])
 
 
-def _running(plane: NamespaceStore, row: JobRow) -> RunningJob:
+def _running(plane: NamespaceStore, row: JobRow, *, follows: bool, may_await_gpus: bool) -> RunningJob:
     summary, status = summarize(plane, row), status_of(plane, row["id"])
-    metrics = metrics_text(status.curves)
-    if status.waiting or status.progress is None:
-        return RunningJob(summary, None, status.waiting or "", metrics)
-    text = progress_text(replace(status.progress, note=None), summary.run_time)
-    return RunningJob(summary, status.progress.fraction, text, metrics)
+    metrics, progress = metrics_text(status.curves), status.progress
+    if follows and (progress is None or progress.is_captured):  # the job may yield its progress
+        measured = plane.followed.measured(row, _READ_SECONDS)
+        progress = progress if measured.is_behind else measured.progress
+    waiting = status.waiting or (gpu_wait(plane, row) if may_await_gpus else None)
+    if waiting or progress is None:
+        return RunningJob(summary, None, waiting or "", metrics)
+    text = progress_text(replace(progress, note=None), summary.run_time)
+    return RunningJob(summary, progress.fraction, text, metrics)

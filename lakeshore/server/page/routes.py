@@ -34,6 +34,7 @@ from lakeshore.charts.style import STYLE
 from lakeshore.errors import LakeshoreError
 from lakeshore.operations import actions
 from lakeshore.operations.comparison import ROWS
+from lakeshore.operations.ownership import typed_key
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import check_id, check_name, check_state
 from lakeshore.server import access
@@ -304,6 +305,7 @@ def _templates() -> jinja2.Environment:
         first_line=first_line,
         visible=visible,
         size=size,
+        typed_key=typed_key,
         duration=precise_duration,
         cell=cell_text,
         exact=lambda value: one_line(short_text(value), 300),

@@ -19,6 +19,7 @@ from lakeshore.operations.comparison import Arrangement
 from lakeshore.operations.find import abbreviates, stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
+from lakeshore.operations.ownership import typed_key
 from lakeshore.operations.scores import metrics_text, progress_text, scores_of
 from lakeshore.operations.space import largest_table, space_text
 from lakeshore.operations.status import origin_of
@@ -129,7 +130,7 @@ def _find(plane: NamespaceStore, text: str, queues: list[str]) -> list[JobRow]:
     for row in plane.invocations(limit=_SEARCHED):
         if len(rows) >= PAGE:
             break
-        if row["id"].startswith(text) or abbreviates(text, row["id"]):
+        if row["id"].startswith(text) or abbreviates(text, row["id"]) or typed_key(row) == text:
             rows.setdefault(row["id"], row)
     return list(rows.values())
 
