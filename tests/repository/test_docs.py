@@ -81,8 +81,9 @@ def kernel(tmp_path, home):
 
 
 def with_cells():
-    """Return the pages to run. tests/notebook/test_connect.py runs those that need another machine."""
-    pages = [page for page in PAGES if page.is_file() and page.name not in ("lab-machine.md", "slurm.md")]
+    """Return the pages to run. Those that need other machines or accounts have their own tests."""
+    elsewhere = ("lab-machine.md", "sharing.md", "slurm.md")
+    pages = [page for page in PAGES if page.is_file() and page.name not in elsewhere]
     runnable = [page for page in pages if cells(page)]
     return [
         pytest.param(page, marks=[pytest.mark.quick] if page.name == "start.md" else []) for page in runnable
