@@ -187,7 +187,7 @@ def print_outcomes(rows: list[dict[str, Any]]) -> None:
     for row in rows:
         mark, style = ("passed", "green") if row["ok"] else ("FAILED", "red")
         _print_styled((mark, style), (row["rule"], "bold"), (row["says"], ""))
-        if not row["ok"]:
+        if row["detail"]:  # the reason for a failure, or for skipping the rule
             _print("\n".join(f"         {line}" for line in row["detail"].strip().splitlines()))
     _print(f"{sum(row['ok'] for row in rows)} of {len(rows)} rules passed")
 

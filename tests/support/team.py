@@ -46,8 +46,8 @@ class Lab:
             self.port = probe.getsockname()[1]
         self.url = f"http://127.0.0.1:{self.port}"
 
-    def serve(self):
-        self.start("server", "serve", "--port", str(self.port))
+    def serve(self, env=None):
+        self.start("server", "serve", "--port", str(self.port), env=env)
         wait_until(self._listens, 120)
 
     def _listens(self):
