@@ -38,6 +38,7 @@ from lakeshore.operations.summary import listed_envelope
 from lakeshore.operations.wait import Watch, wait_for
 from lakeshore.planes.contract import JobRow, Plane, check_id
 from lakeshore.planes.default import agent_url
+from lakeshore.planes.owners import user_of
 from lakeshore.planes.place import working_folder
 from lakeshore.queues.stream import Stream, decode
 from lakeshore.wire.envelope import stored_envelope
@@ -147,8 +148,8 @@ def chosen(
 
 
 def bring_back_files(plane: Plane, ids: list[str]) -> None:
-    """Update the local files that finished jobs have written on a connected host, and print the notes."""
-    if agent_url(plane) is not None:
+    """Update the local files that finished jobs have written in another directory, and print the notes."""
+    if agent_url(plane) is not None or user_of(plane) is not None:
         say(hooks.bring_back_files(plane, ids))
 
 

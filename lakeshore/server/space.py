@@ -161,9 +161,8 @@ class SpaceRoutes(Routes):
         owner = _take_owner(call)
 
         def free() -> int:
-            if owner is not None:
-                return 0
-            return remover.free_left(self._files.blobs(is_local_only=False), expiry, dry_run=is_dry_run)
+            blobs = self._files.blobs(is_local_only=False)
+            return remover.free_left(blobs, expiry, dry_run=is_dry_run, owner=owner)
 
         request = (call.ns, owner, is_dry_run, expiry)
         now = time.monotonic()

@@ -48,12 +48,15 @@ from lakeshore.operations.ownership import own_key
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, Submission
 from lakeshore.planes.hosted import host_of
+from lakeshore.planes.place import working_folder
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.differences import EnvironmentWarning
 from lakeshore.queues.job import submission
 from lakeshore.queues.notice import NotifyWarning, common_name, submit_with_notice
 from lakeshore.queues.sync import SyncQueue
+from lakeshore.shipping import standby
 from lakeshore.shipping.shipment import Shipment
+from lakeshore.shipping.standby_limits import limits_for
 from lakeshore.wire.content import Split, size_of
 from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.ranks import check_ranks
@@ -159,11 +162,16 @@ def submit(
             more_hints.append(hints.changed_copies(submitted, shell.user_ns))
         plan = replace(plan, hints=(*plan.hints, *filter(None, more_hints)))
         _record_origin(shell, calls, number, text)
+        used = (part for call in calls for part in (call.fn, *call.args, *call.kwargs.values()))
         if host_of(plane).placement() is not None:
-            used = (part for call in calls for part in (call.fn, *call.args, *call.kwargs.values()))
             shipment = Shipment(Path.cwd(), [plan.code, *used], plane=plane)
             for call in calls:
                 call.cfg["files"] = shipment
+        elif standby.is_needed(plane) and working_folder() is not None:
+            limits = limits_for(plane, options.queue, Path.cwd())
+            shipment = Shipment(Path.cwd(), [plan.code, *used], standby=limits)
+            for call in calls:
+                call.cfg["standby"] = shipment
         _submit_calls(shell, plan, shape, calls, options, plane)
     if plan.after and not options.dry_run and options.cron is None:  # those options assign no id
         _run_rest(shell, plan, flags, shows_value=not body.rstrip().endswith(";"))
