@@ -173,7 +173,7 @@ class WorkerRow(TypedDict):
     version : str
         The worker's version of lakeshore.
     seen_at : float
-        When the worker last asked for a job, in Unix seconds. While it holds a lease, this is the present.
+        When the worker last asked for a job, in Unix seconds.
     running : int
         The number of jobs that the worker is running.
     """

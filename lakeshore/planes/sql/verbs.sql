@@ -202,11 +202,7 @@ DELETE FROM worker WHERE ns = :ns AND seen_at < :cut AND NOT EXISTS (
     WHERE i.ns = :ns AND i.queue = worker.queue AND i.state = 'running' AND i.worker_id = worker.worker_id);
 
 -- name: workers
--- A busy worker does not ask for jobs, but it renews its lease.
-SELECT worker_id, queue, host, pid, version,
-    CASE WHEN worker_id IN (
-        SELECT i.worker_id FROM invocation i WHERE i.ns = :ns AND i.state = 'running' AND i.lease_until > :mono)
-    THEN :now ELSE seen_at END AS seen_at,
+SELECT worker_id, queue, host, pid, version, seen_at,
     (SELECT count(*) FROM invocation i
      WHERE i.ns = worker.ns AND i.queue = worker.queue AND i.state = 'running' AND i.worker_id = worker.worker_id)
     AS running

@@ -824,7 +824,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerS
         return dict(sorted(counts.items()))
 
     def _workers(self, queue: str | None) -> list[WorkerRow]:
-        params = {"ns": self._ns, "queue": queue, "now": self._now(), "mono": self._lease_clock()}
+        params = {"ns": self._ns, "queue": queue}
         rows = self._read(lambda tx: tx.rows("workers", params))
         return [row._asdict() for row in rows]
 

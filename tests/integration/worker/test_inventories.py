@@ -12,7 +12,7 @@ from support.waiting import wait_until
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, run_worker, thunk
 from lakeshore.inventory import current_inventory
 from lakeshore.operations.doctor import examine
-from lakeshore.planes.contract import ClaimSpec, Ending
+from lakeshore.planes.contract import ClaimSpec, Ending, Submission
 from lakeshore.planes.hosted import Destination
 from lakeshore.planes.store import inventories
 from lakeshore.planes.store.engine import RESERVED
@@ -187,3 +187,15 @@ def test_an_inventory_is_stored_once_and_forgotten_with_its_workers(monkeypatch)
     monkeypatch.setattr(q.plane, "_now", lambda: later)
     join(q, "d", current_inventory())
     assert counts() == (2, 1)
+
+
+@pytest.mark.parametrize("q", ["sqlite", "postgres"], indirect=True)
+def test_owners_take_turns_while_the_first_ones_job_is_left_for_another_worker(q):
+    join(q, "new", current_inventory())
+    join(q, "old", older())
+    elsewhere = SyncQueue("elsewhere", dispatch=q.plane)
+    demanding = q.plane.envelope(elsewhere.submit(thunk(late_import)))
+    for id in ("a1", "b1", "b2", "c1", "c2"):
+        envelope = demanding if id == "a1" else b"anything"
+        q.plane.submit_many(q.name, [Submission(envelope=envelope, id=id, owner=id[0])])
+    assert [q.plane.claim(q.name, "old", kind="fair").id for _ in range(4)] == ["b1", "c1", "b2", "c2"]

@@ -125,12 +125,11 @@ def test_the_jobs_of_a_schedule_have_its_owner(monkeypatch):
         assert store.claim("q", "w").owner == store.schedules()[0].owner == "a"
 
 
-def test_a_busy_worker_is_present_for_as_long_as_its_lease(store):
-    submit(store, "j", None)
-    store.claim("q", "w", lease=600)
-    time.sleep(0.05)
-    (busy,) = store.workers()
-    store.heartbeat("j", "w", lease=0)
-    time.sleep(0.05)
-    (dead,) = store.workers()
-    assert dead["seen_at"] <= store.get("j")["started_at"] < busy["seen_at"]
+def test_a_worker_stays_listed_during_a_job_of_several_days(monkeypatch):
+    with Dispatch() as store:
+        submit(store, "j", None)
+        store.claim("q", "busy", lease=600)
+        store.claim("q", "gone")
+        monkeypatch.setattr(store, "_now", lambda: time.time() + 3 * 86400)
+        store.claim("q", "new")
+        assert [worker["worker_id"] for worker in store.workers()] == ["new", "busy"]
