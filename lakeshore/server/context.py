@@ -374,7 +374,7 @@ class ServerContext:
     async def _apply(self, rule: Rule | None, call: Call) -> None:
         """Raise `Refusal` (403) unless the rule of a route allows a member's request."""
         if rule is None:
-            return
+            raise Refusal("forbidden", "a personal token needs the admin role to use this route.")
         if rule.check is not None:
             await self.read(rule.check, call)
 
