@@ -32,6 +32,7 @@ from lakeshore.notebook.panels.surface import shows_notices
 from lakeshore.notebook.tables import say
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, Submission, check_tags
+from lakeshore.planes.owners import user_of
 from lakeshore.planes.requirements import Requirements
 from lakeshore.planes.workers import traceable_id
 from lakeshore.queues.batch import Batch
@@ -198,6 +199,8 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
 
     def _name_stored_variables(self, inputs: Inputs) -> None:
         """Say which environment variables a shared plane gets, unless it already has these values."""
+        if user_of(self._plane):  # a server hides the variables of a job with an owner
+            return
         values = inputs.cell["identity"]["environment"] | inputs.cell["environment"]
         stored = {
             name: value
