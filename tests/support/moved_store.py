@@ -71,13 +71,16 @@ def clear_presence(path: Any) -> None:
 def rows_of_file(path: Any) -> dict[str, list[tuple[Any, ...]]]:
     """Return every row of a file's moved tables, by SQL of this test's own."""
     raw = apsw.Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)
+
+    def rows_of(table):
+        absent = () if raw.table_exists(None, "owner_turn") else ("owned_by", "cancelled_by")
+        columns = ", ".join("NULL" if name in absent else name for name in table.columns)
+        return raw.execute(f"SELECT {columns} FROM {table.name} ORDER BY 1, 2").fetchall()
+
     try:
-        return {
-            table.name: raw.execute(
-                f"SELECT {', '.join(table.columns)} FROM {table.name} ORDER BY 1, 2"
-            ).fetchall()
-            for table in TABLES
-        } | {"high": raw.execute("SELECT name, seq FROM sqlite_sequence ORDER BY name").fetchall()}
+        return {table.name: rows_of(table) for table in TABLES} | {
+            "high": raw.execute("SELECT name, seq FROM sqlite_sequence ORDER BY name").fetchall()
+        }
     finally:
         raw.close()
 

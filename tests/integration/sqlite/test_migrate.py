@@ -270,7 +270,7 @@ def test_every_table_and_column_is_moved_or_said_to_stay(fresh):
             "WHERE n.nspname = 'lakeshore' AND c.relkind IN ('r', 'p') AND NOT c.relispartition"
         ):
             found.setdefault(table, set()).add(column)
-    stays = {"worker", "schema_version", "migration", "frame_day", "span"}
+    stays = {"worker", "owner_turn", "schema_version", "migration", "frame_day", "span"}
     moved = {table.name: set(table.columns) for table in TABLES}
     assert {name: columns for name, columns in found.items() if name not in stays} == moved
 
