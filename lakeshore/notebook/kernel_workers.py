@@ -37,6 +37,7 @@ from lakeshore.notebook.render.status_line import note_html
 from lakeshore.notebook.tables import NO_MATH, Table, say
 from lakeshore.operations.holders import holders
 from lakeshore.operations.mismatch import inventories_of, inventory_cells
+from lakeshore.operations.shown_workers import shown_workers
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, WorkerRow
@@ -560,7 +561,7 @@ def _rows_of_all(plane: Plane, queue: str | None) -> list[dict[str, Any]]:
     rows: dict[object, dict[str, Any]] = {}
     now = time.time()
     try:
-        seen = plane.workers(queue)
+        seen = shown_workers(plane, queue)
     except DispatchError:  # the kernel's own workers are known without the plane
         if not own:
             raise

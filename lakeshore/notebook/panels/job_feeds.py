@@ -51,6 +51,7 @@ from lakeshore.operations.best_values import ExtremesReader
 from lakeshore.operations.rewinds import Redraws
 from lakeshore.operations.saving import Saving, is_cell, may_have_snapshots
 from lakeshore.operations.shared_paths import SharedPaths
+from lakeshore.operations.shown_workers import shown_workers
 from lakeshore.operations.status import is_present, limits_text, origin_of, queue_limits
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import listed_envelope
@@ -827,5 +828,5 @@ def queue_state(plane: Plane, name: str, now: float) -> QueueState:
     limits = limits_text(queue_limits(plane, name))
     if limits:
         notes.append(f"limits: {limits}")
-    workers = [worker for worker in plane.workers(name) if not is_gone(worker)]
+    workers = [worker for worker in shown_workers(plane, name) if not is_gone(worker)]
     return QueueState(name, counts, rows, workers, notes, names)

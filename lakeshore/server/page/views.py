@@ -21,6 +21,7 @@ from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.ownership import typed_key
 from lakeshore.operations.scores import metrics_text, progress_text, scores_of
+from lakeshore.operations.shown_workers import shown_workers
 from lakeshore.operations.space import largest_table, space_text
 from lakeshore.operations.status import origin_of
 from lakeshore.operations.summary import (
@@ -63,7 +64,7 @@ def overview(plane: NamespaceStore, space: Space) -> dict[str, Any]:
         "activity": activity,
         "queues": summarize_queues(plane, plane.job_counts.get().value),
         "schedules": [(each, each.last_id and plane.listed(each.last_id)) for each in plane.schedules()],
-        "workers": [worker for worker in plane.workers() if not is_gone(worker)],
+        "workers": [worker for worker in shown_workers(plane) if not is_gone(worker)],
         "store_size": space_text(space),
         "largest": largest_table(plane, space),
         **_table(plane, newest, also=activity.jobs),
