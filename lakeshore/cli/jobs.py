@@ -45,6 +45,7 @@ from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import inventories_of
 from lakeshore.operations.ownership import of_owner, own_jobs, selected_owner, selecting
 from lakeshore.operations.senders import check_one_notebook
+from lakeshore.operations.shown_workers import shown_workers
 from lakeshore.operations.status import limits_of, limits_text
 from lakeshore.operations.summary import JobSummary, describe, summarize
 from lakeshore.operations.why import explain, shell_command
@@ -528,7 +529,7 @@ def list_workers(
 ) -> None:
     """List the workers that have polled for jobs."""
     queue = queue or queue_option
-    rows = [{**worker, "gone": is_gone(worker)} for worker in plane.workers(queue)]
+    rows = [{**worker, "gone": is_gone(worker)} for worker in shown_workers(plane, queue)]
     inventories = inventories_of(plane, [row for row in rows if not row["gone"]])
     for row in rows:
         if (inventory := inventories.get(str(row["worker_id"]))) is not None:

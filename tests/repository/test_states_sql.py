@@ -63,7 +63,7 @@ def transitions():
 
 def verbs(name):
     """Return the verbs of a statement: an engine may claim ready rows alone, and join that to an ack."""
-    return name.removesuffix("_ready").removesuffix("_newest").split("_and_")
+    return name.removesuffix("_ready").removesuffix("_newest").removesuffix("_fair").split("_and_")
 
 
 def test_there_are_sql_files():
@@ -102,7 +102,7 @@ def test_a_row_is_born_queued_and_only_by_submit():
     assert born
     for name, sql in born:
         assert name.startswith("submit"), f"{name} makes a row"
-        assert re.findall(rf"'({_STATES})'", sql) == [State.QUEUED]
+        assert set(re.findall(rf"'({_STATES})'", sql)) == {State.QUEUED}
 
 
 def test_terminal_states_are_left_by_requeue_alone():

@@ -6,8 +6,10 @@ import time
 import pytest
 from support.waiting import wait_until
 
-from lakeshore import Dispatch, thunk
+from lakeshore import Dispatch, SyncQueue, thunk
+from lakeshore.cli.app import run
 from lakeshore.errors import NotSupported
+from lakeshore.notebook.kernel_workers import table_of_all
 from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed
 from lakeshore.operations.position import Position
 from lakeshore.operations.why import explain
@@ -48,16 +50,20 @@ def test_a_member_sees_the_jobs_that_are_ahead(lab):
     assert "6 jobs are ahead" in seen.text
 
 
-def test_a_busy_worker_does_not_look_absent(lab):
-    q = lab.queue("bob")
-    _, waiting = q.submit_many([{}, {}])
-    lab.plane("service").claim("gpu", "busy", lease=600)
-    with Dispatch(lab.home("server") / "dispatch.sqlite") as store:
-        store._write(lambda tx: tx.raw.execute("UPDATE worker SET seen_at = seen_at - 3000"))
-    began = time.time()
-    (worker,) = json.loads(lab.shell("bob", "workers", "--json").stdout)
-    assert worker["seen_at"] > began - 600
-    assert q.why(waiting).cause == "turn"
+def test_a_busy_worker_does_not_look_absent(home, capsys):
+    with Dispatch(home / "dispatch.sqlite") as plane:
+        q = SyncQueue("gpu", dispatch=plane)
+        _, lost, waiting = q.submit_many([{}] * 3)
+        plane.claim("gpu", "busy", lease=600)
+        plane.claim("gpu", "silent", lease=0.01)
+        wait_until(lambda: q.why(lost).cause == "lost")
+        plane._write(lambda tx: tx.raw.execute("UPDATE worker SET seen_at = seen_at - 3000, host = 'far'"))
+        assert q.why(waiting).cause == "turn"
+        began = time.time()
+        assert run(["workers", "--json"]) == 0
+        for rows in (json.loads(capsys.readouterr().out), table_of_all(plane, None)):
+            are_recent = {row["worker_id"]: row["seen_at"] > began - 600 for row in rows}
+            assert are_recent == {"busy": True, "silent": False}
 
 
 @pytest.mark.long

@@ -72,7 +72,8 @@ class HttpDispatch(FileTransfers, HttpJobs, HttpJournals, HttpRules, HttpWorkers
     Notes
     -----
     Certificates are verified against the CA bundle that Python packages share, or against ``SSL_CERT_FILE``
-    or ``SSL_CERT_DIR`` if set. ``HTTPS_PROXY`` and ``NO_PROXY`` are honoured, except for loopback addresses.
+    or ``SSL_CERT_DIR`` if set, and also against ``LAKESHORE_CA_FILE``.
+    ``HTTPS_PROXY`` and ``NO_PROXY`` are honoured, except for loopback addresses.
     With a legacy control plane, which does not send the ``Lakeshore-Protocol`` header, leases cannot be
     extended, and delays and listings raise `NotSupported`.
     """

@@ -272,7 +272,7 @@ class Connection(Transaction):
 
     def claim_in_turn(self, params: dict[str, Any]) -> list[Row]:
         """Claim the next ready row in the fair order with one statement, unless other rows are due too."""
-        return self.rows("claim_in_turn", {**params, "lapsed_since": float("-inf")})
+        return self.rows("claim_fair_ready", {**params, "lapsed_since": float("-inf")})
 
     def run_many(self, name: str, params: Iterable[dict[str, Any]]) -> None:
         """Run the statement `name` once for each set of parameters."""

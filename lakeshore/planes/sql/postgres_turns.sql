@@ -3,7 +3,7 @@
 -- name: lock_turns
 SELECT 1 AS one FROM pg_advisory_xact_lock(hashtextextended(:ns || chr(1) || :queue, 7809632846571380));
 
--- name: claim_in_turn
+-- name: claim_fair_ready
 -- Claim the next ready row in the fair order, and record the turn. No row is returned if other rows are due too, or if
 -- another transaction has locked that row.
 WITH head AS MATERIALIZED (
