@@ -20,7 +20,6 @@ from lakeshore.errors import LakeshoreError, NotSupported
 from lakeshore.keys import KeyNotFound
 from lakeshore.notebook.notes import Remark
 from lakeshore.operations.stored import Written
-from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.host_files import OwnFiles
@@ -31,7 +30,7 @@ from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.shipping.manifest import FILE_BYTES
 from lakeshore.shipping.returned import Returned, names_by_reason
 from lakeshore.shipping.shipment import SentFiles
-from lakeshore.shipping.standby import source_of
+from lakeshore.shipping.standby import is_control_plane, source_of
 from lakeshore.states import TERMINAL
 from lakeshore.tracking.accesses import unobserved
 from lakeshore.tracking.stamps import Stamp, stamp_of
@@ -56,7 +55,7 @@ def bring_back(
     folder = working_folder()
     if stored.folder is None or folder is None:
         return []
-    if agent_url(stored.plane) is None and row.get("owner") != user_of(stored.plane):
+    if row.get("owner") is not None and row.get("owner") != user_of(stored.plane):
         return []  # the files of another owner's job come only on request
     sent = shipment or SentFiles(at=row["submitted_at"], files={})
     notes: list[str] = []
@@ -85,7 +84,7 @@ def bring_back(
 def bring_back_all(plane: Plane, ids: list[str]) -> list[str]:
     """Call `bring_back` for those of the jobs that have finished, and were submitted from this directory."""
     if len(ids) > _MOST_JOBS:
-        if agent_url(plane) is None and not Stored.of(plane, ids[0]).written:  # they may have run in place
+        if is_control_plane(plane) and not Stored.of(plane, ids[0]).written:  # they may have run in place
             return []
         return ["the files that these jobs wrote are on the host. To download them, use %lakeshore fetch"]
     notes = []
@@ -184,7 +183,7 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
         If a pattern matches none of the jobs' files.
     """
     finished = _finished(plane, ids)
-    is_owned = capabilities(plane).remote is not None and any(row.get("owner") for row, _ in finished)
+    is_owned = is_control_plane(plane) and any(row.get("owner") for row, _ in finished)
     if host_of(plane).placement() is None and not is_owned:
         raise NotSupported(
             "%lakeshore fetch only works for jobs on a host that you connected to with `%lakeshore connect`, "

@@ -140,8 +140,11 @@ class Batch:
             self._use = self._use or Use("upload", traceable_id())
             values = {name: each for name, each in sources.items() if type(parts[name].origin) is not Label}
             with store.caching(values):  # files for a host are on this machine already
-                store.put(self._use, sources, lambda name: self.split.label(parts[name].origin))
+                store.put(self._use, sources, lambda name: self._label(parts[name].origin))
             self._held.update(sources)
+
+    def _label(self, origin: object) -> str:
+        return origin if type(origin) is Label else self.split.label(origin)
 
     def check_size(self, n_bytes: int) -> None:
         """Raise an error if an envelope of this size, plus the content just packed, exceeds a limit."""

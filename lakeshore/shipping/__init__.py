@@ -7,6 +7,7 @@ The shipment is stored as a `manifest` and an `upload`. On a host, the `workspac
 `host_copies` of the files, enters `job_imports`, and stops a job that uses `unsent_files`.
 A durable kernel gets further files and modules on demand, through its `kernel_guard`.
 What jobs and kernels write comes back in `chunks`, under the rules of `conflicts`.
+The job of a personal token has `standby` files, for a worker that cannot use its directory.
 The jobs of a sweep run in `own_folders`, on any machine.
 The guide's page "Code and files" states the rules.
 """

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from pathlib import Path
+from types import FunctionType
 from typing import Any
 
 from lakeshore.planes.contract import Plane
@@ -28,7 +29,11 @@ class CallFiles:
         self._warn = warn
         if plane is not None and standby.is_needed(plane):
             self._warn = lambda _: None  # the job may find the file in place, and otherwise its log says so
-            self._shipment = Shipment(folder, [fn], kind="function", standby=limits_of_calls(plane, folder))
+            # A lambda or a nested function is the job's code, even if its module is not the user's own.
+            values = [fn]
+            if isinstance(fn, FunctionType) and "<" in fn.__qualname__:
+                values.append(fn.__code__)
+            self._shipment = Shipment(folder, values, kind="function", standby=limits_of_calls(plane, folder))
         else:
             self._shipment = Shipment(folder, [fn], kind="function", plane=plane)
         self._warn_of_hidden(self._shipment.manifest)

@@ -53,11 +53,14 @@ def is_in_use() -> bool:
     return isinstance(moved.get(), StandbyMove)
 
 
+def is_control_plane(plane: Plane) -> bool:
+    """Return whether a plane is a server's. Unlike an agent, that cannot read the directories of jobs."""
+    return hasattr(plane, "token_user") and agent_url(plane) is None
+
+
 def is_needed(plane: Plane) -> bool:
-    """Return whether jobs get standby files. A job's children have its owner, but the worker's token."""
-    if not hasattr(plane, "token_user") or agent_url(plane) is not None:
-        return False
-    return is_in_use() or user_of(plane) is not None
+    """Return whether jobs get standby files. A job's children have its owner, whatever their token."""
+    return is_control_plane(plane) and (is_in_use() or user_of(plane) is not None)
 
 
 def option_for(folder: str, kind: Kind) -> Standby:

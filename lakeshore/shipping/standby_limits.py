@@ -66,19 +66,18 @@ def limits_for(plane: Plane, queue: str | None, folder: Path) -> StandbyLimits:
 
 def _can_use(worker: WorkerRow, folder: Path) -> bool:
     """Estimate from the modes of files whether a worker can write to a directory."""
-    import psutil  # few processes need it
+    from lakeshore.base.processes import tree  # it loads psutil, which few processes need
 
     pid = local_pid(worker["worker_id"])
     if pid is None or sys.platform == "win32":
         return pid is not None
     import pwd
 
-    with contextlib.suppress(psutil.Error, OSError, KeyError):
-        process = psutil.Process(pid)
-        user = process.uids().effective
+    with contextlib.suppress(OSError, KeyError):
+        user, group = tree.account_of(pid)
         if user in (0, os.geteuid()):
             return os.access(folder, os.W_OK)
-        groups = os.getgrouplist(pwd.getpwuid(user).pw_name, process.gids().effective)
+        groups = os.getgrouplist(pwd.getpwuid(user).pw_name, group)
         can_enter = all(_allows(path, groups, stat.S_IXOTH) for path in folder.parents)
         return can_enter and _allows(folder, groups, stat.S_IRWXO)
     return False

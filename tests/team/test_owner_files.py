@@ -14,6 +14,7 @@ from support.waiting import wait_until
 
 from lakeshore import DispatchError, run, thunk
 from lakeshore.planes import files
+from lakeshore.planes.place import machine_id
 
 WORKER = ["worker", "start", "--queue", "gpu", "--allow-pickled", "--grace", "1"]
 MODES = {"a": 0o750, "b": 0o755}
@@ -41,6 +42,11 @@ def shared(tmp_path_factory):
 @pytest.fixture(scope="module")
 def kernels():
     return {}
+
+
+@pytest.fixture(autouse=True)
+def in_empty_project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
 
 
 @pytest.fixture
@@ -231,7 +237,7 @@ def test_the_files_of_a_killed_attempt_are_stored_by_the_next(shared):
     assert queue.fetch(job, "best.pt").read_text() == "x"
 
 
-def test_the_calls_of_two_owners_share_no_process_directory_or_key(shared, tmp_path, monkeypatch):
+def test_the_calls_of_two_owners_share_no_process_directory_or_key(shared, tmp_path):
     def train(name):
         paths = [Path("state.pt"), run.write("state")]
         for path in paths:
@@ -240,11 +246,41 @@ def test_the_calls_of_two_owners_share_no_process_directory_or_key(shared, tmp_p
         (tmp_path / name).touch()
         return ["state", vars(sys).setdefault("trained_by", name), *(path.read_text() for path in paths)]
 
-    monkeypatch.chdir(tmp_path)
     for name in "cd":
         assert call(shared, name, train, name) == ["state", name, name, name]
         assert (tmp_path / name).exists()
     assert [get(shared.plane(name), "files", "state") for name in "cde"] == [b"c", b"d", None]
+
+
+@pytest.mark.long
+@needs_sshd
+def test_a_child_runs_in_the_project_of_its_parent(shared, member):
+    kernel, project = member("a")
+    (project / "in.txt").write_text("text")
+    (project / "unsent.ipynb").touch()
+    kernel.ok(f"from lakeshore import *; access = {[shared.url, shared.token('admin')]}")
+    code = """def parent():
+    queue = SyncQueue("gpu", dispatch=HttpDispatch(access[0], token=access[1]))
+    return os.getcwd(), queue.submit(thunk(lambda: [os.getcwd(), Path("in.txt").read_text()]))
+job = parent()"""
+    _, (folder, child) = submit(shared, "a", kernel, code)
+    assert shared.queue("c").result(child, timeout=120) == [folder, "text"]
+
+
+@needs_sshd
+def test_a_job_without_an_owner_gives_the_true_reason(shared, member):
+    _, project = member("a")
+    queue = shared.queue("admin")
+    origin = {"folder": str(project), "machine": machine_id()}
+    job = queue.submit(thunk(lambda: os.getcwd()).with_options(log=True).with_cfg(origin=origin))
+    assert queue.result(job, timeout=120) == str(shared.home("service"))
+    log = shared.shell("admin", "logs", job)
+    assert f"{project} cannot be entered" in log.stdout + log.stderr
+
+
+def test_a_call_gets_the_file_that_it_names(shared):
+    Path("in.txt").write_text("text")
+    assert call(shared, "d", lambda: Path("in.txt").read_text()) == "text"
 
 
 def test_a_job_reads_its_owners_key_or_else_one_without_an_owner(shared):

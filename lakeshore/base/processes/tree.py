@@ -142,3 +142,12 @@ def stop(processes: Collection[Process], grace: float) -> None:
             with UNLESS_UNREADABLE:
                 process.send_signal(number)  # psutil checks that the id has not been reused
         poll_until(lambda: not any(map(is_running, processes)), time.monotonic() + seconds, _POLL_SECONDS)
+
+
+def account_of(pid: int) -> tuple[int, int]:
+    """Return the effective user and group of a process on POSIX, or raise `ProcessLookupError`."""
+    try:
+        process = psutil.Process(pid)
+        return process.uids().effective, process.gids().effective
+    except psutil.Error:
+        raise ProcessLookupError(pid) from None

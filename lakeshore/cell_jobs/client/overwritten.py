@@ -88,12 +88,10 @@ def _differs_here(job: JobFiles, file: Written, *, is_changed_on_host: bool) -> 
 
 
 def _changed_on_host(stored: Stored, folder: str, files: list[Written]) -> list[Written]:
-    if agent_url(stored.plane) is None:
-        return []
     ranges = [Range(posixpath.join(folder, file.name), 0, 0) for file in files]
     try:
         pieces = AgentFiles(stored.plane).read(ranges) if ranges else []
-    except NotSupported:  # an old agent
+    except NotSupported:  # a control plane or an old agent
         return []
     return [
         file

@@ -15,7 +15,6 @@ from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.notes import Remark
 from lakeshore.operations.stored import Written
 from lakeshore.planes.contract import JobRow
-from lakeshore.planes.default import agent_url
 from lakeshore.planes.host_files import AgentFiles, OwnFiles
 from lakeshore.shipping.conflicts import LocalUpdate, Outcome, back_up
 from lakeshore.shipping.returned import (
@@ -96,7 +95,7 @@ class JobFiles:
         self._is_loaded = False
         was_killed = not stored.has_listed_files and row["state"] != State.SUCCEEDED
         self.notes: list[str] = []
-        if agent_url(stored.plane) is None:
+        if row.get("owner") is not None:
             if stored.folder and was_killed:
                 self.notes.append(_UNLISTED.format(stored.folder))
             if unstored := [file.name for file in written if file.content is None]:

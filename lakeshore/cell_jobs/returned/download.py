@@ -14,7 +14,6 @@ from lakeshore.keys import KeyNotFound
 from lakeshore.operations.stored import key_of
 from lakeshore.planes.content.progress import Bar
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.default import agent_url
 from lakeshore.planes.host_files import BATCH_BYTES, AgentFiles, Piece, Range
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.shipping.chunks import Chunk, Download, Drafts, Part, Target, length_of
@@ -111,11 +110,9 @@ class _JobDownload:
         return Range(posixpath.join(file.origin.folder, file.name), start, n_bytes)
 
     def _read(self, ranges: list[Range]) -> list[Piece | None]:
-        if agent_url(self._plane) is None:  # a control plane only has the stored copies
-            return [None] * len(ranges)
         try:
             return AgentFiles(self._plane).read(ranges) if ranges else []
-        except NotSupported:  # an old agent only has the stored copies
+        except NotSupported:  # a control plane or an old agent only has the stored copies
             return [None] * len(ranges)
 
     def _place(self, path: str, draft: Path) -> None:

@@ -12,6 +12,7 @@ from lakeshore.planes.host_files import AgentFiles, OwnFiles
 from lakeshore.planes.paths import has_files_of
 from lakeshore.shipping.own_folders import loading
 from lakeshore.shipping.returned import names_by_reason
+from lakeshore.shipping.standby import is_control_plane
 from lakeshore.tracking.accesses import unobserved
 
 
@@ -21,7 +22,7 @@ def own_files(stored: StoredFacts, *, load: bool = False) -> OwnFiles | None:
         return None
     if agent_url(stored.plane) is not None:
         return AgentFiles(stored.plane).own(stored.id, load=load)
-    if stored.folder is not None:  # a control plane has them. Only a load replaces a local file
+    if stored.folder is not None and is_control_plane(stored.plane):  # only a load replaces a local file
         existing = [] if load else [file.name for file in stored.written if os.path.lexists(file.name)]
         return OwnFiles(names=existing, unloaded=existing)
     if stored.hardware is not None and not has_files_of(stored.hardware["machine"]):

@@ -40,6 +40,7 @@ class OwnerWorkspace:
         self._folder = self._owners.counterpart_of(displacement.folder)
         self._earlier = self._owners.record_of(state.claimed.id) if state.claimed.fence > 1 else None
         self._record = self._earlier or JobRecord(state.claimed.id, state.rules.store, time.time(), {})
+        self._unsent: list[WorkspaceReport] = []
 
     @property
     def has_started_here(self) -> bool:
@@ -124,12 +125,24 @@ class OwnerWorkspace:
             self._record.files[str(self._folder / file.name)] = [file.size_bytes, file.modified_ns]
         if written:
             self._owners.save(self._record)
-        job.report(facts)
-        if self._state.cancel.stopping() or "process" in self._state.envelope.cfg:  # a cell's kernel says it
-            return
+        self._unsent.append(facts)
+        # Each report is a request, and most calls leave no trace.
+        if not job.options.get("is_call") or any(map(facts.get, ("written", "removed", "created"))):
+            while self._unsent:
+                job.report(self._unsent.pop(0))
+        if not self._state.cancel.stopping() and "process" not in self._state.envelope.cfg:
+            self._note_files(job, facts, written)
+
+    def _note_files(self, job: HostedJob, facts: WorkspaceReport, written: list[Written]) -> None:
+        """Say in the log what the kernel says after a cell."""
         if found := facts.get("found"):
             job.note(f"the job used {some(found)}, which an earlier job of yours left on the worker")
         if stored := [file.name for file in written if file.content is not None]:
             job.note(f"the job wrote {some(stored)}. To download: %lakeshore fetch {job.id}")
+            if facts.get("is_shared"):
+                job.note(
+                    "another job of yours ran in the same directory, and may have written some of these "
+                    "files. To keep each job's version, use different names or run.write"
+                )
         if unstored := [file.name for file in written if file.content is None]:
             job.note(f"{some(unstored)} was not stored with the job, and stays in {self._folder}")
