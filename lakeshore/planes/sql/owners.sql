@@ -67,6 +67,9 @@ FROM (
     AND state = 'queued' AND not_before IS NULL AND priority = :priority AND owned_by BETWEEN :owner AND :owner
 ORDER BY owned_by, seq LIMIT :n OFFSET :skipped;
 
+-- name: try_claimable
+-- include: lock_claimable
+
 -- name: later_turn
 -- The start of a job. It is later than all other turns, even if the clock is coarse or was set back.
 coalesce((

@@ -73,3 +73,8 @@ FOR SHARE;
 -- name: lock_claimable
 -- include: lock_claimable
 FOR UPDATE;
+
+-- name: try_claimable
+-- A worker that completes a job after its lease has expired holds that row while it waits for `lock_turns`.
+-- include: try_claimable
+FOR UPDATE SKIP LOCKED;

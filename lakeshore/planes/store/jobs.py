@@ -317,13 +317,15 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerS
         elif not leaves(seq):
             return seq
 
+        locking = "try_claimable" if params["kind"] == FAIR else "lock_claimable"
+
         def first(statement: str) -> Row | None:
             rows: Iterator[Row] = islice(offered(tx, statement, params), _MOST_LEFT)
             if statement == "offered_oldest" and params["kind"] == FAIR:
                 rows = chain(turns.offered(tx, params), rows)
             for row in rows:
                 is_wanted = not leaves(row.seq) and self._is_in_share(tx, params["worker"], row.seq)
-                if is_wanted and tx.rows("lock_claimable", {**params, "seq": row.seq}):
+                if is_wanted and tx.rows(locking, {**params, "seq": row.seq}):
                     return row
             return None
 

@@ -17,6 +17,7 @@ from typing import Any, Final
 from lakeshore.planes.store.engine import Row, Transaction
 
 _MOST_OWNERS: Final = 1000
+_MOST_LAPSED: Final = 100
 _MOST_OF_OWNER: Final = 100
 """How many jobs of one owner a worker looks past, if it leaves them for other workers."""
 
@@ -25,13 +26,15 @@ def next_row(tx: Transaction, params: dict[str, Any]) -> int | None:
     """Return the row to claim, locked until the commit."""
     tx.rows("promote", params)
     while True:
-        lapsed = tx.rows("offered_lapsed", {**params, "n": 1, "skipped": 0})
         owners = tx.rows("owners_in_turn", {**params, "n": 1})
-        if not (lapsed or owners):
+        for row in tx.rows("offered_lapsed", {**params, "n": _MOST_LAPSED, "skipped": 0}):
+            is_first = not owners or row.priority >= owners[0].priority
+            if is_first and tx.rows("try_claimable", {**params, "seq": row.seq}):
+                return int(row.seq)
+        if not owners:
             return None
-        is_lapsed_first = not owners or any(row.priority >= owners[0].priority for row in lapsed)
         # On PostgreSQL, another transaction may claim or cancel the row first.
-        for row in lapsed if is_lapsed_first else _jobs_of(tx, params, owners[0], 1):
+        for row in _jobs_of(tx, params, owners[0], 1):
             if tx.rows("lock_claimable", {**params, "seq": row.seq}):
                 return int(row.seq)
 

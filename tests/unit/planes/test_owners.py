@@ -133,3 +133,18 @@ def test_a_worker_stays_listed_during_a_job_of_several_days(monkeypatch):
         monkeypatch.setattr(store, "_now", lambda: time.time() + 3 * 86400)
         store.claim("q", "new")
         assert [worker["worker_id"] for worker in store.workers()] == ["new", "busy"]
+
+
+@pytest.mark.parametrize("store", ["postgres"], indirect=True)
+def test_a_fair_claim_does_not_wait_for_an_expired_job_that_is_being_completed(store):
+    import psycopg
+
+    for id in ("late", "next"):
+        submit(store, id, "a")
+    store.claim("q", "w", kind="fair", lease=0.01)
+    time.sleep(0.05)
+    with psycopg.connect(postgres_server.shared_dsn()) as completion:
+        locking = "SELECT 1 FROM lakeshore.invocation WHERE ns = %s AND id = 'late' FOR UPDATE"
+        completion.execute(locking, [store._ns])
+        assert store.claim("q", "other", kind="fair", lease=600).id == "next"
+    assert store.claim("q", "other", kind="fair").id == "late"
