@@ -1,12 +1,16 @@
 -- The statements about the owners of jobs, and their turns. planes/store/turns.py has the rules.
+--
+-- The index ready_by_owner and its queries spell `not_before IS NULL` as `coalesce(not_before, -1) < 0`. This rules out
+-- the index of all ready rows, which PostgreSQL would scan and sort if its statistics are from an empty queue.
 
 -- name: owners_of
-SELECT i.id, i.owned_by FROM (
+-- Rows are looked up one by one, because with outdated statistics a join may scan all jobs.
+SELECT listed.id, (SELECT i.owned_by FROM invocation i WHERE i.ns = :ns AND i.id = listed.id) AS owner FROM (
 -- include: listed_ids
-) AS listed CROSS JOIN invocation i WHERE i.ns = :ns AND i.id = listed.id;
+) AS listed WHERE (SELECT 1 FROM invocation i WHERE i.ns = :ns AND i.id = listed.id) = 1;
 
 -- name: of_top_priority
-FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL
+FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'queued' AND coalesce(not_before, -1) < 0
     AND priority = (SELECT priority FROM first_ready)
 
 -- name: running_by_owner
@@ -62,9 +66,10 @@ FROM (
     LIMIT 1) AS next_owner
 
 -- name: offered_of_owner
--- With an equality instead of the range, PostgreSQL may scan the index of all ready rows.
+-- With an equality instead of the range, PostgreSQL may scan the primary key for its order.
 -- include: offered
-    AND state = 'queued' AND not_before IS NULL AND priority = :priority AND owned_by BETWEEN :owner AND :owner
+    AND state = 'queued' AND coalesce(not_before, -1) < 0 AND priority = :priority
+    AND owned_by BETWEEN :owner AND :owner
 ORDER BY owned_by, seq LIMIT :n OFFSET :skipped;
 
 -- name: try_claimable
@@ -107,14 +112,15 @@ SELECT count(*) AS n FROM invocation WHERE ns = :ns AND queue = :queue AND state
 -- name: level_by_owner
 -- For each owner, the ready jobs of one priority, and those of them that are older than the row :seq.
 SELECT owned_by, count(*) AS n, count(CASE WHEN seq < :seq THEN 1 END) AS n_older, min(seq) AS first_seq FROM invocation
-WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL AND priority = :priority AND owned_by > ''
+WHERE ns = :ns AND queue = :queue AND state = 'queued' AND coalesce(not_before, -1) < 0 AND priority = :priority
+    AND owned_by > ''
 GROUP BY owned_by;
 
 -- name: unfinished_by_owner
 -- The ready jobs without an owner are counted as a difference, which needs only the indexes.
 WITH owned AS MATERIALIZED (
     SELECT queue, owned_by, count(*) AS n FROM invocation
-    WHERE ns = :ns AND state = 'queued' AND not_before IS NULL AND owned_by > '' GROUP BY queue, owned_by)
+    WHERE ns = :ns AND state = 'queued' AND coalesce(not_before, -1) < 0 AND owned_by > '' GROUP BY queue, owned_by)
 SELECT queue, owned_by, sum(queued) AS queued, sum(running) AS running FROM (
     SELECT queue, owned_by, n AS queued, 0 AS running FROM owned
     UNION ALL

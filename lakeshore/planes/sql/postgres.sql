@@ -47,7 +47,7 @@ SELECT :ns, id, :queue, 'queued', priority, key, parent, :now, :now + (not_befor
     coalesce((SELECT next_seq FROM journal WHERE journal.ns = :ns AND journal.id = each.id || chr(1)), 0),
     coalesce(owner, (SELECT owned_by FROM invocation i WHERE each.parent IS NOT NULL AND i.ns = :ns AND i.id = each.parent), (
         SELECT '' FROM invocation i
-        WHERE i.ns = :ns AND i.queue = :queue AND i.state = 'queued' AND i.not_before IS NULL
+        WHERE i.ns = :ns AND i.queue = :queue AND i.state = 'queued' AND coalesce(i.not_before, -1) < 0
             AND i.priority = each.priority AND owned_by > '' ORDER BY owned_by LIMIT 1))
 FROM unnest(:id_each, :priority_each, :key_each, :parent_each, :not_before_each, :envelope_each, :owner_each)
     WITH ORDINALITY AS each (id, priority, key, parent, not_before, envelope, owner, place)

@@ -332,7 +332,7 @@ END $$;
 ALTER TABLE lakeshore.schedule ADD COLUMN owned_by text COLLATE "C";
 ALTER TABLE lakeshore.invocation ADD COLUMN owned_by text COLLATE "C", ADD COLUMN cancelled_by text COLLATE "C";
 CREATE INDEX ready_by_owner ON lakeshore.invocation (ns, queue, priority, owned_by, seq)
-    WHERE state = 'queued' AND not_before IS NULL AND owned_by IS NOT NULL;
+    WHERE state = 'queued' AND coalesce(not_before, -1) < 0 AND owned_by IS NOT NULL;
 CREATE TABLE lakeshore.owner_turn (
     ns text COLLATE "C" NOT NULL,
     queue text COLLATE "C" NOT NULL,

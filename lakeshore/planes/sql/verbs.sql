@@ -5,7 +5,7 @@
 -- A job inherits the owner of its parent. planes/store/turns.py explains the empty owner.
 coalesce(:owner, (SELECT owned_by FROM invocation WHERE :parent IS NOT NULL AND ns = :ns AND id = :parent), (
     SELECT '' FROM invocation
-    WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL AND priority = :priority
+    WHERE ns = :ns AND queue = :queue AND state = 'queued' AND coalesce(not_before, -1) < 0 AND priority = :priority
         AND owned_by > '' ORDER BY owned_by LIMIT 1))
 
 -- name: submit

@@ -26,7 +26,7 @@ class OwnerStore(StoreBase):
     def owners_of(self, ids: Iterable[str]) -> dict[str, str | None]:
         """Return the owner of each of these jobs that exists."""
         params = {"ns": self._ns, "ids": json.dumps(list(ids))}
-        return {row.id: row.owned_by or None for row in self._read(lambda tx: tx.rows("owners_of", params))}
+        return {row.id: row.owner or None for row in self._read(lambda tx: tx.rows("owners_of", params))}
 
     def owner_counts(self) -> list[OwnerCount]:
         """Count the queued and running jobs, by queue and owner."""

@@ -148,3 +148,24 @@ def test_a_fair_claim_does_not_wait_for_an_expired_job_that_is_being_completed(s
         completion.execute(locking, [store._ns])
         assert store.claim("q", "other", kind="fair", lease=600).id == "next"
     assert store.claim("q", "other", kind="fair").id == "late"
+
+
+def test_turns_read_few_rows_if_the_statistics_are_from_an_empty_queue():
+    dsn = postgres_server.shared().fresh()
+    import psycopg
+
+    from lakeshore.planes.postgres import PostgresDispatch
+
+    def count_reads(tx):
+        fetched = "SELECT idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'invocation'"
+        (before,) = tx.raw.execute(fetched).fetchone()
+        tx.rows("owners_in_turn", {"ns": "default", "queue": "q", "mono": 0.0, "n": 1})
+        tx.rows("owners_of", {"ns": "default", "ids": '["j1"]'})
+        return tx.raw.execute(fetched).fetchone()[0] - before
+
+    with PostgresDispatch(dsn) as store, psycopg.connect(dsn, autocommit=True) as admin:
+        admin.execute("ALTER TABLE lakeshore.invocation SET (autovacuum_enabled = false)")
+        admin.execute("VACUUM ANALYZE lakeshore.invocation")
+        jobs = [Submission(envelope=b"e", id=f"j{n}", owner=str(n % 5) * 60) for n in range(8000)]
+        store.submit_many("q", jobs)
+        assert store._write(count_reads) < 100
