@@ -72,6 +72,12 @@ FROM (
     AND owned_by BETWEEN :owner AND :owner
 ORDER BY owned_by, seq LIMIT :n OFFSET :skipped;
 
+-- name: oldest_held_by_owner
+-- Each owner's oldest job among the held ones of a name that have the highest priority.
+SELECT min(seq) AS seq FROM job_name WHERE ns = :ns AND queue = :queue AND name = :name AND held = 1 AND priority = (
+    SELECT max(priority) FROM job_name WHERE ns = :ns AND queue = :queue AND name = :name AND held = 1)
+GROUP BY (SELECT owned_by FROM invocation i WHERE i.seq = job_name.seq);
+
 -- name: try_claimable
 -- include: lock_claimable
 

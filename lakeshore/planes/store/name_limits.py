@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from lakeshore.planes.limits import name_in
+from lakeshore.planes.owners import FAIR
 from lakeshore.planes.store.engine import Transaction
 
 _NEIGHBOURS: Final = 200
@@ -69,15 +70,25 @@ def _limited_name(envelope: bytes | None, names: Mapping[str, Usage]) -> str:
 
 
 def unhold_next(tx: Transaction, params: dict[str, Any], names: Mapping[str, Usage], *, newest: bool) -> None:
-    """For each name that may start a job, make its next held job ready at its original position."""
+    """For each name that may start a job, make its next held job ready at its original position.
+
+    If owners take turns, this applies to the next job of each owner.
+    """
+    statement = "newest_held" if newest else "oldest_held"
+    if params["kind"] == FAIR:
+        statement = "oldest_held_by_owner"
     for name, usage in names.items():
         if usage.has_held and usage.wait(params["now"]) <= 0:
-            while rows := tx.rows("newest_held" if newest else "oldest_held", {**params, "name": name}):
-                row = {**params, "seq": rows[0].seq}
-                is_ready = tx.update("unhold", row)
-                tx.rows("drop_job_name", row)
-                if is_ready:  # otherwise it was cancelled, concurrently or by an older version
+            while rows := tx.rows(statement, {**params, "name": name}):
+                are_ready = [_unhold(tx, {**params, "seq": row.seq}) for row in rows]
+                if all(are_ready):  # otherwise one was cancelled, concurrently or by an older version
                     break
+
+
+def _unhold(tx: Transaction, row: dict[str, Any]) -> bool:
+    is_ready = bool(tx.update("unhold", row))
+    tx.rows("drop_job_name", row)
+    return is_ready
 
 
 def admit(tx: Transaction, params: dict[str, Any], names: Mapping[str, Usage], seq: int) -> bool:

@@ -8,7 +8,7 @@ import uuid
 import pytest
 from support import postgres_server
 
-from lakeshore import Dispatch, HttpDispatch, Submission
+from lakeshore import Dispatch, HttpDispatch, Submission, SyncQueue, thunk
 from lakeshore.conformance import check, owners, rules
 from lakeshore.errors import UnknownInvocation
 from lakeshore.planes.schedules import Schedule
@@ -169,3 +169,14 @@ def test_turns_read_few_rows_if_the_statistics_are_from_an_empty_queue():
         jobs = [Submission(envelope=b"e", id=f"j{n}", owner=str(n % 5) * 60) for n in range(8000)]
         store.submit_many("q", jobs)
         assert store._write(count_reads) < 100
+
+
+def test_owners_take_turns_under_a_limit_on_the_name_of_their_jobs(store):
+    envelope = store.envelope(SyncQueue("other", dispatch=store).submit(thunk(pow, 2, 3)))
+    SyncQueue("q", dispatch=store).limit(running=1, name="pow")
+    order = ["a0", "b0", "a1", "b1", "a2", "a3"]
+    store.submit_many("q", [Submission(envelope=envelope, id=id, owner=id[0]) for id in sorted(order)])
+    for id in order:
+        assert store.claim("q", "w", kind="fair", lease=600).id == id
+        assert store.claim("q", "idle", kind="fair") is None
+        store.ack(id, "w")
