@@ -31,6 +31,7 @@ from lakeshore.planes.holders import Holder, Wish
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.limits import Limits, name_in
+from lakeshore.planes.owners import may_change
 from lakeshore.planes.workers import PRESENT_SECONDS, absence, has_died, is_gone
 from lakeshore.states import State
 from lakeshore.wire.origin import Origin
@@ -179,7 +180,10 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
     if kernel_of(row["queue"]) and (reason := _of_kernel(plane, row)):
         return reason
     if state == State.QUEUED:
-        return next(_of_queued(plane, row))
+        reason = next(_of_queued(plane, row))
+        if reason.cause in ("paused", "limit", "rate") and not may_change(plane, None):
+            return Why(reason.cause, f"{reason.text}, which only an admin can change")
+        return reason
     if state == State.RUNNING:
         waiting = status_of(plane, id).waiting
         if not (fault := absence(row, now)):
@@ -209,6 +213,8 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
     outcome = "was cancelled" if is_cancelled else f"failed: {first_line(row['error'] or '', 200)}"
     if is_cancelled and (user := row.get("cancelled_by")):
         outcome += f" by {one_line(user, 120)}"
+    if not may_change(plane, row.get("owner")):
+        return Why(str(state), f"{subject} {outcome}")
     return _suggesting(str(state), f"{subject} {outcome}", Suggestion("requeue", origin))
 
 

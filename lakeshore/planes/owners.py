@@ -39,6 +39,12 @@ def user_of(plane: Plane) -> str | None:
     return None if ask is None else ask()
 
 
+def may_change(plane: Plane, owner: str | None) -> bool:
+    """Return whether a plane's token may change the work of an owner. A queue has the owner None."""
+    ask = getattr(plane, "_may_change", None)
+    return ask is None or bool(ask(owner))
+
+
 def check_fair(plane: Plane) -> None:
     """Raise `NotSupported` if a plane is the client of a server that lacks the order `FAIR`."""
     check = getattr(plane, "check_fair_order", None)

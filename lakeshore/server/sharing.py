@@ -7,7 +7,7 @@ from typing import Any
 from lakeshore.planes import protocol
 from lakeshore.server import access
 from lakeshore.server.context import Call, Routes, serves
-from lakeshore.server.fields import Fields, name, nested, several, whole
+from lakeshore.server.fields import Fields, flag, name, nested, several, whole
 from lakeshore.server.openapi import content_of
 
 _COUNT = Fields(queue=name(), owner=name(default=None), queued=whole(), running=whole())
@@ -16,10 +16,10 @@ _COUNT = Fields(queue=name(), owner=name(default=None), queued=whole(), running=
 class SharingRoutes(Routes):
     """The handlers of these routes, none of which changes anything."""
 
-    @serves(protocol.CALLER, rule=access.READS, answers=content_of(user=name(default=None)))
+    @serves(protocol.CALLER, rule=access.READS, answers=content_of(user=name(default=None), is_member=flag()))
     async def caller(self, call: Call) -> dict[str, Any]:
-        """Return the user of the caller's token, or null if the token is not a personal one."""
-        return {"user": call.user}
+        """Return the user of a personal token, or null, and whether it may only change that user's work."""
+        return {"user": call.user, "is_member": not access.may_change(call.token, None)}
 
     @serves(protocol.OWNERS, rule=access.READS, answers=content_of(owners=several(nested(_COUNT))))
     async def owners(self, call: Call) -> dict[str, Any]:

@@ -198,7 +198,7 @@ class WaitNotes:
         elif why.cause in ("allocation", "gpu"):
             notes.append(why.text)
         elif why.cause in ("paused", "limit", "rate"):
-            notes.append(f"{why.text}; change this with `{why.command}`")
+            notes.append(f"{why.text}; change this with `{why.command}`" if why.command else why.text)
         return notes
 
 

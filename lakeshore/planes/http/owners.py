@@ -19,6 +19,7 @@ class _Caller(NamedTuple):
 
     knows_owners: bool
     user: str | None = None
+    is_member: bool = False
 
 
 _callers: Final[WeakKeyDictionary[HttpxConnection, _Caller]] = WeakKeyDictionary()
@@ -31,6 +32,9 @@ class HttpOwners(HttpBase):
     def token_user(self) -> str | None:
         """Return the user of this client's token, or None if the token is not a personal one."""
         return self._ask_caller().user if self._client.secret.source else None
+
+    def _may_change(self, owner: str | None) -> bool:
+        return self.token_user() in (None, owner) or not self._ask_caller().is_member
 
     def check_fair_order(self) -> None:
         """Raise `NotSupported` if the server lacks the claim order "fair"."""
@@ -59,7 +63,8 @@ class HttpOwners(HttpBase):
         if caller is None:
             try:
                 response = self._request("token_user", protocol.CALLER).body
-                caller = _Caller(True, self._client.read_field("token_user", response, "user", str, None))
+                user = self._client.read_field("token_user", response, "user", str, None)
+                caller = _Caller(True, user, bool(response.get("is_member")))
             except NotSupported:
                 caller = _Caller(False)
             _callers[self._client.connection] = caller

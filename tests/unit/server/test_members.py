@@ -261,3 +261,14 @@ def test_a_member_releases_their_process_after_pruning_its_jobs(client):
     assert alice.prune(older_than=0) == 1
     worker.report_holder(holder)
     assert alice.release_holder("gpu", "w", "kernel")
+
+
+def test_why_suggests_only_commands_that_the_caller_may_use(client):
+    planes = client("alice"), client("bob"), client("eve", "admin"), client(None)
+    alice, _, admin, _ = queues = [SyncQueue("gpu", dispatch=plane) for plane in planes]
+    job = alice.submit(1)
+    admin.pause()
+    assert ["resume" in queue.why(job).command for queue in queues] == [False, False, True, True]
+    assert "only an admin" in alice.why(job).text
+    alice.cancel(job)
+    assert ["requeue" in queue.why(job).command for queue in queues] == [True, False, True, True]
