@@ -20,6 +20,8 @@ class _Caller(NamedTuple):
     knows_owners: bool
     user: str | None = None
     is_member: bool = False
+    former: str | None = None
+    """The hashes of the replaced tokens, which change when the client reads a new token from its file."""
 
 
 _callers: Final[WeakKeyDictionary[HttpxConnection, _Caller]] = WeakKeyDictionary()
@@ -60,14 +62,15 @@ class HttpOwners(HttpBase):
 
     def _ask_caller(self) -> _Caller:
         caller = _callers.get(self._client.connection)
-        if caller is None:
+        former = self._client.secret.headers().get(protocol.FORMER)
+        if caller is None or caller.former != former:
             try:
                 response = self._request("token_user", protocol.CALLER).body
                 user = self._client.read_field("token_user", response, "user", str, None)
                 caller = _Caller(True, user, bool(response.get("is_member")))
             except NotSupported:
                 caller = _Caller(False)
-            _callers[self._client.connection] = caller
+            _callers[self._client.connection] = caller._replace(former=former)
         return caller
 
     def _jobs_ahead(self, inv_id: str) -> int | None:

@@ -6,6 +6,7 @@ import re
 from dataclasses import replace
 
 import pytest
+from support.waiting import wait_until
 
 from lakeshore import DispatchError, HttpDispatch, SyncQueue, thunk, wire
 from lakeshore.ids import new_id
@@ -272,3 +273,16 @@ def test_why_suggests_only_commands_that_the_caller_may_use(client):
     assert "only an admin" in alice.why(job).text
     alice.cancel(job)
     assert ["requeue" in queue.why(job).command for queue in queues] == [True, False, True, True]
+
+
+def test_a_client_notices_that_a_personal_token_has_replaced_its_token(server, tmp_path):
+    file = tmp_path / "token"
+    file.touch(0o600)
+    text, shared = server.app.context.tokens.create(ns="default", role="producer")
+    file.write_text(text)
+    with contextlib.closing(HttpDispatch(server.url, token=file)) as plane:
+        assert plane.token_user() is None
+        file.write_text(server.token("producer", user="bob"))
+        server.app.context.tokens.revoke(shared.id)
+        wait_until(lambda: plane.get(plane.submit("gpu", b"e", id=new_id())).get("owner"))
+        assert plane.token_user() == "bob"
