@@ -402,7 +402,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
     "result": (_result, "return a job's result"),
     "load": (add_load, "load the variables that a submitted cell assigned or changed"),
     "release": (_release, "free the memory that this notebook's variables use on workers"),
-    "fetch": (_fetch, "download the files that a job wrote on a connected machine"),
+    "fetch": (_fetch, "download the files that a job wrote on a connected or shared machine"),
     "compare": (_compare, "compare the recent runs of a cell: their curves, parameters and code"),
     "table": (_table, "return the arguments and latest metrics of jobs as a pandas DataFrame"),
     "curves": (add_ref, "return the whole curves of jobs as a pandas DataFrame"),

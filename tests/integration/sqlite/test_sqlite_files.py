@@ -450,6 +450,12 @@ def test_a_schema_change_comes_with_a_version() -> None:
     )
 
 
+def test_the_schema_with_owners_stays_as_it_is() -> None:
+    made = "\n".join(sorted(map(str, tables_of_schema(has_owners=True))))
+    digest = hashlib.sha256(made.encode()).hexdigest()[:16]
+    assert (engine.newest("sqlite"), digest) == (4, "3d812521ff5c6ae9"), "see planes/sqlite/owner_schema.py"
+
+
 def test_hostile_rows_stop_no_worker(plane_file: Path) -> None:
     alter(plane_file, "DELETE FROM payload", "DELETE FROM invocation WHERE id = 'a'")
     with Dispatch(plane_file) as plane:
