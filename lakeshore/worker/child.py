@@ -612,7 +612,20 @@ class ChildMain:
                 return Failed(OutdatedProcess.__name__, "the process has served another submitter")
             self._kernel = kernel
             self._owner = claimed.owner
+            if claimed.owner is not None:
+                self._default_to_server(claimed.owner)
         return perform(job, claimed, self._rules, reports, cancel, may_move=may_move)
+
+    def _default_to_server(self, owner: str) -> None:
+        """Keep the children of an owner's job out of the local store of the worker's account."""
+        from lakeshore.planes import default, owned_job  # jobs without an owner do not need them
+
+        remote = self._rules.remote
+        if remote is None:
+            return
+        os.environ.update(owned_job.variables_for(owner, remote.url, remote.namespace))
+        if not default.is_overridden():
+            default.set_default_plane(None)  # an earlier job may have had another token, or none
 
     def _end_cell(self, reports: Reports) -> None:
         """Prepare to be kept for the kernel's next cell, and tell the parent what this process holds."""

@@ -77,6 +77,13 @@ class RemoteFiles:
         return client if job is None else cast("HttpDispatch", client)._reading_for(job)
 
     @property
+    def url(self) -> str:
+        """The URL of the control plane."""
+        if self._connection is not None:
+            return str(self._connection["base_url"])
+        return cast("HttpDispatch", self._plane).url
+
+    @property
     def namespace(self) -> str:
         """The namespace of the jobs."""
         if self._connection is not None:

@@ -27,6 +27,7 @@ from lakeshore.planes.http.connection import (
     media_type,
     run,
 )
+from lakeshore.planes.owned_job import is_in_owned_job
 from lakeshore.planes.protocol import BODY_LIMIT, HEADER, MSGPACK, TRY_AGAIN, Route, field
 
 T = TypeVar("T")
@@ -484,6 +485,13 @@ class HttpClient:
                 return PlaneUnavailable(
                     f"{url} rejected the request (401, {reason}): {answer.rstrip('.')}.",
                     fix=f"Write a valid token to {str(self.secret.source)!r}; it is reloaded automatically.",
+                    subject=verb,
+                )
+            if is_in_owned_job() and (status == 401 or answer.endswith("got worker.")):
+                return DispatchError(
+                    f"this job has no valid producer token for {url} ({status}).",
+                    fix="Submit the job again with `--env LAKESHORE_CLIENT_TOKEN` on its %%lakeshore line. "
+                    "Without the magics, set that variable in the job before it creates a queue.",
                     subject=verb,
                 )
             return DispatchError(

@@ -1,0 +1,25 @@
+"""The advice that members and admins get leads to a command that works for them."""
+
+import pytest
+
+PARENT = """
+def parent():
+    from lakeshore import SyncQueue
+    return str(SyncQueue("children").submit(1))
+job = parent()"""
+
+
+@pytest.mark.parametrize("has_flags", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_a_job_submits_to_its_own_server(lab, has_flags):
+    (lab.home("service") / "token").write_text(lab.token("service"))
+    flags = ["--url", lab.url, "--token-file", "token"] if has_flags else []
+    env = {"LAKESHORE_URL": "", "LAKESHORE_CLIENT_TOKEN": ""} if has_flags else {}
+    lab.start("service", "worker", "start", "--queue", "gpu", "--allow-pickled", *flags, env=env)
+    alice, children = lab.notebook("alice"), lab.queue("alice", "children")
+    fix = "--env LAKESHORE_CLIENT_TOKEN"
+    for magic in ("%%lakeshore submit gpu --wait", "%%lakeshore run gpu --allow-pickled"):
+        assert alice.run(f"{magic}{PARENT}").error
+        assert fix in children.why(alice.literal("str(_lakeshore)")).text
+        alice.ok(f"{magic} {fix}{PARENT}")
+    assert [row["owner"] for row in children.invocations()] == ["alice"] * 2
+    assert not list(lab.home("service").rglob("dispatch.sqlite"))
