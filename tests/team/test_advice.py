@@ -23,3 +23,11 @@ def test_a_job_submits_to_its_own_server(lab, has_flags):
         alice.ok(f"{magic} {fix}{PARENT}")
     assert [row["owner"] for row in children.invocations()] == ["alice"] * 2
     assert not list(lab.home("service").rglob("dispatch.sqlite"))
+
+
+def test_a_kernel_is_told_how_to_use_a_new_token(lab):
+    alice = lab.notebook("alice")
+    for token in ("lsk_revoked", lab.token("alice")):
+        alice.ok(f"os.environ['LAKESHORE_CLIENT_TOKEN'] = {token!r}")
+        assert f"`%lakeshore plane {lab.url}`" in alice.run("%lakeshore ls").text
+    alice.ok(f"%lakeshore plane {lab.url}", "%lakeshore ls")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import email.utils
 import json
+import sys
 import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
@@ -494,10 +495,18 @@ class HttpClient:
                     "Without the magics, set that variable in the job before it creates a queue.",
                     subject=verb,
                 )
+            fix = (
+                "Use a token with the required role and namespace: set LAKESHORE_CLIENT_TOKEN, or "
+                "{pass_token}."
+            )
+            if status == 401 and "IPython" in sys.modules:
+                fix += (
+                    f" A running kernel reads the variable again only when you run `%lakeshore plane {url}`. "
+                    "After that, create your queue objects again."
+                )
             return DispatchError(
                 f"{url} rejected the request ({status}, {reason}): {answer.rstrip('.')}.",
-                fix="Use a token with the required role and namespace: set LAKESHORE_CLIENT_TOKEN, or "
-                "{pass_token}.",
+                fix=fix,
                 subject=verb,
             )
         if route.extension and status in (404, 405, 501):
