@@ -581,10 +581,12 @@ def _next_steps(
     `with_worker` names the queues that have a worker. It is None if an agent starts the workers.
     """
     from lakeshore.notebook.detached_workers import start_command
+    from lakeshore.operations.served_queues import advice_for_member
+    from lakeshore.planes.owners import may_change
 
     if not queues:
         starts_itself = with_worker is None or capabilities(plane).path is not None
-        start = [] if starts_itself else [start_command(plane, "gpu")]
+        start = [] if starts_itself or not may_change(plane, None) else [start_command(plane, "gpu")]
         return [*start, "%%lakeshore run gpu at the top of a cell runs it as a job on the queue named gpu"]
     steps = []
     for queue in queues:
@@ -593,6 +595,9 @@ def _next_steps(
             command = start_command(plane, queue.name)
             if queue.limits.paused:
                 command = f"%lakeshore resume {shlex.quote(queue.name)}"
+            elif advice := advice_for_member(plane, queue.name):
+                steps.append(f"queue {queue.name!r} has no worker. {advice}")
+                continue
             steps.append(f"{command} runs its {queued} queued {plural(queued, 'job')}")
     if any(queue.counts[State.FAILED] for queue in queues):
         steps.append("%lakeshore ls --state failed shows what failed, and why")

@@ -14,6 +14,7 @@ from lakeshore.base.text import duration, plural, size, some
 from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.inventory import current_inventory
 from lakeshore.operations.mismatch import described_workers, destination_of, mismatch
+from lakeshore.operations.served_queues import advice_for_member
 from lakeshore.operations.status import limits_of
 from lakeshore.operations.why import Render, Suggestion
 from lakeshore.planes.base import BasePlane, capabilities
@@ -224,7 +225,7 @@ def queue_checks(plane: Plane, queues: dict[str, dict[str, int]], render: Render
         if note is not None and note.is_stuck:
             yield Finding(f"queue {queue}", "fault", "; ".join(problems), note.text)
         elif problems and not present and note is None:
-            fix = render(Suggestion("worker start", queue))
+            fix = advice_for_member(plane, queue) or render(Suggestion("worker start", queue))
             yield Finding(f"queue {queue}", "fault", "; ".join(problems), fix)
         elif waiting and is_paused:
             found = f"{waiting} queued, and the queue is paused"

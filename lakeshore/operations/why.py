@@ -23,6 +23,7 @@ from lakeshore.operations.holders import holders
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import job_mismatch
 from lakeshore.operations.position import IN_LINE, Position, ahead_text
+from lakeshore.operations.served_queues import advice_for_member
 from lakeshore.operations.status import open_needs, origin_of, queue_limits
 from lakeshore.operations.summary import listed_envelope, run_time
 from lakeshore.planes.base import capabilities, existing_row
@@ -203,7 +204,7 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
         if _is_served(plane, row) or host_of(plane).worker_note(row["queue"]) is not None:
             return Why("lost", f"{text}. Another worker will run the job again")
         text += ", and no other worker is available"
-        return _suggesting("lost", text, Suggestion("worker start", row["queue"]))
+        return _needing_worker(plane, "lost", text, row["queue"])
     if state == State.SUCCEEDED:
         return Why("succeeded", "the job succeeded")
     subject, origin = "the job", origin_of(plane, id)
@@ -241,7 +242,7 @@ def without_worker(plane: Plane, queue: str) -> Why | None:
     if (note := host_of(plane).worker_note(queue)) is not None:
         return Why("no_worker", note.text) if note.is_stuck else None
     text = f"no worker has polled queue {queue!r} recently"
-    return _suggesting("no_worker", text, Suggestion("worker start", queue))
+    return _needing_worker(plane, "no_worker", text, queue)
 
 
 def shell_command(command: str, argument: str) -> str:
@@ -251,6 +252,12 @@ def shell_command(command: str, argument: str) -> str:
 
 def _suggesting(cause: str, text: str, suggestion: Suggestion) -> Why:
     return Why(cause, text, suggestion.for_shell(), suggestion)
+
+
+def _needing_worker(plane: Plane, cause: str, text: str, queue: str) -> Why:
+    if advice := advice_for_member(plane, queue):
+        return Why(cause, f"{text}. {advice}")
+    return _suggesting(cause, text, Suggestion("worker start", queue))
 
 
 def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
@@ -285,7 +292,7 @@ def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
             "only run cells from that notebook's Python environment. Workers that stop when the notebook's "
             "kernel stops do not run `%%lakeshore run` jobs"
         )
-        yield _suggesting("no_worker", text, Suggestion("worker start", queue))
+        yield _needing_worker(plane, "no_worker", text, queue)
     if note is not None and note.is_delayed:
         yield Why("allocation", note.text)
     yield from _of_limits(plane, row, limits)

@@ -103,3 +103,14 @@ def test_a_plane_that_cannot_count_is_asked_once():
         position = Position(plane)
         assert [position.ahead_of("a"), position.ahead_of("a"), asked] == [None, None, ["a"]]
         assert explain(plane, "a").cause == "no_worker"
+
+
+def test_a_member_is_shown_the_queues_that_have_workers(lab):
+    q = lab.queue("alice", "gpuu")
+    job = q.submit(thunk(abs, 1))
+    assert "Ask an admin" in str(q.why(job))
+    lab.plane("service").claim("gpu", "w")
+    panel = notes_with(JobFeed(q.plane, job), "no worker")
+    for text in (panel, str(q.why(job)), lab.notebook("alice").run("%lakeshore").text):
+        assert "has workers ('gpu')" in text and "worker start" not in text
+    assert "worker start" in lab.queue("admin").why(job).command

@@ -50,6 +50,7 @@ from lakeshore.notebook.render.values import (
 from lakeshore.operations.best_values import ExtremesReader
 from lakeshore.operations.rewinds import Redraws
 from lakeshore.operations.saving import Saving, is_cell, may_have_snapshots
+from lakeshore.operations.served_queues import advice_for_member
 from lakeshore.operations.shared_paths import SharedPaths
 from lakeshore.operations.shown_workers import shown_workers
 from lakeshore.operations.status import is_present, limits_text, origin_of, queue_limits
@@ -632,6 +633,8 @@ def no_worker_note(queue: str, plane: Plane) -> str:
         return note.text
     if detached_workers.is_starting(plane, queue):
         return "starting a worker"
+    if advice := advice_for_member(plane, queue):
+        return f"no worker is active on queue '{queue}'. {advice}"
     command = detached_workers.start_command(plane, queue)
     return f"no worker is active on queue '{queue}'; start one with `{command}`"
 
