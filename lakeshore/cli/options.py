@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
+import shlex
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
@@ -321,11 +322,12 @@ def find_store(command: str, address: str | None, file: Path | None) -> str | Pa
         return address
     if not is_file(address):
         origin = "" if named else " (LAKESHORE_URL)"
+        file_name = shlex.quote(str(default_file(environment)))
         raise NotSupported(
             f"the {command} command needs direct access to the database, but it was given a server URL, "
-            f"{address.partition('://')[0]}://…{origin}. Run the command on a machine that can access the "
-            "database. There, pass --store postgresql://… for PostgreSQL, or --store PATH for a SQLite file "
-            f"(for example, {default_file(environment)})"
+            f"{address.partition('://')[0]}://…{origin}. Under the account that runs the server, repeat "
+            f"the command with `--store {file_name}`. If the server has another store, pass --store "
+            "postgresql://… for PostgreSQL, or --store PATH for a SQLite file"
         )
     return path_of(address, environment)
 

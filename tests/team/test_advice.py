@@ -1,6 +1,11 @@
 """The advice that members and admins get leads to a command that works for them."""
 
+import shlex
+
 import pytest
+
+from lakeshore import Dispatch
+from lakeshore.cli.app import run
 
 PARENT = """
 def parent():
@@ -31,3 +36,14 @@ def test_a_kernel_is_told_how_to_use_a_new_token(lab):
         alice.ok(f"os.environ['LAKESHORE_CLIENT_TOKEN'] = {token!r}")
         assert f"`%lakeshore plane {lab.url}`" in alice.run("%lakeshore ls").text
     alice.ok(f"%lakeshore plane {lab.url}", "%lakeshore ls")
+
+
+def test_the_admin_creates_a_token_while_the_url_is_set(home, monkeypatch, capsys):
+    Dispatch(home / "dispatch.sqlite").close()
+    monkeypatch.setenv("LAKESHORE_URL", "http://127.0.0.1:8080")
+    command = ["token", "create", "--user", "alice"]
+    assert run(command) != 0
+    suggested = shlex.split(capsys.readouterr().err.split("`")[1])
+    for flags in (suggested, ["--store", str(home)]):
+        assert run([*command, *flags]) == 0
+        assert capsys.readouterr().out.startswith("lsk_")
