@@ -140,7 +140,7 @@ def print_workers(
             for row in rows
             if with_gone or not row["gone"]
         ],
-        optional=("packages", "platform", "version", "host", "pid", "gpus", "python", "seen", "queue"),
+        optional=("packages", "platform", "version", "host", "pid", "python", "gpus", "seen", "queue"),
         if_empty=f"{if_empty or ('no workers are running' if rows else 'no worker has polled yet')}. "
         "To start one, run: lakeshore worker start --queue NAME",
     )

@@ -7,6 +7,7 @@ import socket
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from lakeshore.base.gpu_reports import Condition
 from lakeshore.errors import DispatchError
 from lakeshore.inventory import Inventory, current_inventory
 from lakeshore.planes.base import capabilities
@@ -15,6 +16,7 @@ from lakeshore.planes.hosted import Destination, host_of
 from lakeshore.planes.requirements import Requirements, listed, worker_advice
 from lakeshore.planes.workers import DescribedWorker, is_automatic, share_of
 
+_FAULTS: Final = (Condition.FULL, Condition.LOST, Condition.STUCK)
 _ASK_SECONDS: Final = 3.0
 """How long to wait for a control plane. The comparison is optional, so an outage must not delay much."""
 
@@ -44,8 +46,16 @@ def inventory_cells(inventory: Inventory | None) -> dict[str, Any]:
         "python": inventory.python,
         "platform": inventory.platform,
         "packages": len(inventory.packages),
-        "gpus": len(inventory.gpus),
+        "gpus": _gpus_cell(inventory),
     }
+
+
+def _gpus_cell(inventory: Inventory) -> int | str:
+    """Count a worker's GPUs, and mark the faulty ones. An exclusive worker's `gpus` are the whole pool."""
+    reports = getattr(inventory, "gpu_reports", ())  # pip may have replaced the files of an older process
+    faults = [f"GPU {each.number} {each.condition}" for each in reports if each.condition in _FAULTS]
+    count = len(reports or inventory.gpus)
+    return f"{count} ({', '.join(faults)})" if faults else count
 
 
 def destination_of(worker: DescribedWorker) -> Destination:

@@ -211,6 +211,9 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
     if origin != id and (needed := plane.get(origin)) is not None:
         subject, row = f"the job depends on {origin} ({_name_of(plane, origin)}), which", needed
     is_cancelled = row["state"] == State.CANCELLED
+    if not is_cancelled and (row["error"] or "").startswith("TooFewGPUs:"):
+        # A requeued job would fail again, and the error ends with the fix.
+        return Why(str(state), f"{subject} failed: {first_line(row['error'], 600)}")
     outcome = "was cancelled" if is_cancelled else f"failed: {first_line(row['error'] or '', 200)}"
     if is_cancelled and (user := row.get("cancelled_by")):
         outcome += f" by {one_line(user, 120)}"

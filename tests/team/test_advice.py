@@ -3,9 +3,11 @@
 import shlex
 
 import pytest
+from support.waiting import wait_until
 
-from lakeshore import Dispatch
+from lakeshore import Dispatch, thunk
 from lakeshore.cli.app import run
+from lakeshore.notebook.kernel_workers import table_of_all
 
 PARENT = """
 def parent():
@@ -47,3 +49,15 @@ def test_the_admin_creates_a_token_while_the_url_is_set(home, monkeypatch, capsy
     for flags in (suggested, ["--store", str(home)]):
         assert run([*command, *flags]) == 0
         assert capsys.readouterr().out.startswith("lsk_")
+
+
+def test_exclusive_workers_with_too_few_gpus(lab):
+    (lab.root / "full0").touch()
+    lab.workers("--gpus", "0,1")
+    q = lab.queue("alice")
+    cells = {1, "1 (GPU 0 full)"}
+    wait_until(lambda: {row.get("gpus") for row in table_of_all(q.plane, None)} == cells, 120)
+    assert "1 (GPU 0 full)" in lab.shell("alice", "workers").stdout
+    job = q.submit(thunk(abs, 1).with_options(ranks=3))
+    wait_until(lambda: q.why(job).cause == "failed", 120)
+    assert "--ranks 2" in q.why(job).text and not q.why(job).command
