@@ -47,7 +47,14 @@ from lakeshore.cells.resume.job_session import JobSession, latest_snapshot
 from lakeshore.cells.resume.process.sources import Sources, edited_among
 from lakeshore.cells.resume.snapshots import Snapshot
 from lakeshore.cells.set_up.recorder import recording
-from lakeshore.cells.settings import early_settings, environment, of_notebook, process_settings, unread
+from lakeshore.cells.settings import (
+    early_settings,
+    environment,
+    of_notebook,
+    of_owner,
+    process_settings,
+    unread,
+)
 from lakeshore.cells.shell import JobShell, apply_settings, job_shell, read_settings, register_sources
 from lakeshore.cells.stored import write_ending
 from lakeshore.context import run
@@ -386,7 +393,8 @@ def _execute(
     ending["format"] = HELD_FORMAT if has_stored_groups else cell["format"]
 
     changed = environment.changes(before.environ, reads.set_by_imports)
-    ending["environment"], private = of_notebook.split(changed, cell["environment"])
+    allowed = of_owner.still_allowed(cell["environment"], changed)
+    ending["environment"], private = of_notebook.split(changed, allowed)
     if private:
         live_objects.current.credentials.update(private)
         notes.append(

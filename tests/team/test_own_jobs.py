@@ -61,6 +61,7 @@ def test_members_see_each_others_jobs_without_the_variables(lab):
     length = "len(os.environ['HF_TOKEN'])"
     submit = f"%%lakeshore submit gpu --env HF_TOKEN --wait -r n\ndef count():\n    return {length}\ncount()"
     run = f"%%lakeshore run gpu --env HF_TOKEN --allow-pickled\nn = {length}"
+    run += "\nos.environ['HF_TOKEN'] += '-renewed'"
     for cell in (submit, run):
         assert alice.ok("n = 0", cell, "n") == str(len(SECRET))
         id = ast.literal_eval(alice.ok("str(_lakeshore)"))
