@@ -42,12 +42,16 @@ def root_of(root: Path, name: str) -> Path:
 
 
 class JobRecord(NamedTuple):
-    """A job, when its first unfinished attempt began, and the size and time of each path that it wrote."""
+    """A job, when its first unfinished attempt began, and the size and time of each path that it wrote.
+
+    `n_waits` is the number of its claims so far, if it has had to wait in each. Otherwise it is 0.
+    """
 
     job: str
     store: str
     started_at: float
     files: dict[str, list[int]]
+    n_waits: int = 0
 
 
 class OwnerFolder:

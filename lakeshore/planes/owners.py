@@ -9,6 +9,8 @@ from lakeshore.planes.contract import Plane
 
 FAIR: Final = "fair"
 """The claim order in which owners take turns."""
+WAITS: Final = "lakeshore.Waits"
+"""The error type with which a worker returns a job that cannot start yet. That counts as no attempt."""
 LONGEST_USER: Final = 64
 """The maximum number of bytes in a user name."""
 _USER: Final = re.compile(r"\w[\w.@+-]*")
@@ -21,6 +23,12 @@ class OwnerCount(NamedTuple):
     owner: str | None
     queued: int
     running: int
+
+
+def reason_to_wait(error: str | None) -> str | None:
+    """Return the message of a job's error if its type is `WAITS`."""
+    kind, _, message = (error or "").partition(": ")
+    return message if kind == WAITS else None
 
 
 def check_user(value: object, what: str = "user") -> str:

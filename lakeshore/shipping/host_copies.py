@@ -160,7 +160,7 @@ class Copies:
             try:
                 busy = self._try_to_place(use, open_content, note)
                 if busy:
-                    note(f"waiting for a running job that uses another version of {some(busy)}")
+                    self._begin_waiting(f"a running job that uses another version of {some(busy)}", note)
                 while busy:
                     time.sleep(_LOOK_SECONDS)
                     busy = self._try_to_place(use, open_content, note)
@@ -170,6 +170,9 @@ class Copies:
                     for path in (draft, self._use, self._mark(self._use.stem)):
                         path.unlink(missing_ok=True)
                     self._remove_unused(self._others())
+
+    def _begin_waiting(self, obstacle: str, note: Callable[[str], None]) -> None:
+        note(f"waiting for {obstacle}")
 
     def paths(self) -> list[str]:
         """Return the files, placeholders and directories that are placed for the job."""

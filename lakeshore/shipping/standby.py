@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+from contextvars import ContextVar
 from typing import Literal, TypedDict
 
 from lakeshore.planes.base import capabilities
@@ -18,6 +19,9 @@ from lakeshore.planes.place import machine_id
 from lakeshore.shipping.moved_paths import Move, moved
 
 Kind = Literal["cell", "function", "notebook"]
+
+has_only_waited: ContextVar[bool] = ContextVar("lakeshore_has_only_waited", default=False)
+"""Whether the running job starts for the first time, although it has been claimed before."""
 
 
 class Standby(TypedDict):

@@ -88,6 +88,8 @@ class HostedJob:
         Whether to store large files and those of calls too, because no agent serves the directory.
     advice : str
         How the user can provide data that is not sent.
+    copies : callable
+        Creates the job's `Copies`.
     """
 
     options: FileOptions
@@ -109,6 +111,7 @@ class HostedJob:
     move: type[Move] = Move
     stores_all: bool = False
     advice: str = _COPY_IT
+    copies: Callable[..., Copies] = Copies
 
 
 @contextlib.contextmanager
@@ -129,7 +132,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
     state = job.root / STATE
     state.mkdir(exist_ok=True)
     changed = traces.changed_copies(job.remembered())
-    copies = Copies(state, folder, manifest, is_users=job.is_in_users_folder, changed=changed, job=job.id)
+    copies = job.copies(state, folder, manifest, is_users=job.is_in_users_folder, changed=changed, job=job.id)
     with copies.placed(job.open_content, job.note), _importing(manifest, folder, job.mount, owner):
         _note_left(manifest.left, copies, job)
         unsent = UnsentFiles(copies, manifest, move)

@@ -437,7 +437,7 @@ def ending(
         "traceback": outcome.traceback,
     }
     if outcome.is_left:
-        return Ending("nack", error=error, retry=True, delay=LEFT_SECONDS)
+        return Ending("nack", error=error, retry=True, delay=outcome.retry_after or LEFT_SECONDS)
     failures = max(1, claimed.attempt - losses)
     allowed = retries if options.retries is None else options.retries
     if not outcome.refused and not outcome.is_bug and failures <= allowed:

@@ -14,6 +14,7 @@ from support.waiting import wait_until
 
 from lakeshore import DispatchError, run, thunk
 from lakeshore.planes import files
+from lakeshore.planes.owners import WAITS, reason_to_wait
 from lakeshore.planes.place import machine_id
 
 WORKER = ["worker", "start", "--queue", "gpu", "--allow-pickled", "--grace", "1"]
@@ -37,6 +38,14 @@ def shared(tmp_path_factory):
             yield lab
         finally:
             lab.close()
+
+
+@pytest.fixture
+def second_worker(shared):
+    env = os.environ | shared.env("service")
+    with subprocess.Popen(shared.processes[1].args, env=env, cwd=shared.home("service")) as worker:
+        yield
+        worker.terminate()
 
 
 @pytest.fixture(scope="module")
@@ -337,3 +346,40 @@ def test_pruning_frees_only_the_files_of_deleted_jobs(shared):
     env = os.environ | shared.env("service") | {"LAKESHORE_CLIENT_TOKEN": shared.token("admin")}
     subprocess.run([*CLI, "prune", "--files", "--yes"], env=env, check=True)
     assert [path.name for path in shared.home("service").rglob("*.pruned")] == ["g.pruned"] * 2
+
+
+def until_exists(path):
+    return f"while not os.path.exists({str(path)!r}): __import__('time').sleep(0.05)"
+
+
+@needs_sshd
+@pytest.mark.long
+@pytest.mark.parametrize("flags", ["", "--ranks 2"])
+def test_a_job_with_an_edited_file_waits_in_the_queue(shared, member, second_worker, tmp_path, flags):
+    kernel, project = member("a")
+    queue = shared.queue("a")
+    kernel.ok(f"""def read():
+    Path({str(tmp_path / "started")!r}).touch()
+    {until_exists(tmp_path / "go")}
+    return Path("config.txt").read_text()""")
+    (project / "config.txt").write_text("old")
+    first = eval(kernel.ok(f"{SUBMIT}\njob = read()", "job"))
+    wait_until((tmp_path / "started").exists, 120)
+    (project / "config.txt").write_text("edited")
+    second = eval(kernel.ok(f"{SUBMIT} --retries 0 {flags}\njob = read()", "job"))
+    wait_until(lambda: "another version of config.txt" in shared.shell("a", "why", second).stdout, 120)
+    assert call(shared, "c", lambda: 1) == 1
+    (tmp_path / "go").touch()
+    assert [queue.result(job, timeout=120) for job in (first, second)] == ["old", "edited"]
+    assert queue.plane.get(second)["attempt"] == 1
+
+
+def test_a_wait_is_no_attempt_and_leaves_no_error(shared):
+    job = shared.queue("c", "waits").submit(b"")
+    worker = shared.plane("service")
+    fence = worker.claim("waits", "worker").fence
+    worker.nack(job, "worker", error={"type": WAITS, "message": "a reason"}, delay=0.01, fence=fence)
+    assert reason_to_wait(worker.get(job)["error"]) == "a reason"
+    assert worker.claim("waits", "worker", wait=60).attempt == 1
+    assert worker.get(job)["error"] is None
+    shared.plane("c").cancel(job)

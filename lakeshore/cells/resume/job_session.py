@@ -25,6 +25,7 @@ from lakeshore.cells.resume.session import ASPECTS, Session, all_aspects, descri
 from lakeshore.cells.resume.snapshots import Checkpoint, Snapshot, State
 from lakeshore.errors import ClaimLost
 from lakeshore.operations.stored import saving_frames
+from lakeshore.shipping import standby
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
 from lakeshore.wire.parcel_records import label_of
@@ -67,7 +68,7 @@ class JobSession(Session):
         if earlier is not None:
             self._report.notes += earlier["notes"]
             self._report.note_crashes()
-        elif run.fence > 1:
+        elif run.fence > 1 and not standby.has_only_waited.get():
             self._report.note_restart()
         self._contexts = contextlib.ExitStack()
         self._use([kind(self) for kind in ASPECTS], cell["file"])

@@ -88,7 +88,7 @@ WHERE ns = :ns AND id = :id AND state = 'running' AND worker_id = :worker AND (:
 
 -- name: release
 UPDATE invocation SET
-    state = 'queued', attempt = attempt - 1, not_before = NULL, started_at = NULL,
+    state = 'queued', attempt = attempt - 1, not_before = :not_before, error = coalesce(:error, error), started_at = NULL,
     worker_id = NULL, after = NULL, lease_until = NULL, lease_boot = NULL
 WHERE ns = :ns AND id = :id AND state = 'running' AND worker_id = :worker AND (:fence IS NULL OR fence = :fence);
 

@@ -40,7 +40,7 @@ from lakeshore.planes.contract import (
     check_id,
     check_name,
 )
-from lakeshore.planes.owners import FAIR
+from lakeshore.planes.owners import FAIR, reason_to_wait
 from lakeshore.planes.space import DROPPED_TAG, variables_deleted
 from lakeshore.planes.store import checkpoints, dependencies, limits, turns
 from lakeshore.planes.store.affinity import Affinity, SeenJobs
@@ -680,11 +680,13 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerS
             params["result"] = None if large else result
             return _EndingStep("ack", State.SUCCEEDED, params, ending.frame, large)
         if ending.verb == "release":
+            params.update(not_before=None, error=None)
             return _EndingStep("release", State.QUEUED, params)
         params["error"], params["traceback"] = _error_columns(ending.error or "Error")
         if ending.retry:
             params["not_before"] = now + ending.delay if ending.delay > 0 else None
-            return _EndingStep("nack_retry", State.QUEUED, params)
+            statement = "release" if reason_to_wait(params["error"]) else "nack_retry"
+            return _EndingStep(statement, State.QUEUED, params)
         return _EndingStep("nack_fail", State.FAILED, params, ending.frame)
 
     def _record_ending(self, tx: Transaction, step: _EndingStep) -> None:

@@ -9,6 +9,7 @@ from typing import Any, Final
 from lakeshore import wire
 from lakeshore.errors import DispatchError, UnknownInvocation
 from lakeshore.planes.contract import MOST_TAGS, JobRow
+from lakeshore.planes.owners import reason_to_wait
 from lakeshore.planes.renaming import name_tag
 from lakeshore.planes.search import Search
 from lakeshore.planes.store.base import StoreBase
@@ -61,6 +62,7 @@ class ListStore(StoreBase):
     def _job_row(self, row: Row) -> JobRow:
         """Convert the columns of a job to the dict that callers receive."""
         lease_until = row.lease_until
+        has_waited = row.error and row.state != State.QUEUED and reason_to_wait(row.error)
         job: JobRow = {
             "id": row.id,
             "ns": row.ns,
@@ -69,7 +71,7 @@ class ListStore(StoreBase):
             "priority": row.priority,
             "key": row.key,
             "result": row.result,
-            "error": row.error,
+            "error": None if has_waited else row.error,
             "traceback": row.traceback,
             "worker_id": row.worker_id,
             "attempt": row.attempt,

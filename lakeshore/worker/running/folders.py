@@ -100,9 +100,8 @@ class Folders:
         from lakeshore.worker.running.owner_workspace import OwnerWorkspace  # few workers need shipping
 
         place = OwnerWorkspace(self._state, displacement)
-        has_started_elsewhere = self._state.claimed.fence > 1 and not place.has_started_here
         if (
-            has_started_elsewhere
+            place.has_started_elsewhere
             and "process" in self._state.envelope.cfg
             and (refusal := self._refusal_of_cell())
         ):

@@ -8,24 +8,28 @@ import os
 import socket
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from lakeshore.base.text import some
 from lakeshore.operations.stored import WorkspaceReport, Written
 from lakeshore.outputs.owner_folders import JobRecord, OwnerFolder
+from lakeshore.planes.owners import WAITS
 from lakeshore.shipping import traces
 from lakeshore.shipping.manifest import FileOptions, Manifest
 from lakeshore.shipping.moved_values import MoveCall
-from lakeshore.shipping.standby import FarMove, StandbyMove
+from lakeshore.shipping.owner_copies import FilesInUse, OwnerCopies
+from lakeshore.shipping.standby import FarMove, StandbyMove, has_only_waited
 from lakeshore.shipping.workspace import HostedJob, workspace
 from lakeshore.shipping.written_files import changed_since
 from lakeshore.worker.job_folder import Displacement
-from lakeshore.worker.outcome import Done, Failed
+from lakeshore.worker.outcome import LEFT_SECONDS, Done, Failed
 from lakeshore.worker.running.state import RunState
 
 _SHARE_IT: Final = (
     "put the data outside the project, in a directory that the worker can read, and use its absolute path"
 )
+_PAUSE_SECONDS: Final = 5.0
 _TICK_SECONDS: Final = 0.02
 """How far file times may lag behind the clock."""
 
@@ -39,13 +43,16 @@ class OwnerWorkspace:
         self._owners = OwnerFolder(state.owner_name())
         self._folder = self._owners.counterpart_of(displacement.folder)
         self._earlier = self._owners.record_of(state.claimed.id) if state.claimed.fence > 1 else None
+        if self._earlier is not None and self._earlier.n_waits:
+            has_only_waited.set(self._earlier.n_waits == state.claimed.fence - 1)
+            self._earlier = None
         self._record = self._earlier or JobRecord(state.claimed.id, state.rules.store, time.time(), {})
         self._unsent: list[WorkspaceReport] = []
 
     @property
-    def has_started_here(self) -> bool:
-        """Whether an earlier attempt of the job has run in this directory."""
-        return self._earlier is not None
+    def has_started_elsewhere(self) -> bool:
+        """Whether an earlier attempt of the job may have run in another directory."""
+        return self._state.claimed.fence > 1 and self._earlier is None and not has_only_waited.get()
 
     def run(
         self, describe: Callable[[], HostedJob], call: Callable[[MoveCall | None], Done | Failed]
@@ -62,10 +69,31 @@ class OwnerWorkspace:
                     f"the worker cannot create the job's directory {self._folder} ({exc.strerror}). Give the "
                     "worker a LAKESHORE_HOME that is writable and has free space",
                 )
-            self._explain()
             if not self._state.rules.allow_pickled:  # a sent file can make the worker run code
+                self._explain()
                 return call(None)
-            return self._run_with_files(self._adapted(describe()), call)
+            try:
+                return self._run_with_files(self._adapted(describe()), call)
+            except FilesInUse as obstacle:
+                return self._wait_in_queue(str(obstacle))
+
+    @property
+    def _is_recorded(self) -> bool:
+        return "pooled" not in self._state.envelope.fn and not self._state.rules.rank
+
+    def _wait_in_queue(self, obstacle: str) -> Failed:
+        """Give up the worker and its GPU. The pause grows with each claim."""
+        n_claims = self._state.claimed.fence
+        if self._is_recorded and (n_claims == 1 or has_only_waited.get()):
+            self._owners.save(self._record._replace(n_waits=n_claims))
+        reason = f"the job is waiting for {obstacle}"
+        pause = min(n_claims * _PAUSE_SECONDS, LEFT_SECONDS)
+        return Failed(WAITS, reason, refused=True, is_left=True, retry_after=pause)
+
+    def _start(self) -> None:
+        self._explain()
+        if self._is_recorded:
+            self._owners.save(self._record)
 
     def _explain(self) -> None:
         cfg = self._state.envelope.cfg
@@ -93,14 +121,12 @@ class OwnerWorkspace:
             move=StandbyMove if self._displacement.is_near else FarMove,
             stores_all="pooled" not in self._state.envelope.fn,
             advice=_SHARE_IT,
+            copies=partial(OwnerCopies, on_start=self._start),
         )
 
     def _run_with_files(
         self, job: HostedJob, call: Callable[[MoveCall | None], Done | Failed]
     ) -> Done | Failed:
-        is_recorded = job.stores_all and not job.rank
-        if is_recorded:
-            self._owners.save(self._record)
         with workspace(job) as relocate:
             self._adopt_earlier_files()
             try:
@@ -108,7 +134,7 @@ class OwnerWorkspace:
             finally:
                 if self._state.cancel.stopping() and not job.is_forked():
                     self._state.sink.finish()  # so that a cancelled job can still list its files
-        if is_recorded and isinstance(outcome, Done) and not self._record.files:
+        if self._is_recorded and isinstance(outcome, Done) and not self._record.files:
             self._owners.forget(self._record.job)
         return outcome
 
