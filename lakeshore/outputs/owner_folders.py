@@ -5,6 +5,7 @@
     ROOT/.lakeshore-owners/OWNER/            the root of `run.write` and `run.read`
     LAKESHORE_HOME/owners/OWNER/projects/    a counterpart of each directory that the worker cannot use
     LAKESHORE_HOME/owners/OWNER/jobs/        a `JobRecord` for each job that may have left files there
+    LAKESHORE_HOME/owners/OWNER/discarded/   the files of each job that the owner has deleted or rolled back
 
 The projects are not in the root, because that changes with the directory in which a worker is started.
 """
@@ -98,6 +99,10 @@ class OwnerFolder:
         """Delete the record of a job."""
         (self._jobs / hashed(job)).unlink(missing_ok=True)
 
+    def discarded_of(self, job: str) -> Path:
+        """Return the directory that keeps a job's discarded files until the job is pruned."""
+        return self.path / "discarded" / hashed(job)
+
     def free(self, store: str, deleted_among: Callable[[set[str]], set[str]], *, dry_run: bool) -> Freed:
         """Delete the unchanged files of deleted jobs, and the spare copies, unless a job is running here."""
         import fcntl
@@ -114,7 +119,7 @@ class OwnerFolder:
                 path for record in records if record.job not in deleted for path in self._left_by(record)
             }
             state = self.path / STATE
-            folders = [state / "shelf"]
+            folders = [state / "shelf", *map(self.discarded_of, deleted)]
             if all(record.job in deleted for record in records):
                 folders.append(state / "sweeps")
             spare = [path for folder in folders for path in folder.rglob("*") if not path.is_dir()]

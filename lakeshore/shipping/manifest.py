@@ -124,6 +124,13 @@ class LeftFile(NamedTuple):
     size_bytes: int | None
 
 
+class Discarded(NamedTuple):
+    """A path that the user has deleted or rolled back, and the jobs whose versions the user had before."""
+
+    jobs: list[str]
+    is_deleted: bool
+
+
 def modules_in(stored: Mapping[str, Sequence[Any]]) -> dict[str, SentModule]:
     """Return the records of modules that were stored as lists."""
     return {name: SentModule(*fields) for name, fields in stored.items()}
@@ -159,6 +166,8 @@ class Manifest:
         The content names of packed manifests that have further `files`. `read` adds those.
     ignores_case : bool
         Whether the submitter's directory finds a file under any spelling, as that of a Mac does.
+    discarded : dict
+        What the user has discarded of the files that came back from a control plane.
     """
 
     files: dict[str, SentFile] = field(default_factory=dict)
@@ -175,6 +184,7 @@ class Manifest:
     tables: list[str] = field(default_factory=list)
     ignores_case: bool = False
     links: dict[str, str] = field(default_factory=dict)
+    discarded: dict[str, Discarded] = field(default_factory=dict)
 
     @classmethod
     def read(cls, option: Option, open_content: OpenContent) -> Self:
@@ -199,6 +209,7 @@ class Manifest:
             root=stored.get("root", "."),
             ignores_case=stored.get("ignores_case", False),
             links=stored.get("links", {}),
+            discarded={name: Discarded(*fields) for name, fields in stored.get("discarded", {}).items()},
         )
 
     def packed(self) -> bytes:
@@ -220,6 +231,7 @@ class Manifest:
             "tables": self.tables,
             "ignores_case": self.ignores_case,
             "links": self.links,
+            "discarded": {name: list(each) for name, each in self.discarded.items()},
         }
         stored |= {key: value for key, value in optional.items() if value and value != "."}
         return wire.pack(stored, limit=2 * JOB_BYTES)
@@ -227,7 +239,7 @@ class Manifest:
     @property
     def is_empty(self) -> bool:
         """Whether a worker would have nothing to provide or to report."""
-        has_entries = any((self.files, self.modules, self.left, self.listed, self.links))
+        has_entries = any((self.files, self.modules, self.left, self.listed, self.links, self.discarded))
         return not has_entries and set(self.folders) <= {"."}
 
     def joined(self, later: Manifest) -> Manifest:
@@ -249,6 +261,7 @@ class Manifest:
             root=max(self.root, later.root, key=len),
             ignores_case=self.ignores_case,
             links=self.links | later.links,
+            discarded=self.discarded,
         )
 
 

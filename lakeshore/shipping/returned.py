@@ -27,12 +27,15 @@ from lakeshore.wire.content import size_of
 if TYPE_CHECKING:
     from lakeshore.operations.stored import StoredFacts, Written
     from lakeshore.planes.contract import JobRow
+    from lakeshore.shipping.manifest import Discarded
 
 LINK_PREFIX: Final = ".lakeshore-"
 ABSENT: Final = ""
 SMALL_BYTES: Final = 16 * 1024 * 1024
 SMALL_TOTAL_BYTES: Final = 128 * 1024 * 1024
 """The limits for each file that is downloaded as soon as its job has finished, and for all of them."""
+_MOST_FORMER: Final = 10
+"""How many of a file's former versions are remembered. Each machine may have another of them."""
 
 Local = Literal["current", "replaceable", "unsent", "own", "outside"]
 """What is at a local path: the host's new version, nothing or a version that the host has had, an older
@@ -108,6 +111,8 @@ class Returned:
         self._file = _folder() / f"{short_id(str(project))}.json"
         self.results = {name: _Result(Origin(*origin), state) for name, (origin, state) in _read(self._file)}
         self._unsaved: dict[str, _Result] = {}
+        self._former_file = self._file.with_suffix(".former")  # earlier releases read the other file too
+        self._replaced: list[tuple[str, Origin]] = []
 
     def is_unchanged(self, name: str, *, on: str | None = None) -> bool:
         """Return whether a local path is as a job `on` some plane has left it: a file, pending or removed."""
@@ -140,6 +145,9 @@ class Returned:
     def note(self, name: str, origin: Origin) -> None:
         """Record that the present state of a local path comes from a job."""
         latest = _Result(origin, state_of(self.project / name))
+        before = self.results.get(name)
+        if before is not None and before.origin.job != origin.job and before.origin.url.startswith("http"):
+            self._replaced.append((name, before.origin))
         self.results[name] = latest
         self._unsaved[name] = latest
 
@@ -148,6 +156,39 @@ class Returned:
         if self._unsaved:
             _write(self._file, dict(_read(self._file)) | self._unsaved)
             self._unsaved = {}
+        if self._replaced:
+            former = dict(_read(self._former_file))
+            for name, origin in self._replaced:
+                versions = [*former.get(name, ()), [origin.finished_at, origin.job]]
+                former[name] = sorted(versions)[-_MOST_FORMER:]
+            _write(self._former_file, former)
+            self._replaced = []
+
+    def discarded(self) -> dict[str, Discarded]:
+        """Return the paths that the user has deleted, or has replaced with the version of an earlier job."""
+        from lakeshore.shipping.manifest import Discarded
+
+        former = dict(_read(self._former_file))
+        found = {}
+        for name, (origin, _) in self.results.items():
+            versions = former.get(name, ())
+            if _is_deleted(f"{self.project}/{name}"):
+                found[name] = Discarded([origin.job, *(job for _, job in versions)], is_deleted=True)
+            elif later := [job for finished_at, job in versions if finished_at > origin.finished_at]:
+                found[name] = Discarded(later, is_deleted=False)
+        folders = {folder.as_posix() for name in found for folder in Path(name).parents}
+        for name in sorted(folders - found.keys()):
+            if _is_deleted(f"{self.project}/{name}"):
+                found[name] = Discarded([], is_deleted=True)
+        return found
+
+
+def _is_deleted(path: str) -> bool:
+    try:
+        os.lstat(path)
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
 
 
 def _has_content(path: Path, content: str | None) -> bool:

@@ -149,6 +149,8 @@ class Shipment:
         self._collect(mentions, has_project=kind != "function")
         if kind == "function" and self._is_uploaded and not self.manifest.is_empty:
             self._list_absent()
+        if standby is not None:
+            self.manifest.discarded = Returned(folder).discarded()
 
     def continued(self, values: Iterable[Any]) -> Self | None:
         """Return a shipment of what further values need in addition to this one, or None for nothing."""

@@ -3,6 +3,7 @@
 import hashlib
 import io
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -383,3 +384,22 @@ def test_a_wait_is_no_attempt_and_leaves_no_error(shared):
     assert worker.claim("waits", "worker", wait=60).attempt == 1
     assert worker.get(job)["error"] is None
     shared.plane("c").cancel(job)
+
+
+@needs_sshd
+@pytest.mark.long
+def test_a_job_follows_a_deletion_or_a_rollback_of_the_versions_that_came_back(shared, member):
+    kernel, project = member("a")
+    code = """def train():
+    epoch = int(Path("ckpt/last").read_text()) + 1 if Path("ckpt").exists() else 1
+    Path("ckpt").mkdir(exist_ok=True)
+    Path("ckpt/last").write_text(str(epoch))
+    return epoch
+job = train()"""
+    first, _ = submit(shared, "a", kernel, code, "--wait")
+    for _ in range(2):
+        assert submit(shared, "a", kernel, code, "--wait")[1] == 2
+        kernel.ok(f"%lakeshore fetch {first}")
+    shutil.rmtree(project / "ckpt")
+    assert [submit(shared, "a", kernel, code)[1] for _ in range(2)] == [1, 2]
+    assert [path.read_text() for path in shared.home("service").rglob("discarded/**/last")] == ["2", "2"]

@@ -121,7 +121,7 @@ class OwnerWorkspace:
             move=StandbyMove if self._displacement.is_near else FarMove,
             stores_all="pooled" not in self._state.envelope.fn,
             advice=_SHARE_IT,
-            copies=partial(OwnerCopies, on_start=self._start),
+            copies=partial(OwnerCopies, owners=self._owners, on_start=self._start, note=job.note),
         )
 
     def _run_with_files(
