@@ -36,7 +36,7 @@ from lakeshore.context import scope
 from lakeshore.errors import DispatchError
 from lakeshore.operations.summary import schedule_cells, schedule_row
 from lakeshore.operations.why import shell_command, without_worker
-from lakeshore.planes.base import capabilities
+from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.schedules import MISSED
 from lakeshore.queues.stream import decode
@@ -372,13 +372,29 @@ def put(
 def fetch(
     plane: Plane,
     ref: Id,
-    key: Key,
+    key: Annotated[
+        str | None,
+        Argument(
+            metavar="KEY",
+            help="The file's key: the relative path that a job passes to run.write. For a job that ran in "
+            "its owner's directory, also any file or directory that it wrote. Default: all such files.",
+        ),
+    ] = None,
     dest: Annotated[str | None, Argument(metavar="DEST", help="The destination file or directory.")] = None,
     root: Root = None,
     json: Json = False,
 ) -> None:
     """Fetch a file that a job wrote and print its path."""
     id = find_id(plane, ref)
+    if key is None:
+        from lakeshore.operations.stored import StoredFacts
+
+        stored = StoredFacts.of(plane, id)
+        if not (
+            existing_row(plane, id, "fetch").get("owner") and any(file.content for file in stored.written)
+        ):
+            raise typer.BadParameter("KEY is missing. Add the path that the job passed to run.write.")
+        key = "."
     with scope("", root=root or settings.read().root):
         path = SyncQueue("-", dispatch=plane).fetch(id, key, dest)
     output.answer({"path": str(path)}, str(path), json=json)

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import logging
 import os
+import posixpath
 import shutil
 from pathlib import Path
 from typing import Final
 
 from lakeshore import settings
+from lakeshore.base.text import some
 from lakeshore.context import current
 from lakeshore.errors import job_not_found
-from lakeshore.keys import KeyNotFound, inside
-from lakeshore.operations.stored import StoredFacts
+from lakeshore.keys import KeyNotFound, inside, join
+from lakeshore.operations.stored import StoredFacts, key_of
 from lakeshore.outputs import finding
 from lakeshore.outputs.entries import Entry, scan
 from lakeshore.outputs.layout import Ledger
@@ -20,19 +22,32 @@ from lakeshore.outputs.writing import before_writing
 from lakeshore.planes import files
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
+from lakeshore.planes.remote import RemotePlane
+from lakeshore.wire.envelope import stored_envelope
 
 _log = logging.getLogger("lakeshore.files")
 _CLOCK_SECONDS: Final = 2.0
 """How far the times of files may be ahead of those of the store."""
 
 
-def fetch(plane: Plane, id: str, key: str, full: str, dest: str | os.PathLike[str] | None) -> Path:
-    """Carry out `SyncQueue.fetch`. `full` is the key relative to the root."""
+def fetch(
+    plane: Plane, id: str, key: str, dest: str | os.PathLike[str] | None, *, is_listed: bool = False
+) -> Path:
+    """Carry out `SyncQueue.fetch`. With `is_listed`, the caller has already read the job's list of files."""
+    data = plane.envelope(id)
+    if data is None:
+        raise job_not_found(id, "fetch")
+    envelope = stored_envelope(data)
+    prefix = "" if envelope is None else envelope.prefix
+    has_list = envelope is not None and "standby" in envelope.cfg and not is_listed
+    full = prefix if has_list and key == "." else join(prefix, key, "key")
     remote = capabilities(plane).remote
     if remote is None:
         return _fetch_local(plane, id, key, full, dest)
     target = files.home_of(settings.read().home, id, full) if dest is None else _target_of(dest, full)
-    if not files.fetch(remote, files.JOBS, files.job_key(id, full), target):
+    if has_list and _fetch_written(remote, StoredFacts.of(plane, id), prefix, full, target):
+        return target
+    if not full or not files.fetch(remote, files.JOBS, files.job_key(id, full), target):
         row = plane.get(id)
         state = "gone" if row is None else row["state"]
         raise KeyNotFound(
@@ -42,6 +57,35 @@ def fetch(plane: Plane, id: str, key: str, full: str, dest: str | os.PathLike[st
             "server."
         )
     return target
+
+
+def _fetch_written(remote: RemotePlane, stored: StoredFacts, prefix: str, full: str, target: Path) -> bool:
+    """Download what a job wrote at or below a path in its owner's directory. Return False if nothing."""
+    if full in stored.keys:  # it came from `run.write`
+        return False
+    fetched = []
+    lacking = []
+    for file in stored.written:
+        key = posixpath.join(prefix, key_of(file.name))
+        if full and not f"{key}/".startswith(f"{full}/"):
+            continue
+        place = target
+        if file.content and key != full:
+            place /= join("", key.removeprefix(f"{full}/"), "key")  # the name must not lead elsewhere
+        if file.content and files.fetch(remote, files.JOBS, files.job_key(stored.id, key), place):
+            fetched.append(file.name)
+        else:
+            lacking.append(file.name)
+    if fetched and lacking:
+        _log.warning("%s was not stored with job %s, and stays on its worker", some(lacking), stored.id)
+    if fetched and stored.is_shared:
+        _log.warning(
+            "another job ran in the same directory as job %s. If both wrote %s, this may be the other job's "
+            "version. To keep each job's version, use different names or run.write",
+            stored.id,
+            some(fetched),
+        )
+    return bool(fetched)
 
 
 def _fetch_local(plane: Plane, id: str, key: str, full: str, dest: str | os.PathLike[str] | None) -> Path:

@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal, Never
 
 from lakeshore import wire
 from lakeshore.base import hooks
-from lakeshore.errors import Detached, DispatchError, UnpackError, job_not_found
-from lakeshore.keys import join
+from lakeshore.errors import Detached, DispatchError, UnpackError
 from lakeshore.operations.wait import packed_result
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import (
@@ -41,7 +40,6 @@ from lakeshore.queues.job import MISSING, Job, is_call, submission, submissions
 from lakeshore.queues.notice import Notify, submit_with_notice, with_notice
 from lakeshore.queues.stream import Stream, Topic, decode
 from lakeshore.states import State
-from lakeshore.wire.envelope import stored_envelope
 
 if TYPE_CHECKING:
     import pandas
@@ -237,6 +235,9 @@ class SyncQueue:
 
         The result is this job's version, even if other jobs have written the same key.
 
+        If the job ran in its owner's directory, `key` can also be any path that it wrote there, or ``"."``
+        for all. A warning is logged if another job may have overwritten those files.
+
         Parameters
         ----------
         id : str
@@ -261,12 +262,7 @@ class SyncQueue:
         """
         from lakeshore.queues.fetching import fetch  # few programs need it
 
-        data = self.plane.envelope(check_id(id))
-        if data is None:
-            raise job_not_found(id, "fetch")
-        envelope = stored_envelope(data)
-        prefix = "" if envelope is None else envelope.prefix
-        return fetch(self.plane, id, key, join(prefix, key, "key"), dest)
+        return fetch(self.plane, check_id(id), key, dest)
 
     def notebook(self, id: str, file: str | os.PathLike[str], *, html: bool = False) -> Path:
         """Save the executed notebook of a `notebook_job`, including partial output, and return its path.

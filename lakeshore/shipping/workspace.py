@@ -137,7 +137,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
         _note_left(manifest.left, copies, job)
         unsent = UnsentFiles(copies, manifest, move)
         _fail_if_lacking(job, unsent)
-        accesses = _Accesses(copies, folder, manifest)
+        accesses = _Accesses(copies, folder, manifest, skips_rewritten=job.stores_all)
         outside = OutsideLookups(folder, job.notebook_folders)
         own = None
         in_own_folder: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
@@ -278,7 +278,7 @@ def _own_report(
 class _Accesses:
     """The paths that a job uses, and those among them that may not be what the user expects."""
 
-    def __init__(self, copies: Copies, folder: Path, manifest: Manifest) -> None:
+    def __init__(self, copies: Copies, folder: Path, manifest: Manifest, *, skips_rewritten: bool) -> None:
         sent = {os.path.normpath(folder / name) for name in manifest.files}
         self.paths = JobPaths(sent, opened=set(sent), unsent=set())
         self.visible: Container[str] | None = None  # the names that a job of a sweep starts with
@@ -289,11 +289,15 @@ class _Accesses:
             self._partial = set(filter(copies.has_created, self._partial))
         self._listed: set[str] = set()
         self._foreign: set[str] = set()
+        self._skips_rewritten = skips_rewritten
+        self._rewritten: set[str] = set()  # a job that reads these finds nothing of an earlier job
 
     def note(self, access: Access, path: str) -> None:
         sent, opened, unsent = self.paths
         path = shared_path(path)
-        is_use = access in ("read", "argument", "look", "append")
+        if access == "write" and self._skips_rewritten and len(self._rewritten) < MOST_FILES:
+            self._rewritten.add(path)
+        is_use = access in ("read", "argument", "look", "append") and path not in self._rewritten
         if is_use and path not in sent and len(unsent) < MOST_FILES and self._is_visible(path):
             unsent.add(path)
         if access == "read" and path in self._partial:

@@ -403,3 +403,42 @@ job = train()"""
     shutil.rmtree(project / "ckpt")
     assert [submit(shared, "a", kernel, code)[1] for _ in range(2)] == [1, 2]
     assert [path.read_text() for path in shared.home("service").rglob("discarded/**/last")] == ["2", "2"]
+
+
+@needs_sshd
+@pytest.mark.long
+def test_fetching_warns_of_a_concurrent_job(shared, member, second_worker, tmp_path, caplog):
+    kernel, _ = member("a")
+    kernel.ok(f"""def write(text):
+    Path("best.txt").write_text(text)
+    Path({str(tmp_path)!r}, text).touch()
+    {until_exists(tmp_path / "2")}
+    return Path("best.txt").read_text()""")
+    first = eval(kernel.ok(f"{SUBMIT}\njob = write('1')", "job"))
+    wait_until((tmp_path / "1").exists, 120)
+    second, _ = submit(shared, "a", kernel, "job = write('2')")
+    shared.queue("a").result(first, timeout=120)
+    shared.queue("a").fetch(first, "best.txt")
+    assert "the other job's version" in caplog.text
+    assert "the other job's version" in shared.shell("a", "fetch", first, "best.txt").stderr
+    log = shared.shell("a", "logs", second)
+    assert "an earlier job" not in log.stdout + log.stderr
+
+
+@pytest.mark.long
+def test_a_shell_fetches_a_directory_or_all_files(shared, tmp_path):
+    def write():
+        Path("out/deep").mkdir(parents=True)
+        for name in "out/deep/a", "outer":
+            Path(name).write_text("x")
+        return run.invocation_id
+
+    def fetched(*words):
+        done = shared.shell("c", "fetch", job, *words)
+        assert (done.returncode, done.stderr) == (0, "")
+        top = Path(done.stdout.strip())
+        return sorted(str(path.relative_to(top)) for path in top.rglob("*") if path.is_file())
+
+    job = call(shared, "c", write)
+    assert fetched("out") == fetched("out/", str(tmp_path)) == ["deep/a"]
+    assert fetched() == fetched(".", "all") == ["out/deep/a", "outer"]

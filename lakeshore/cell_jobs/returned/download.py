@@ -15,7 +15,7 @@ from lakeshore.operations.stored import key_of
 from lakeshore.planes.content.progress import Bar
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.host_files import BATCH_BYTES, AgentFiles, Piece, Range
-from lakeshore.queues.sync import SyncQueue
+from lakeshore.queues.fetching import fetch
 from lakeshore.shipping.chunks import Chunk, Download, Drafts, Part, Target, length_of
 from lakeshore.shipping.conflicts import back_up
 from lakeshore.shipping.returned import (
@@ -138,7 +138,7 @@ def _stored_copy(plane: Plane, file: HostFile) -> Path:
     draft = _DRAFTS.place_of(Path(file.path), _version(file))
     draft.parent.mkdir(parents=True, exist_ok=True)
     try:
-        SyncQueue("-", dispatch=plane).fetch(file.origin.job, key_of(file.name), draft)
+        fetch(plane, file.origin.job, key_of(file.name), draft, is_listed=True)
     except (KeyNotFound, UnknownInvocation):  # the job has been pruned
         raise OSError(_CHANGED) from None
     os.utime(draft, ns=(file.modified_ns, file.modified_ns))  # so that it never seems newer than it is
