@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 from contextvars import ContextVar
-from typing import Literal, TypedDict
+from typing import Final, Literal, TypedDict
 
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
@@ -20,6 +20,11 @@ from lakeshore.shipping.moved_paths import Move, moved
 
 Kind = Literal["cell", "function", "notebook"]
 
+PRUNED: Final = (
+    "its job has been pruned. If the worker still has the file, `!touch -c FILE` in a %%lakeshore run cell "
+    "brings it back"
+)
+"""Why a pending file cannot be downloaded. Without ``-c``, a missing file would come back empty."""
 has_only_waited: ContextVar[bool] = ContextVar("lakeshore_has_only_waited", default=False)
 """Whether the running job starts for the first time, although it has been claimed before."""
 

@@ -442,3 +442,17 @@ def test_a_shell_fetches_a_directory_or_all_files(shared, tmp_path):
     job = call(shared, "c", write)
     assert fetched("out") == fetched("out/", str(tmp_path)) == ["deep/a"]
     assert fetched() == fetched(".", "all") == ["out/deep/a", "outer"]
+
+
+@needs_sshd
+@pytest.mark.long
+def test_the_advice_for_the_pending_file_of_a_pruned_job_works(shared, member):
+    kernel, _ = member("a")
+    code = 'def f():\n    return Path("large.bin").write_bytes(bytes(17 * 1024**2))\njob = f()'
+    job, n_bytes = submit(shared, "a", kernel, code, "--wait")
+    shared.plane("admin").delete([job])
+    told = str(kernel.run("open('large.bin')"))
+    assert "touch -c FILE" in told
+    assert "lakeshore fetch" not in told
+    kernel.ok(f"{RUN}\n!touch -c large.bin")
+    assert kernel.ok("len(Path('large.bin').read_bytes())") == str(n_bytes)

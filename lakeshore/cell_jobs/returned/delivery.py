@@ -64,7 +64,7 @@ _WARNINGS: Final[dict[Outcome, str]] = {
 _FAILED: Final = "could not update {names} ({why}). To try again: %lakeshore fetch {id}"
 _UNLISTED: Final = (
     "the job ended before it could store its files, which stay in {} on the worker. To get one, run "
-    "`!touch FILE` in a %%lakeshore run cell"
+    "`!touch -c FILE` in a %%lakeshore run cell"
 )
 _UNSTORED: Final = (
     "{} was not stored with the job, and stays in {} on the worker. To get it, pack it into an archive in a "

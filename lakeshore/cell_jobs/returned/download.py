@@ -25,6 +25,7 @@ from lakeshore.shipping.returned import (
     state_of,
     update_pending,
 )
+from lakeshore.shipping.standby import PRUNED, is_control_plane
 from lakeshore.tracking.accesses import unobserved
 
 _DRAFTS: Final = Drafts("jobs")
@@ -140,6 +141,6 @@ def _stored_copy(plane: Plane, file: HostFile) -> Path:
     try:
         fetch(plane, file.origin.job, key_of(file.name), draft, is_listed=True)
     except (KeyNotFound, UnknownInvocation):  # the job has been pruned
-        raise OSError(_CHANGED) from None
+        raise OSError(PRUNED if is_control_plane(plane) else _CHANGED) from None
     os.utime(draft, ns=(file.modified_ns, file.modified_ns))  # so that it never seems newer than it is
     return draft

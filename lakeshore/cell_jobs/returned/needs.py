@@ -30,7 +30,7 @@ from lakeshore.shipping.returned import (
     state_of,
     update_pending,
 )
-from lakeshore.shipping.standby import source_of
+from lakeshore.shipping.standby import PRUNED, source_of
 from lakeshore.tracking import accesses
 
 _LIKELY_BYTES: Final = 1024 * 1024 * 1024
@@ -156,7 +156,10 @@ class Needs:
         for why, names in names_by_reason(problems).items():
             failed = [file for file in files if file.name in names]
             self._failed.update(failed)
-            _tell(failed, f"could not download from the host ({why})")
+            if why == PRUNED:
+                sys.stderr.write(f"lakeshore: could not download {some(names)}, because {why}\n")
+            else:
+                _tell(failed, f"could not download from the host ({why})")
 
 
 class _Stat(Wrapper):
