@@ -3,6 +3,7 @@
 import hashlib
 import io
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -66,7 +67,7 @@ def member(shared, kernels, request):
     def enter(name, *, is_writable=False):
         if name not in kernels:
             kernels[name] = shared.notebook(name)
-        project = shared.home(name) / request.node.originalname
+        project = shared.home(name) / re.sub(r"\W", "_", request.node.name)
         project.mkdir()
         for path, mode in (project.parent, MODES[name]), (project, 0o777 if is_writable else 0o755):
             os.chown(path, 60_000 + ord(name), 60_000 + ord(name))
