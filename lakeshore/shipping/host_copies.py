@@ -160,7 +160,8 @@ class Copies:
             try:
                 busy = self._try_to_place(use, open_content, note)
                 if busy:
-                    self._begin_waiting(f"a running job that uses another version of {some(busy)}", note)
+                    reason = f"waiting for a running job that uses another version of {some(busy)}"
+                    self._begin_waiting(reason, note)
                 while busy:
                     time.sleep(_LOOK_SECONDS)
                     busy = self._try_to_place(use, open_content, note)
@@ -171,8 +172,8 @@ class Copies:
                         path.unlink(missing_ok=True)
                     self._remove_unused(self._others())
 
-    def _begin_waiting(self, obstacle: str, note: Callable[[str], None]) -> None:
-        note(f"waiting for {obstacle}")
+    def _begin_waiting(self, reason: str, note: Callable[[str], None]) -> None:
+        note(reason)
 
     def paths(self) -> list[str]:
         """Return the files, placeholders and directories that are placed for the job."""

@@ -51,8 +51,8 @@ class OwnerCopies(Copies):
         }
         self._leftovers: dict[str, str] = {}
 
-    def _begin_waiting(self, obstacle: str, note: Callable[[str], None]) -> None:
-        raise FilesInUse(obstacle)
+    def _begin_waiting(self, reason: str, note: Callable[[str], None]) -> None:
+        raise FilesInUse(f"the job is {reason}")
 
     def _announce(self, use: IO[str], others: Uses) -> None:
         super()._announce(use, others)

@@ -81,12 +81,11 @@ class OwnerWorkspace:
     def _is_recorded(self) -> bool:
         return "pooled" not in self._state.envelope.fn and not self._state.rules.rank
 
-    def _wait_in_queue(self, obstacle: str) -> Failed:
+    def _wait_in_queue(self, reason: str) -> Failed:
         """Give up the worker and its GPU. The pause grows with each claim."""
         n_claims = self._state.claimed.fence
         if self._is_recorded and (n_claims == 1 or has_only_waited.get()):
             self._owners.save(self._record._replace(n_waits=n_claims))
-        reason = f"the job is waiting for {obstacle}"
         pause = min(n_claims * _PAUSE_SECONDS, LEFT_SECONDS)
         return Failed(WAITS, reason, refused=True, is_left=True, retry_after=pause)
 
