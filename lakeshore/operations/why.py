@@ -32,7 +32,7 @@ from lakeshore.planes.holders import Holder, Wish
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.limits import Limits, name_in
-from lakeshore.planes.owners import may_change
+from lakeshore.planes.owners import may_change, reason_to_wait
 from lakeshore.planes.workers import PRESENT_SECONDS, absence, has_died, is_gone
 from lakeshore.states import State
 from lakeshore.wire.origin import Origin
@@ -276,6 +276,9 @@ def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
     if limits.paused:
         yield _suggesting("paused", f"queue {queue!r} is paused", Suggestion("resume", queue))
     if (row["not_before"] or 0.0) > now:
+        if reason := reason_to_wait(row["error"]):
+            advice = "To run both at once, give each version its own file name"
+            yield Why("later", f"{one_line(reason, 300)}. {advice}")
         wait = duration(row["not_before"] - now)
         if row["error"]:
             yield Why(

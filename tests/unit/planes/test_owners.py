@@ -11,6 +11,7 @@ from support import postgres_server
 from lakeshore import Dispatch, HttpDispatch, Submission, SyncQueue, thunk
 from lakeshore.conformance import check, owners, rules
 from lakeshore.errors import UnknownInvocation
+from lakeshore.planes.owners import WAITS, reason_to_wait
 from lakeshore.planes.schedules import Schedule
 from lakeshore.planes.sqlite.schema import version_of
 from lakeshore.server import Options, create_app
@@ -180,3 +181,12 @@ def test_owners_take_turns_under_a_limit_on_the_name_of_their_jobs(store):
         assert store.claim("q", "w", kind="fair", lease=600).id == id
         assert store.claim("q", "idle", kind="fair") is None
         store.ack(id, "w")
+
+
+def test_a_job_that_must_wait_uses_no_attempt(store):
+    submit(store, "j", "a")
+    store.claim("q", "w", kind="fair")
+    store.nack("j", "w", error={"type": WAITS, "message": "a file is in use"}, delay=0.01)
+    assert reason_to_wait(store.get("j")["error"]) == "a file is in use"
+    assert store.claim("q", "w", kind="fair", wait=60).attempt == 1
+    assert store.get("j")["error"] is None
