@@ -18,6 +18,7 @@ class SpacePlane(CorePlane):
     """The part of `BasePlane` that measures and deletes stored data."""
 
     _pruned_owner: str | None = None
+    """If this is set, `prune`, `prunable` and `drop_superseded` apply only to the jobs of this owner."""
 
     @contextlib.contextmanager
     def pruning_only(self, owner: str | None) -> Iterator[Self]:
@@ -25,11 +26,12 @@ class SpacePlane(CorePlane):
 
         None means all jobs. Outside this block, they apply to the jobs of a personal token's user.
         """
+        earlier = self._pruned_owner
         self._pruned_owner = owner
         try:
             yield self
         finally:
-            self._pruned_owner = None
+            self._pruned_owner = earlier
 
     def compact(self) -> None:
         """Reclaim the disk space of deleted jobs, if that is worthwhile and possible from this process."""

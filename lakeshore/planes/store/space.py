@@ -36,8 +36,6 @@ class SpaceStore(StoreWithContent):
 
     _prune_batch = 100
     """The number of jobs deleted per transaction, so that other writers are not blocked for long."""
-    _pruned_owner: str | None = None
-    """If this is set, `prune`, `prunable` and `drop_superseded` apply only to the jobs of this owner."""
 
     @abstractmethod
     def _prune_rows(self, tx: Transaction, rows: list[Row], cut: float) -> int:

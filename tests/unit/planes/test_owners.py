@@ -190,3 +190,14 @@ def test_a_job_that_must_wait_uses_no_attempt(store):
     assert reason_to_wait(store.get("j")["error"]) == "a file is in use"
     assert store.claim("q", "w", kind="fair", wait=60).attempt == 1
     assert store.get("j")["error"] is None
+
+
+def test_an_inner_block_of_pruning_leaves_the_owner_of_the_outer_one():
+    with Dispatch() as store, store.pruning_only("a") as limited:
+        for owner in "ab":
+            submit(store, owner, owner)
+            store.cancel(owner)
+        with store.pruning_only("b"):
+            pass
+        limited.prune(older_than=0)
+        assert store.owners_of("ab") == {"b": "b"}
