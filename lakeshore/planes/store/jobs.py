@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import os
-import re
 import socket
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -49,7 +48,7 @@ from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.holders import HolderStore, QueueHolders
 from lakeshore.planes.store.inventories import Inventories
 from lakeshore.planes.store.journals import JournalStore
-from lakeshore.planes.store.lists import ALL, ListStore
+from lakeshore.planes.store.lists import ListStore
 from lakeshore.planes.store.owners import OwnerStore
 from lakeshore.planes.store.rules import RuleStore
 from lakeshore.planes.store.sentinels import BATCHED, WAITING
@@ -61,10 +60,6 @@ from lakeshore.wire.envelope import content_in
 
 INLINE_BYTES = 1024
 """Envelopes and results up to this size are stored in the job's row, and larger ones in `payload`."""
-_ULID = re.compile("[0-7][0-9A-HJKMNP-TV-Z]{25}")
-"""Matches ids that lakeshore generated, which are never reused."""
-_KEEP_FENCES = 7 * 86400.0
-"""How long the last fence of a pruned job with any other id is kept, in seconds."""
 PRESENCE_SECONDS = 10.0
 """The minimum time between two writes of a worker's presence."""
 _FORGET_WORKERS = 86400.0
@@ -831,60 +826,6 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerS
         params = {"ns": self._ns, "queue": queue}
         rows = self._read(lambda tx: tx.rows("workers", params))
         return [row._asdict() for row in rows]
-
-    def _prune(self, older_than: float, states: list[str], limit: int | None) -> int:
-        cut, most, removed = self._now() - older_than, ALL if limit is None else limit, 0
-        chosen: list[str] = []
-        with self._freeing_space():
-            for state in states:
-                while removed < most:
-                    batch = min(self._prune_batch, most - removed)
-                    params = {"ns": self._ns, "state": state, "cut": cut, "limit": batch}
-                    params["owner"] = self._pruned_owner
-                    rows = self._read(lambda tx, params=params: tx.rows("prunable", params))  # type: ignore[misc]
-                    if not rows:
-                        break
-                    removed += sum(self._in_batches(rows, lambda some, tx: self._prune_rows(tx, some, cut)))
-                    chosen += [row.id for row in rows]
-            if removed < len(chosen):  # some have been requeued or protected meanwhile
-                chosen = list(set(chosen) - {row.id for row in self._of_jobs("listed_obstacles", chosen)})
-            self._after_deleting(chosen, is_last=removed < most)
-            self.content_store.prune()  # on a full disk, this makes room for the rest
-            if TERMINAL.issubset(states) and removed < most and self._pruned_owner is None:
-                while self._write(lambda tx: self._prune_topics(tx, cut)):
-                    pass
-            self._prune_rest(older_than)
-        return removed
-
-    def _prune_rest(self, older_than: float) -> None:
-        """Delete any data that pruned jobs have left behind. Only some engines need this."""
-
-    def _prune_rows(self, tx: Transaction, rows: list[Row], cut: float) -> int:
-        self._keep_fences(tx, rows)
-        removed = 0
-        for row in rows:
-            seq, id = row.seq, row.id
-            if tx.update("prune_row", {"seq": seq, "cut": cut}):
-                tx.rows("prune_payload", {"seq": seq})
-                tx.rows("prune_tags", {"seq": seq})
-                tx.rows("prune_frames", self._journal_ids(id))
-                tx.rows("prune_journals", self._journal_ids(id))
-                tx.rows("prune_dependencies", self._journal_ids(id))
-                removed += 1
-        return removed
-
-    def _keep_fences(self, tx: Transaction, rows: list[Row]) -> None:
-        until = self._now() + _KEEP_FENCES
-        tx.run_many(
-            "keep_fence", [{"seq": row.seq, "until": until} for row in rows if not _ULID.fullmatch(row.id)]
-        )
-
-    def _prune_topics(self, tx: Transaction, cut: float) -> int:
-        silent = tx.rows("silent_topics", {"ns": self._ns, "cut": cut})
-        for topic in silent:
-            tx.rows("prune_topic_frames", {"jid": topic.jid})
-            tx.rows("prune_topic", {"jid": topic.jid})
-        return len(silent)
 
 
 def _claimed_row(tx: Transaction, params: dict[str, Any], seq: int) -> Row:

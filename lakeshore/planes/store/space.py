@@ -1,12 +1,12 @@
-"""Measure the space of a store, and delete chosen jobs or the variables of superseded cells."""
+"""Measure the space of a store, and delete old jobs, chosen jobs or the variables of superseded cells."""
 
 from __future__ import annotations
 
 import contextlib
 import heapq
 import json
+import re
 import shutil
-from abc import abstractmethod
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from operator import attrgetter
@@ -20,6 +20,7 @@ from lakeshore.planes.space import DROPPED_TAG, KEEP_TAG, JobSize, Removal, Spac
 from lakeshore.planes.store import checkpoints
 from lakeshore.planes.store.content import StoreWithContent
 from lakeshore.planes.store.engine import Row, Transaction
+from lakeshore.planes.store.lists import ALL
 from lakeshore.planes.store.superseded import superseded_jobs
 from lakeshore.states import TERMINAL
 
@@ -29,6 +30,10 @@ _FULL_BYTES: Final = 1024 * 1024
 _CANDIDATES: Final = 3
 """How many jobs are measured for each one that is listed as large."""
 _LEAST_LISTED_BYTES: Final = 100 * 1024
+_ULID = re.compile("[0-7][0-9A-HJKMNP-TV-Z]{25}")
+"""Matches ids that lakeshore generated, which are never reused."""
+_KEEP_FENCES = 7 * 86400.0
+"""How long the last fence of a pruned job with any other id is kept, in seconds."""
 
 
 class SpaceStore(StoreWithContent):
@@ -36,10 +41,6 @@ class SpaceStore(StoreWithContent):
 
     _prune_batch = 100
     """The number of jobs deleted per transaction, so that other writers are not blocked for long."""
-
-    @abstractmethod
-    def _prune_rows(self, tx: Transaction, rows: list[Row], cut: float) -> int:
-        """Delete those of the jobs that finished before `cut` and that nothing protects, and count them."""
 
     def _space(self, n_jobs: int) -> Space:
         return self.space_with_files(n_jobs, {})
@@ -78,6 +79,61 @@ class SpaceStore(StoreWithContent):
         sizes = self._read(lambda tx: tx.rows("prunable_sizes", params))[0]
         unused = self._read(lambda tx: tx.rows("unused_bytes", params))[0]
         return Removal(sizes.n_jobs, int(sizes.row_bytes + sizes.own_bytes + unused.n), {})
+
+    def _prune(self, older_than: float, states: list[str], limit: int | None) -> int:
+        cut, most, removed = self._now() - older_than, ALL if limit is None else limit, 0
+        chosen: list[str] = []
+        with self._freeing_space():
+            for state in states:
+                while removed < most:
+                    batch = min(self._prune_batch, most - removed)
+                    params = {"ns": self._ns, "state": state, "cut": cut, "limit": batch}
+                    params["owner"] = self._pruned_owner
+                    rows = self._read(lambda tx, params=params: tx.rows("prunable", params))  # type: ignore[misc]
+                    if not rows:
+                        break
+                    removed += sum(self._in_batches(rows, lambda some, tx: self._prune_rows(tx, some, cut)))
+                    chosen += [row.id for row in rows]
+            if removed < len(chosen):  # some have been requeued or protected meanwhile
+                chosen = list(set(chosen) - {row.id for row in self._of_jobs("listed_obstacles", chosen)})
+            self._after_deleting(chosen, is_last=removed < most)
+            self.content_store.prune()  # on a full disk, this makes room for the rest
+            if TERMINAL.issubset(states) and removed < most and self._pruned_owner is None:
+                while self._write(lambda tx: self._prune_topics(tx, cut)):
+                    pass
+            self._prune_rest(older_than)
+        return removed
+
+    def _prune_rest(self, older_than: float) -> None:
+        """Delete any data that pruned jobs have left behind. Only some engines need this."""
+
+    def _prune_rows(self, tx: Transaction, rows: list[Row], cut: float) -> int:
+        """Delete those of the jobs that finished before `cut` and that nothing protects, and count them."""
+        self._keep_fences(tx, rows)
+        removed = 0
+        for row in rows:
+            seq, id = row.seq, row.id
+            if tx.update("prune_row", {"seq": seq, "cut": cut}):
+                tx.rows("prune_payload", {"seq": seq})
+                tx.rows("prune_tags", {"seq": seq})
+                tx.rows("prune_frames", self._journal_ids(id))
+                tx.rows("prune_journals", self._journal_ids(id))
+                tx.rows("prune_dependencies", self._journal_ids(id))
+                removed += 1
+        return removed
+
+    def _keep_fences(self, tx: Transaction, rows: list[Row]) -> None:
+        until = self._now() + _KEEP_FENCES
+        tx.run_many(
+            "keep_fence", [{"seq": row.seq, "until": until} for row in rows if not _ULID.fullmatch(row.id)]
+        )
+
+    def _prune_topics(self, tx: Transaction, cut: float) -> int:
+        silent = tx.rows("silent_topics", {"ns": self._ns, "cut": cut})
+        for topic in silent:
+            tx.rows("prune_topic_frames", {"jid": topic.jid})
+            tx.rows("prune_topic", {"jid": topic.jid})
+        return len(silent)
 
     def _delete(self, ids: list[str], dry_run: bool) -> Removal:
         rows = self._of_jobs("listed_obstacles", ids)
