@@ -31,12 +31,14 @@ from lakeshore.server.run import background
 from lakeshore.states import TRANSITIONS
 
 _CODE = re.compile(r"(`[^`]+`|(?<![\w-])--[a-z][a-z-]*|\bLAKESHORE_[A-Z_]+)")
+_SPECIAL = re.compile(r"[\\*_<]|\[(?![^]]+\]\([\w-]+\.md)")
+"""The characters that Markdown would interpret, except for the start of a link to a page of the guide."""
 
 
 def _markdown(text: str) -> str:
     """Convert help text to one paragraph of Markdown, with flags and variables as code."""
     parts = _CODE.split(" ".join(text.split()))
-    parts[::2] = [re.sub(r"([\\*_<\[])", r"\\\1", part) for part in parts[::2]]
+    parts[::2] = [_SPECIAL.sub(r"\\\g<0>", part) for part in parts[::2]]
     parts[1::2] = [f"`{part.strip('`')}`" for part in parts[1::2]]
     return "".join(parts)
 

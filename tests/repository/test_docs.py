@@ -181,6 +181,7 @@ def test_the_links_of_the_guide_lead_to_files_and_headings():
             target = page.parent / name if name else page
             if not target.exists() or (anchor and anchor not in anchors(target)):
                 broken.append(f"{page.name}: {name}#{anchor}")
+        broken += re.findall(r"\\\[[^]\n]+\]\(\S+\)", page.read_text("utf-8"))  # these are shown as text
     assert not broken
 
 
