@@ -16,6 +16,7 @@ from lakeshore.tracking import accesses
 _TABLES: Final = (".csv", ".tsv")
 _NUMBER: Final = re.compile(rb"(?:^|[,;\t])\s*[-+.]?\d")
 _HEADER_BYTES: Final = 1 << 20
+_PIECE_BYTES: Final = 1 << 20
 
 
 class Appends:
@@ -43,8 +44,8 @@ class Appends:
         with accesses.unobserved():
             if flags & os.O_TRUNC:
                 self._overwritten.add(name)
-                (self._offsets / hashed(name)).unlink(missing_ok=True)
-            elif flags & os.O_APPEND and not self.has(name):
+                self.forget(name)
+            elif flags & os.O_APPEND and not (self._offsets / hashed(name)).exists():
                 if name not in self._overwritten:
                     self._set(name, path.stat().st_size if path.exists() else 0)
                 elif name.endswith(_TABLES):  # a job that finds no table begins one with a header
@@ -54,13 +55,33 @@ class Appends:
         self._offsets.mkdir(exist_ok=True)
         (self._offsets / hashed(name)).write_text(str(offset))
 
+    def forget(self, name: str) -> None:
+        """Record that the job's file replaces the shared one."""
+        (self._offsets / hashed(name)).unlink(missing_ok=True)
+        self._mark_of_merge(name).unlink(missing_ok=True)
+
+    def _mark_of_merge(self, name: str) -> Path:
+        return self._offsets / f"{hashed(name)}-merged"
+
+    def _offset_of(self, name: str) -> int | None:
+        """Return where the data that the shared file lacks begins, or None if the job replaces that file."""
+        if not (self._offsets / hashed(name)).exists():
+            return None
+        offset = int((self._offsets / hashed(name)).read_text() or 0)
+        if offset == 0 or self._mark_of_merge(name).exists():
+            return offset
+        # An earlier attempt has written the beginning. If it did not append, the end is useless by itself.
+        if _have_same_start(self._own / name, self._root / name, offset):
+            return offset
+        return 0 if name.endswith(_TABLES) else None
+
     def has(self, name: str) -> bool:
         """Return whether the job has appended to a file instead of replacing it."""
-        return (self._offsets / hashed(name)).exists()
+        return self._offset_of(name) is not None
 
     def merge(self, name: str) -> None:
         """Append the job's new data to the shared file, without repeating the header of a table."""
-        offset = int((self._offsets / hashed(name)).read_text() or 0)
+        offset = self._offset_of(name) or 0
         (self._root / name).parent.mkdir(parents=True, exist_ok=True)
         with (self._own / name).open("rb") as own, (self._root / name).open("a+b") as shared:
             if offset == 0 and name.endswith(_TABLES):
@@ -72,4 +93,12 @@ class Appends:
             shared.seek(0, os.SEEK_END)
             shutil.copyfileobj(own, shared)
             end = own.tell()
+        self._mark_of_merge(name).touch()
         self._set(name, end)
+
+
+def _have_same_start(first: Path, second: Path, n_bytes: int) -> bool:
+    with contextlib.suppress(FileNotFoundError), first.open("rb") as one, second.open("rb") as other:
+        sizes = (min(_PIECE_BYTES, n_bytes - start) for start in range(0, n_bytes, _PIECE_BYTES))
+        return all(one.read(size) == other.read(size) for size in sizes)
+    return False

@@ -88,6 +88,10 @@ def _remaining(ledger: Ledger, record: Record, key: str, base: Path) -> list[Ent
     lost = {entry for entry in entries if entry.kind == "file" and ledger.source_of(job, entry) is None}
     if not lost:
         return entries
+    fetched = ledger.fetched_of(job)
+    for entry in lost:  # a fetched file is a hard link to the kept copy
+        if (fetched / entry.name).exists() and not entry.is_at(fetched / entry.name):
+            raise gone(job, entry.name, fetched / entry.name)
     if not (base / key).is_dir():
         raise gone(job, key, base / key)
     names = sorted(entry.name for entry in lost if entry.is_made)
@@ -108,6 +112,13 @@ def gone(job: str, key: str, path: Path) -> KeyNotFound:
         "since. To use the present file, open that path. To keep each job's version, write the file only "
         "through run.write."
     )
+
+
+def replaced_files(root: Path, job: str) -> list[str]:
+    """Return the files of a finished job whose shared path has another version."""
+    record = Ledger(root).record_of(job)
+    made = [] if record is None else [each for each in record.entries if each.is_made and each.kind == "file"]
+    return [each.name for each in made if (root / each.name).exists() and not each.is_at(root / each.name)]
 
 
 def is_recorded(root: Path, key: str) -> bool:

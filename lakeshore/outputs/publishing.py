@@ -109,6 +109,7 @@ def _put(ledger: Ledger, record: Record, entry: Entry, appends: Appends) -> None
     if appends.has(entry.name):
         appends.merge(entry.name)
         return
+    appends.forget(entry.name)  # or else a later call would find the beginning, and add the end again
     own = ledger.base_of(record.author.job, is_own=True) / entry.name
     if entry.kind != "file":
         ledger.restore(record.author.job, [entry], ledger.root)

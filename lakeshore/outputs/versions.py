@@ -52,7 +52,11 @@ class Versions:
         files = {entry.id: entry for entry in entries if entry.kind == "file"}
         for id in self.needed.among(files):
             if self.copy_of(files[id]) is None:
-                copying.put((root / files[id].name).resolve(), self.kept / id)
+                path = (root / files[id].name).resolve()
+                copying.put(path, self.kept / id)
+                # The next writer must not change another key, such as ``best.pt``, that is the same file.
+                if path.stat().st_nlink > 1 and self.created.among([id]):
+                    copying.put(self.kept / id, path)
 
     def differs_from_copy(self, entry: Entry, path: Path, *, was_found: bool) -> bool:
         """Return whether a file has the id of a kept version, but another content.

@@ -23,11 +23,12 @@ from lakeshore.planes import files
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.remote import RemotePlane
+from lakeshore.tracking.stamps import time_stamp_of
 from lakeshore.wire.envelope import stored_envelope
 
 _log = logging.getLogger("lakeshore.files")
 _CLOCK_SECONDS: Final = 2.0
-"""How far the times of files may be ahead of those of the store."""
+"""How far the times of files and those of the store may differ."""
 
 
 def fetch(
@@ -53,8 +54,8 @@ def fetch(
         raise KeyNotFound(
             f"job {id!r} ({state}) has no stored file with the key {key!r}. A job's output files are "
             "uploaded when the job succeeds. A file is uploaded earlier only if the job function yields "
-            "its key. Check that the key is correct and that the job's worker is connected to this "
-            "server."
+            "its key. Check that the key is correct, that the job has passed it to run.write, and that the "
+            "job's worker is connected to this server."
         )
     return target
 
@@ -102,7 +103,19 @@ def _fetch_local(plane: Plane, id: str, key: str, full: str, dest: str | os.Path
         _copy(path, target)
         copied = path
         path = _path_of(plane, id, key, full)
+    if path.is_dir() and (others := sorted(_files_in(target) - _files_in(path))):
+        _log.warning(
+            "%s still has %s, which job %s did not write. To get only that job's files, fetch them into a "
+            "new directory",
+            target,
+            some(others),
+            id,
+        )
     return target
+
+
+def _files_in(folder: Path) -> set[str]:
+    return {entry.name.removeprefix("./") for entry in scan(folder, ".") if entry.kind != "folder"}
 
 
 def _copy(path: Path, target: Path) -> None:
@@ -129,6 +142,11 @@ def _path_of(plane: Plane, id: str, key: str, full: str) -> Path:
         if not ledger.root.exists():  # the project may have moved to another disk
             ledger = Ledger(root, ledger.folder)
         if path := finding.find(ledger, id, row["fence"], full):
+            return path
+    if stored.area is not None:
+        from lakeshore.shipping.own_folders.fetching import kept_version  # only the cells of a sweep need it
+
+        if path := kept_version(stored.area, id, full):
             return path
     path = root / full
     if not path.exists():
@@ -158,17 +176,35 @@ def _check_unrecorded(row: JobRow, stored: StoredFacts, root: Path, key: str, fu
         raise finding.gone(id, key, path)
     modified_at = max((entry.modified_ns / 1e9 for entry in scan(root, full)), default=0.0)
     is_newer = modified_at > (row["finished_at"] or modified_at)
+    is_returned = full in stored.keys or key.encode() in bytes(row.get("result") or b"")
+    is_passed_on = is_returned and modified_at < (row["started_at"] or 0.0) - _CLOCK_SECONDS
     if finding.is_recorded(root, full):
-        is_returned = full in stored.keys or key.encode() in bytes(row.get("result") or b"")
         if is_newer or not is_returned:
             raise KeyNotFound(
                 f"job {id!r} ({row['state']}) has no version of {key!r}: the file {str(path)!r} is the "
                 f"output of another job. To get the latest version of any job, call run.read({key!r})."
             )
-    elif is_newer and modified_at > (row["finished_at"] or 0.0) + _CLOCK_SECONDS:
+    elif modified_at > (row["finished_at"] or modified_at) + _CLOCK_SECONDS:
         _log.warning(
             "%s was changed after job %s had finished, so it may not be that job's version", path, id
         )
+    elif not (full in stored.keys or is_passed_on or _is_output_of_cell(stored, path)):
+        _log.warning(
+            "there is no record that job %s wrote %s, so it may be another job's version. To keep each job's "
+            "version, write to run.write(%r)",
+            id,
+            path,
+            key,
+        )
+
+
+def _is_output_of_cell(stored: StoredFacts, path: Path) -> bool:
+    """Return whether a file is as the job's cell has left it."""
+    use = stored.uses.get(str(path))
+    now = time_stamp_of(str(path))
+    if use is None or use.kind != "output" or use.stamp is None or now is None:
+        return False
+    return now.has_size_and_time_of(use.stamp)
 
 
 def _target_of(dest: str | os.PathLike[str], full: str) -> Path:

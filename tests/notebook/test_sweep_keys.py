@@ -51,15 +51,21 @@ def test_the_magic_shows_the_size_of_the_files_before_it_deletes_them(kernel):
     assert not kernel.value("os.path.exists('large.pt')")
 
 
-@pytest.mark.long
 def test_the_cells_of_a_sweep_keep_their_versions(kernel):
     kernel.ok("%lakeshore worker start cells --process", "lr = 0")
     cell = """%%lakeshore run cells --grid lr=1,2,3
 run.write('cell.pt').write_text(str(lr))
+os.makedirs('out', exist_ok=True)
+Path('out/plain.pt').write_text(str(lr))
 'cell.pt'"""
     kernel.ok(cell, "jobs = sorted(row['id'] for row in SyncQueue('cells').invocations())")
     kernel.ok("[q.result(job, timeout=90) for job in jobs]")
     assert kernel.value("[q.fetch(job, 'cell.pt').read_text() for job in jobs]") == list("123")
+    assert kernel.value("[q.fetch(job, 'out/plain.pt').read_text() for job in jobs]") == list("123")
+    assert kernel.value("(q.fetch(jobs[1], 'out', 'copy') / 'plain.pt').read_text()") == "2"
+    notes = [kernel.run(f"%lakeshore load {job}").text for job in kernel.value("jobs")]
+    latest = kernel.value("Path('cell.pt').read_text()")
+    assert ["cell.pt is not this job's version" in note for note in notes] == [lr != latest for lr in "123"]
 
 
 @pytest.mark.variants("True")

@@ -34,8 +34,8 @@ LAYERS = {
 }
 """The packages and modules of each level. A dotted name differs from the rest of its package."""
 LEVELS = {package: level for level, packages in LAYERS.items() for package in packages.split()}
-# `context` uses the rules of `keys`, and `wire` compares the machines of two jobs.
-SAME_LEVEL = {("context", "keys"), ("wire", "base.same_files")}
+# `context` uses the rules of `keys`, `wire` compares the machines of two jobs, and `fetch` serves sweeps.
+SAME_LEVEL = {("context", "keys"), ("wire", "base.same_files"), ("queues", "shipping")}
 IN_IPYTHON = ("lakeshore/notebook/", "lakeshore/cell_jobs/", "lakeshore/magics/")
 IMPORTED_IN = {
     "IPython": (*IN_IPYTHON, "lakeshore/kernel/", "lakeshore/cells/shell.py"),

@@ -12,6 +12,7 @@ from lakeshore.cell_jobs.reuse.stale_files import LocalFiles
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import NotSupported
 from lakeshore.operations.stored import StoredFacts, Written
+from lakeshore.outputs.finding import replaced_files
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.host_files import AgentFiles, Range
@@ -48,14 +49,22 @@ def _outputs(stored: StoredFacts) -> dict[str, FileUse]:
 
 def _on_this_machine(stored: StoredFacts) -> list[str]:
     files = LocalFiles()
+    folder = working_folder()
+    keys = [] if folder is None else replaced_files(Path(folder), stored.id)
     names = []
     for path, use in _outputs(stored).items():
         now = time_stamp_of(path)
         if now is None or use.stamp is None or now.has_size_and_time_of(use.stamp):
             continue
-        if files.check(path, use) == "differs":
+        if files.name_of(path) not in keys and files.check(path, use) == "differs":
             names.append(files.name_of(path))
-    return [f"{_CHANGED.format(some(names))}. {_OWN_NAMES}"] if names else []
+    notes = [f"{_CHANGED.format(some(names))}. {_OWN_NAMES}"] if names else []
+    if keys:
+        notes.append(
+            f"{some(keys)} is not this job's version. To get that version, call "
+            f"q.fetch({stored.id!r}, {keys[0]!r})"
+        )
+    return notes
 
 
 def _on_host(row: JobRow, stored: Stored) -> list[str]:

@@ -16,6 +16,7 @@ from support.long_form import LONG, new_seeds
 from support.small_disk import mounted
 
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, result_of, run, run_worker, settings, thunk
+from lakeshore.base import copying
 from lakeshore.cli.app import run as cli
 from lakeshore.errors import DispatchError
 from lakeshore.keys import KeyNotFound
@@ -363,6 +364,61 @@ def test_a_retry_finds_its_own_file_after_another_job(lab, is_running):
         other.end()
     assert job.retry().write("!", mode="a").end().fetch() == "mine!"
     assert (other.end() if is_running else other).fetch() == "other"
+
+
+@pytest.mark.parametrize(
+    ("key", "mode", "expected"),
+    [("model", "w", "a1\na2\n"), ("model", "a", "a1\nb\na2\n"), ("all.csv", "w", "b\na1\na2\n")],
+)
+def test_a_retry_adds_its_end_only_to_a_file_that_has_its_beginning(lab, key, mode, expected):
+    job = lab.job().write("a1\n", key, mode).fail()
+    other = lab.job().write("b\n", key, mode)
+    job.retry().write("a2\n", key, "a")
+    other.end(key)
+    assert (job.end(key).fetch(key), content(lab.root / key)) == ("a1\na2\n", expected)
+
+
+def test_a_key_that_is_a_hard_link_to_another_keeps_its_version(lab):
+    def link():
+        run.write("best").unlink(missing_ok=True)
+        run.write("best").hardlink_to(run.write("model"))
+
+    jobs = []
+    for text in "123":
+        jobs.append(lab.job().write(text))
+        jobs[-1].do(link)
+        jobs[-1].end(["model", "best"])
+    assert [job.fetch() + job.fetch("best") for job in jobs] == ["11", "22", "33"]
+
+
+def test_fetching_warns_of_a_file_that_was_written_without_a_key(lab, caplog):
+    for name in ("input", "plain"):
+        (lab.root / name).write_text("old")
+        os.utime(lab.root / name, (1, 1))
+    first, second = lab.job(), lab.job()
+    for job in (first, second):
+        job.do(lambda job=job: (lab.root / "plain").write_text(job.id))
+    first.end(["plain", "input"])
+    second.end("plain")
+    assert (first.fetch("input"), caplog.text) == ("old", "")
+    first.fetch("plain")
+    assert f"no record that job {first.id} wrote" in caplog.text
+
+
+def test_fetching_a_directory_names_the_other_files_of_the_destination(lab, tmp_path, caplog):
+    first, second = lab.job().fill(a="1"), lab.job().fill(b="2")
+    assert (first.end("out").fetch("out", tmp_path), caplog.text) == ({"a": "1"}, "")
+    assert second.end("out").fetch("out", tmp_path) == {"a": "1", "b": "2"}
+    assert f"still has a, which job {second.id} did not write" in caplog.text
+
+
+def test_the_error_for_an_edited_version_names_the_file_that_was_edited(lab, monkeypatch):
+    monkeypatch.setattr(copying, "clone", lambda source, target: False)  # a clone would keep the version
+    first, _ = (lab.job().write(text).end() for text in "12")
+    path = lab.q.fetch(first.id, "model")
+    path.write_text("edited")
+    with pytest.raises(KeyNotFound, match=re.escape(repr(str(path)))):
+        first.fetch()
 
 
 def test_a_retry_that_has_saved_a_path_waits_for_it(lab):
