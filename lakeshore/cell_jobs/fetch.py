@@ -93,13 +93,19 @@ def bring_back_all(plane: Plane, ids: list[str]) -> list[str]:
     return list(dict.fromkeys(notes))
 
 
-def _bring_back_here(row: JobRow, stored: Stored, loaded: OwnFiles | None = None) -> list[str]:
+def _envelope_if_from_here(stored: Stored) -> Envelope | None:
+    """Return the envelope of a job that was submitted from the working directory, and ran in another."""
     data = None if stored.folder is None else stored.plane.envelope(stored.id)
     if data is None:
-        return []
+        return None
     envelope = Envelope.from_bytes(data, copy=False)
     place = envelope.cfg.get("standby") or envelope.cfg.get("origin", {})
-    if place.get("folder") != working_folder():
+    return envelope if place.get("folder") == working_folder() else None
+
+
+def _bring_back_here(row: JobRow, stored: Stored, loaded: OwnFiles | None = None) -> list[str]:
+    envelope = _envelope_if_from_here(stored)
+    if envelope is None:
         return []
     cell = cell_of(envelope)
     return bring_back(row, stored, None if cell is None else cell["identity"].get("shipment"), loaded)
@@ -192,8 +198,11 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
         )
     returned = Returned(Path.cwd())
     jobs = [JobFiles(row, stored, returned, {}) for row, stored in finished]
-    latest = _latest_versions(jobs)
+    latest = _latest_versions(jobs, follows_removals=is_owned and not patterns)
     notes = list(dict.fromkeys(note for job in jobs for note in job.notes)) if is_owned else []
+    if is_owned and not patterns:  # nothing else may have told this directory about a function's files
+        with unobserved():
+            notes += _follow_removals(jobs)
     subject = f"job {ids[0]}" if len(ids) == 1 else f"the {len(ids)} jobs"
     if is_owned and all(stored.folder is None for _, stored in finished):
         notes.append(f"{subject} stored no files. A job that runs in your own directory leaves them there")
@@ -214,6 +223,14 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
     yield from lines
     if any(each.job.stored.is_shared for each in chosen):
         yield _SHARED
+
+
+def _follow_removals(jobs: list[JobFiles]) -> Iterator[str]:
+    """Remove the local copies of what the user's jobs have removed, so that no later job gets them again."""
+    for job in jobs:
+        is_own = job.removed and job.stored.area is None and not job.is_of_other_owner
+        if is_own and _envelope_if_from_here(job.stored) is not None:
+            yield from Delivery(job, job.origin.finished_at).run_removals()
 
 
 class _Version(NamedTuple):
@@ -251,10 +268,12 @@ def _fetch_chosen(plane: Plane, chosen: list[_Version], returned: Returned, *, f
         yield f"could not fetch {some(names)}: {why}"
 
 
-def _latest_versions(jobs: list[JobFiles]) -> dict[str, _Version]:
+def _latest_versions(jobs: list[JobFiles], *, follows_removals: bool) -> dict[str, _Version]:
     """Return the newest version of each file. Of two with the same time, that of the later job is used."""
     latest: dict[str, _Version] = {}
     for job in jobs:
+        for name in job.removed if follows_removals and job.stored.area is None else ():
+            latest.pop(name, None)
         for file in job.written:
             if file.name not in latest or file.modified_ns >= latest[file.name].file.modified_ns:
                 latest[file.name] = _Version(job, file)

@@ -390,10 +390,12 @@ def fetch(
         from lakeshore.operations.stored import StoredFacts
 
         stored = StoredFacts.of(plane, id)
-        if not (
-            existing_row(plane, id, "fetch").get("owner") and any(file.content for file in stored.written)
-        ):
+        if not existing_row(plane, id, "fetch").get("owner"):
             raise typer.BadParameter("KEY is missing. Add the path that the job passed to run.write.")
+        if not any(file.content for file in stored.written):
+            raise typer.BadParameter(
+                f"job {id} has stored no files from its directory. To get a file from run.write, add its KEY."
+            )
         key = "."
     with scope("", root=root or settings.read().root):
         path = SyncQueue("-", dispatch=plane).fetch(id, key, dest)

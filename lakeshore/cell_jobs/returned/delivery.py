@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
@@ -16,6 +17,7 @@ from lakeshore.notebook.notes import Remark
 from lakeshore.operations.stored import Written
 from lakeshore.planes.contract import JobRow
 from lakeshore.planes.host_files import AgentFiles, OwnFiles
+from lakeshore.planes.owners import user_of
 from lakeshore.shipping.conflicts import LocalUpdate, Outcome, back_up
 from lakeshore.shipping.returned import (
     SMALL_BYTES,
@@ -81,6 +83,8 @@ class JobFiles:
         The files that the job wrote. A name that no worker would report is left out.
     removed : list of str
         The files and directories that it removed.
+    is_of_other_owner : bool
+        Whether the job is another user's, so that the local files are no earlier versions of its files.
     notes : list of str
         Sentences about the files that cannot be downloaded, because no agent serves the job's directory.
     """
@@ -92,6 +96,7 @@ class JobFiles:
         self.origin = Origin.of(row, stored)
         written = stored.written
         self.removed = stored.removed
+        self.is_of_other_owner = row.get("owner") is not None and row.get("owner") != user_of(stored.plane)
         self._is_loaded = False
         was_killed = not stored.has_listed_files and row["state"] != State.SUCCEEDED
         self.notes: list[str] = []
@@ -131,7 +136,9 @@ class JobFiles:
 
     def local(self, name: str, file: Written | None) -> Local:
         """Compare a local path with the file that the job has left, or with None if it removed the file."""
-        return self.returned.compare(name, file, self.sent.get(name))
+        local = self.returned.compare(name, file, self.sent.get(name))
+        is_taken = local == "replaceable" and os.path.lexists(self.returned.project / name)
+        return "own" if is_taken and self.is_of_other_owner else local
 
 
 def _is_outside(name: str) -> bool:
@@ -160,10 +167,7 @@ class Delivery:
         stored = self._job.stored
         wanted = []
         try:
-            # In this order, files come before their folder.
-            for name in sorted(filter(is_returnable, self._job.removed), reverse=True):
-                with noting_problem(self._problems, name):
-                    self._remove(name)
+            self._remove_all()
             for name in filter(is_returnable, stored.created):
                 with noting_problem(self._problems, name):
                     self._create(name)
@@ -178,6 +182,20 @@ class Delivery:
             update_pending(wanted)
         self._download_small(wanted)
         return [*self._notes(), *self._job.notes]
+
+    def run_removals(self) -> list[str]:
+        """Follow only the job's removals, and return the notes for the user."""
+        try:
+            self._remove_all()
+        finally:
+            self._returned.save()
+        return list(self._notes())
+
+    def _remove_all(self) -> None:
+        # In this order, files come before their folder.
+        for name in sorted(filter(is_returnable, self._job.removed), reverse=True):
+            with noting_problem(self._problems, name):
+                self._remove(name)
 
     def _local(self, name: str, file: Written | None) -> Local:
         """Classify the local path of a file that the job has written, or with None, has removed."""
