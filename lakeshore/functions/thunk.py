@@ -489,7 +489,7 @@ class Thunk:
         else:
             pushed, setup = None, logging_setup()
             remote = None if plane is None or transport == "pickle" else capabilities(plane).remote
-            if remote is not None:
+            if remote is not None and (transport == "ref" or not sending.needs_owners_folder(fn, remote)):
                 pushed = with_code(fn, remote, force=transport == "ref")
             if pushed is None:
                 described = sending.describe(

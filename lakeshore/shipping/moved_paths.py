@@ -10,11 +10,14 @@ from collections.abc import Collection, Mapping
 from contextvars import ContextVar
 from pathlib import PurePath
 from types import FunctionType, MappingProxyType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parts import held_by, is_of_the_process
 from lakeshore.analysis.search import Search
+
+_TOO_HIGH: Final = re.compile(r"/[^/]*|/(home|Users)/[^/]+")
+"""A home directory is no project, and under a directory such as /content, a string may be part of a URL."""
 
 
 @functools.lru_cache(maxsize=64)
@@ -65,6 +68,10 @@ class Move(NamedTuple):
             if is_only_on_host or may_be_text:
                 return match[0]
         return new + match["rest"]
+
+    def replaces(self, original: str, counterpart: str) -> bool:
+        """Return whether a path that a module may have derived from ``__file__`` moves with that module."""
+        return not self.is_users and not os.path.lexists(original)
 
     def to_submitter(self, text: str) -> str:
         """Return a string in which the paths in the job's directory are those on the submitter's machine."""
@@ -127,13 +134,27 @@ def _is_imported(obj: Any) -> bool:
     return name is not None and namespace_of(sys.modules.get(name)) is obj
 
 
+def _top_of_module(names: Any, move: Move) -> str | None:
+    """Return the highest directory that a module may start from, as in ``Path(__file__).parents[2]``."""
+    file = names.get("__file__")
+    if type(file) is not str:
+        return None
+    original = PurePath(move.to_submitter(file))  # the loader may have moved it already
+    parents = original.parents[: names["__name__"].count(".") + 2]
+    return next((str(path) for path in reversed(parents) if not _TOO_HIGH.fullmatch(str(path))), None)
+
+
 def _move_globals(names: Any, move: Move) -> None:
+    top = _top_of_module(names, move)
     for name, value in list(names.items()):
         if type(value) is not str and not issubclass(type(value), PurePath):
             continue
         is_inside = f"{value}{os.sep}".startswith(f"{move.old}{os.sep}")
-        if is_inside or name == "__file__":
-            path = os.path.normpath(PurePath(move.new, os.path.relpath(value, move.old)))
+        is_near = top is not None and f"{value}{os.sep}".startswith(f"{top}{os.sep}")
+        if not (is_inside or is_near or name == "__file__"):
+            continue
+        path = os.path.normpath(PurePath(move.new, os.path.relpath(value, move.old)))
+        if is_inside or name == "__file__" or move.replaces(str(value), path):
             if str(value).endswith(os.sep):  # code may append a file name to it
                 path += os.sep
             names[name] = type(value)(path)

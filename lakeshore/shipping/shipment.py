@@ -137,7 +137,7 @@ class Shipment:
         search = PathSearch(folder, self._hidden, self._limits.n_files)
         self._chooser = FileChooser(search, self._wanted, history, self._is_notebook, self._is_uploaded)
         self._earlier = Manifest()  # what the job gets from the shipment that this one continues
-        mentions = Mentions(folder, has_packages=True, is_separate=self._is_notebook)
+        mentions = Mentions(folder, has_packages=standby is None, is_separate=self._is_notebook)
         mentions.add_values(values)
         for source in sources:
             if self._is_notebook:
@@ -154,7 +154,7 @@ class Shipment:
 
     def continued(self, values: Iterable[Any]) -> Self | None:
         """Return a shipment of what further values need in addition to this one, or None for nothing."""
-        mentions = Mentions(self._folder, has_packages=True, is_separate=self._is_notebook)
+        mentions = Mentions(self._folder, has_packages=self._standby is None, is_separate=self._is_notebook)
         mentions.add_values(values)
         if not mentions.texts and not mentions.modules:
             return None

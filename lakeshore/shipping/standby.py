@@ -49,6 +49,10 @@ class StandbyMove(Move):
             return match[0]
         return super()._match_to_host(match)
 
+    def replaces(self, original: str, counterpart: str) -> bool:
+        """Return True, except for data that was not sent, and that the worker can read where it is."""
+        return os.path.lexists(counterpart) or not os.access(original, os.R_OK)
+
 
 class FarMove(StandbyMove):
     """The same on another machine, where an equal path is another file."""

@@ -96,7 +96,7 @@ class RemoteFiles:
         return str(code.get("digest") or "") if self.code_mounts and isinstance(code, dict) else ""
 
     @contextmanager
-    def mounted(self, cfg: JobConfig, job: str | None = None) -> Iterator[Mount | None]:
+    def mounted(self, cfg: JobConfig, job: str | None = None, owner: str = "") -> Iterator[Mount | None]:
         """Put this job's code first on the import path, in place of any other job's code.
 
         Raises
@@ -126,7 +126,7 @@ class RemoteFiles:
                         "plane. Submit the job again."
                     )
 
-            mount = at(cache_folder_of(settings.read().home, digest, fetch), roots)
+            mount = at(cache_folder_of(settings.read().home, digest, fetch, owner=owner), roots)
         with self._turns.taken(mount):
             yield mount
 

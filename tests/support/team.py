@@ -104,9 +104,10 @@ class Lab:
             [*CLI, *words], env=os.environ | self.env(name), cwd=self.home(name), check=False, **options
         )
 
-    def notebook(self, name):
+    def notebook(self, name, **options):
         env = self.env(name) | {"JPY_SESSION_NAME": str(self.home(name) / "train.ipynb")}
-        kernel = self._opened.enter_context(Kernel(self.home(name), Path(env["LAKESHORE_HOME"]), env=env))
+        kernel = Kernel(self.home(name), Path(env["LAKESHORE_HOME"]), env=env, **options)
+        self._opened.enter_context(kernel)
         kernel.ok("%load_ext lakeshore", "import os")
         return kernel
 

@@ -1,6 +1,7 @@
 """Owners share no process, working directory or file key, and get their files to and from the worker."""
 
 import hashlib
+import importlib
 import io
 import os
 import re
@@ -10,6 +11,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.editable import Editable, write
 from support.lab_machine import needs_sshd
 from support.team import CLI, Lab
 from support.waiting import wait_until
@@ -23,6 +25,16 @@ WORKER = ["worker", "start", "--queue", "gpu", "--allow-pickled", "--grace", "1"
 MODES = {"a": 0o750, "b": 0o755}
 SUBMIT = "%%lakeshore submit gpu -q"
 RUN = "%%lakeshore run gpu --allow-pickled"
+TRAIN = """from pathlib import Path
+ROOT = Path(__file__).parents[2]
+def main(name):
+    (ROOT / "runs").mkdir(exist_ok=True)
+    with open(ROOT / "runs" / "last.txt", "a") as file:
+        file.write((ROOT / "configs" / f"{name}.json").read_text())
+    return (ROOT / "runs" / "last.txt").read_text()
+def count():
+    return (ROOT / "data" / "rows.csv").read_text()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +47,7 @@ def shared(tmp_path_factory):
             command = [*CLI, *WORKER]
             if not needs_sshd.args[0]:
                 command = ["setpriv", "--bounding-set=-dac_override,-dac_read_search", *command]
-            env = os.environ | lab.env("service")
+            env = os.environ | lab.env("service") | {"HOME": str(lab.home("service"))}
             lab.processes.append(subprocess.Popen(command, env=env, cwd=lab.home("service")))
             yield lab
         finally:
@@ -86,6 +98,11 @@ def call(lab, name, fn, *args):
 def submit(lab, name, kernel, code, flags=""):
     job = eval(kernel.ok(f"{SUBMIT} {flags}\n{code}", "job"))
     return job, lab.queue(name).result(job, timeout=120)
+
+
+def commit(repository):
+    for words in ("init -q", "add -A", "-c user.name=a -c user.email=a@example.com commit -qm first"):
+        subprocess.run(["git", *words.split()], cwd=repository, check=True)
 
 
 def put(plane, storage, key, data, **options):
@@ -206,6 +223,89 @@ def test_an_editable_package_in_a_private_home_is_sent(shared, member):
     assert submit(shared, "a", kernel, "def f():\n    return mine.net.size()\njob = f()")[1] == "7"
     assert submit(shared, "a", kernel, "job = mine.net.size()")[1] == "7"
     assert kernel.ok(f"{RUN}\nn = mine.net.size()", "n") == "'7'"
+
+
+@needs_sshd
+@pytest.mark.variants("editable-notebooks", "git-notebooks")
+@pytest.mark.parametrize("folder", ["notebooks", "."])
+@pytest.mark.parametrize("kind", ["editable", "git", "plain"])
+def test_a_package_finds_the_data_and_the_outputs_of_its_repository(shared, member, kind, folder):
+    _, project = member("a")
+    environment = Editable(project)
+    environment.write("train.py", TRAIN)
+    repository = project / "repo"
+    files = {"configs/base.json": "x", "data/rows.csv": "rows", ".gitignore": "data\nruns", "notebooks/a": ""}
+    for name, text in files.items():
+        write(repository / name, text)
+    if kind == "git":
+        commit(repository)
+    kernel = shared.notebook("a", **({"python": environment.python} if kind == "editable" else {}))
+    if kind != "editable":
+        kernel.ok(f"import sys; sys.path.append({str(repository / 'src')!r})")
+    kernel.ok(f"os.chdir({str(repository / folder)!r})", "from lab.train import count, main")
+    assert submit(shared, "a", kernel, "job = count()")[1] == "rows"
+    assert submit(shared, "a", kernel, "job = main('base')")[1] == "x"
+    assert submit(shared, "a", kernel, "def f():\n    return main('base')\njob = f()")[1] == "xx"
+    kernel.ok("%lakeshore fetch job")
+    assert (repository / "runs/last.txt").read_text() == "xx"
+    assert kernel.literal(f"{RUN}\ntext = main('base') + count()", "text") == "xxxrows"
+    kernel.close()
+
+
+def test_owners_with_the_same_commit_do_not_share_its_directory(shared, tmp_path, monkeypatch):
+    source = TRAIN.replace("def main", "from lakeshore import udf\n@udf(transport='ref')\ndef main")
+    write(tmp_path / "src/same_commit/train.py", source)
+    write(tmp_path / "src/same_commit/__init__.py", "")
+    write(tmp_path / "configs/base.json", "x")
+    write(tmp_path / ".gitignore", "__pycache__")
+    commit(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path / "src")
+    call = thunk(importlib.import_module("same_commit.train").main, "base")
+    for name in "cd":
+        job = shared.queue(name).submit(call)
+        assert shared.queue(name).result(job, timeout=120) == "x"
+    assert "wrote runs/last.txt in " in str(list(shared.queue("d").logs(job)))
+
+
+def test_the_log_names_a_file_in_the_home_that_all_owners_share(shared):
+    def save():
+        for name in ("~/last.pt", "~/.cache-of-a-library"):
+            Path(name).expanduser().write_text("")
+
+    queue = shared.queue("c")
+    queue.result(job := queue.submit(thunk(save)), timeout=120)
+    assert "wrote ~/last.pt in the home directory of the worker's account" in str(list(queue.logs(job)))
+
+
+@needs_sshd
+def test_fetching_another_owners_job_keeps_the_own_file(shared, member):
+    jobs = {}
+    for name in "ab":
+        kernel, project = member(name)
+        code = f"def f():\n    Path('model.pt').write_text({name!r})\njob = f()"
+        jobs[name], _ = submit(shared, name, kernel, code)
+        kernel.ok("%lakeshore fetch job")
+    assert "kept your version of model.pt" in kernel.run(f"%lakeshore fetch {jobs['a']}").text
+    assert (project / "model.pt").read_text() == "b"
+    kernel.ok(f"%lakeshore fetch {jobs['a']} --force")
+    assert [(project / name).read_text() for name in ("model.pt", ".changed-model.pt")] == ["a", "b"]
+
+
+@needs_sshd
+def test_fetching_follows_the_removals_of_a_job_except_for_an_edited_file(shared, member):
+    kernel, project = member("a")
+    for name in ("a", "b"):
+        write(project / "inbox" / name, name)
+    code = """def drain():
+    paths = sorted(Path("inbox").iterdir())
+    return [path.unlink() or path.name for path in paths]
+job = drain()"""
+    assert submit(shared, "a", kernel, code)[1] == ["a", "b"]
+    write(project / "inbox/b", "edited")
+    text = kernel.run("%lakeshore fetch job").text
+    assert "removed inbox/a" in text
+    assert "removed inbox/b on the host. Your version differs" in text
+    assert submit(shared, "a", kernel, code)[1] == ["b"]
 
 
 @needs_sshd

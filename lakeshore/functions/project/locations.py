@@ -13,6 +13,7 @@ from lakeshore.analysis.modules import find_source, is_installed_package
 from lakeshore.functions.project.record import Bundle
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.moved_paths import moved
+from lakeshore.shipping.standby import StandbyMove
 
 if TYPE_CHECKING:
     from lakeshore.shipping.git_trees.mount import Mount
@@ -55,7 +56,8 @@ class Locations:
         installed = find_source(top) if module.is_editable and is_installed_package(top) else None
         if installed is not None and (is_hosted or not self._bundle.data):
             return str(Path(installed).parents[module.is_package])
-        if is_hosted and not module.is_editable:  # its package data is among the job's files
+        has_own_place = not module.is_editable or isinstance(self._move, StandbyMove)
+        if is_hosted and has_own_place:  # its package data is among the job's files
             return None
         with contextlib.suppress(OSError):  # only package data and new processes need the files
             return str(_unpacked(self._bundle))

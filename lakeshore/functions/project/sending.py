@@ -19,6 +19,7 @@ from lakeshore.functions.project.import_path import has_entry, own_path, read_fi
 from lakeshore.functions.project.mentions import parts_of, strings_among
 from lakeshore.functions.project.needs import Needs
 from lakeshore.functions.project.record import Project, Stored
+from lakeshore.functions.reference import by_reference
 from lakeshore.functions.source import inner_function
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.place import machine_id
@@ -72,6 +73,18 @@ def describe(fn: Callable[..., Any], strings: frozenset[str] | None, **options: 
     if _HAS_NEEDS:
         return transport.describe(fn, strings=strings, **options)
     return transport.describe(fn, **options)
+
+
+def needs_owners_folder(fn: Callable[..., Any], plane: Plane) -> bool:
+    """Return whether a member's function may find files through ``__file__``.
+
+    Such a function must not run from a git tree, which lacks the ignored data, and returns no outputs.
+    """
+    from lakeshore.shipping import standby  # only a submit to a control plane needs it
+
+    reference = by_reference(fn, force=True) if _HAS_NEEDS and standby.is_needed(plane) else None
+    needs = None if reference is None else transport.with_needs(reference, frozenset()).get("needs")
+    return needs is not None and any(b"__file__" in each.source for each in needs.bundle.modules.values())
 
 
 def beyond_git_tree(reference: dict[str, Any]) -> dict[str, Any]:

@@ -212,16 +212,18 @@ class MountLock:
 
 
 def cache_folder_of(
-    home: Path, digest: str, fetch: Callable[[BinaryIO], object], bounds: Bounds = BOUNDS
+    home: Path, digest: str, fetch: Callable[[BinaryIO], object], bounds: Bounds = BOUNDS, *, owner: str = ""
 ) -> Path:
     """Return the directory ``<home>/code/<digest>``, which contains the unpacked code with this digest.
 
     If the directory does not exist, `fetch` is called to write the archive to a file. The archive is unpacked
     under a temporary name and then renamed, so a killed process leaves no partial code. Raise
     `ArchiveRefused` if the archive has the wrong digest or is not safe to unpack.
+
+    Jobs can write beside their code, so the name of an `owner`'s directories selects a separate copy.
     """
     code = home / "code"
-    target = code / check_digest(digest)
+    target = code / (f"{check_digest(digest)}-{owner}" if owner else check_digest(digest))
     if target.is_dir():
         with contextlib.suppress(OSError):
             os.utime(target)  # the time of its last use, for `_delete_old`

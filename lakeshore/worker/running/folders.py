@@ -54,8 +54,10 @@ class Folders:
 
     def _call_mounted(self, remote: RemoteFiles) -> Done | Failed:
         """Call the function with the job's own code first on the import path."""
+        claimed = self._state.claimed
+        owner = "" if claimed.owner is None else self._state.owner_name()
         try:
-            with remote.mounted(self._state.envelope.cfg, self._state.claimed.id) as mount:
+            with remote.mounted(self._state.envelope.cfg, claimed.id, owner) as mount:
                 origin = self._state.envelope.cfg.get("origin")
                 # A thread of a kernel must not change that kernel's directory or modules.
                 is_in_kernel = settings.kernel_host() and not os_process.owns_the_process()

@@ -25,10 +25,9 @@ from lakeshore.shipping.written_files import changed_since
 from lakeshore.worker.job_folder import Displacement
 from lakeshore.worker.outcome import LEFT_SECONDS, Done, Failed
 from lakeshore.worker.running.state import RunState
+from lakeshore.worker.running.stray_files import StrayFiles
 
-_SHARE_IT: Final = (
-    "put the data outside the project, in a directory that the worker can read, and use its absolute path"
-)
+_SHARE_IT: Final = "copy the data to a directory that the worker can read, such as /data, and use that path"
 _PAUSE_SECONDS: Final = 5.0
 _TICK_SECONDS: Final = 0.02
 """How far file times may lag behind the clock."""
@@ -126,7 +125,9 @@ class OwnerWorkspace:
     def _run_with_files(
         self, job: HostedJob, call: Callable[[MoveCall | None], Done | Failed]
     ) -> Done | Failed:
-        with workspace(job) as relocate:
+        code = None if job.mount is None else job.mount.folder
+        strays = StrayFiles(self._displacement.folder, self._state.root(), code, self._note_unless_forked)
+        with workspace(job) as relocate, strays.watching():
             self._adopt_earlier_files()
             try:
                 outcome = call(relocate)
@@ -136,6 +137,10 @@ class OwnerWorkspace:
         if self._is_recorded and isinstance(outcome, Done) and not self._record.files:
             self._owners.forget(self._record.job)
         return outcome
+
+    def _note_unless_forked(self, text: str) -> None:
+        if not self._state.is_forked() and not self._state.cancel.stopping():
+            self._state.note(text)
 
     def _adopt_earlier_files(self) -> None:
         """Count the files of earlier attempts as written. An attempt that was killed has stored none."""
@@ -169,5 +174,7 @@ class OwnerWorkspace:
                     "another job of yours ran in the same directory, and may have written some of these "
                     "files. To keep each job's version, use different names or run.write"
                 )
+        if removed := facts.get("removed"):
+            job.note(f"the job removed {some(removed)}. To remove your copy too: %lakeshore fetch {job.id}")
         if unstored := [file.name for file in written if file.content is None]:
             job.note(f"{some(unstored)} was not stored with the job, and stays in {self._folder}")

@@ -257,6 +257,25 @@ def test_function_calls_get_their_files_and_modules(is_in_git, connect, tmp_path
 
 
 @pytest.mark.long
+def test_a_module_finds_the_data_above_the_working_directory(connect, tmp_path, monkeypatch):
+    source = """from pathlib import Path
+ROOT = Path(__file__).parents[1]
+def read():
+    return (ROOT / "data" / "rows.csv").read_text()
+"""
+    for name, text in {"src/above.py": source, "data/rows.csv": "rows", "notebooks/a.txt": ""}.items():
+        (tmp_path / "repo" / name).parent.mkdir(parents=True)
+        (tmp_path / "repo" / name).write_text(text)
+    monkeypatch.chdir(tmp_path / "repo/notebooks")
+    monkeypatch.syspath_prepend(tmp_path / "repo/src")
+    try:
+        q = lakeshore.SyncQueue("gpu", dispatch=connect())
+        assert q.call(lakeshore.thunk(importlib.import_module("above").read), timeout=SECONDS) == "rows"
+    finally:
+        del sys.modules["above"]
+
+
+@pytest.mark.long
 def test_a_notebook_job_takes_the_files_beside_its_notebook(tmp_path, connect):
     cells = [{"cell_type": "code", "source": "%matplotlib inline\nimport helper\nopen('a.csv')"}]
     (tmp_path / "train.ipynb").write_text(json.dumps({"nbformat": 4, "cells": cells}))
