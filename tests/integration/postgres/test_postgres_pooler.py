@@ -73,12 +73,17 @@ class Bouncer:
             nobody = pwd.getpwnam("nobody")
             user = {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
         self.process = subprocess.Popen(self._command, cwd="/", stderr=subprocess.DEVNULL, **user)
-        wait_until(self._accepts_connections)
+        try:
+            wait_until(self._accepts_connections)
+        except AssertionError:
+            self.close()
+            raise
 
     def _accepts_connections(self):
         assert self.process.poll() is None
         try:
-            psycopg.connect(self.dsn("postgres")).close()
+            # By default, one attempt that gets no answer would take 130 s, which is more than the whole wait.
+            psycopg.connect(self.dsn("postgres"), connect_timeout=5).close()
         except psycopg.OperationalError:
             return False
         return True
