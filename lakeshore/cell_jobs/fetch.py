@@ -268,7 +268,7 @@ def _fetch_chosen(plane: Plane, chosen: list[_Version], returned: Returned, *, f
         yield f"could not fetch {some(names)}: {why}"
 
 
-def _latest_versions(jobs: list[JobFiles], *, follows_removals: bool) -> dict[str, _Version]:
+def _latest_versions(jobs: list[JobFiles], *, follows_removals: bool = False) -> dict[str, _Version]:
     """Return the newest version of each file. Of two with the same time, that of the later job is used."""
     latest: dict[str, _Version] = {}
     for job in jobs:
