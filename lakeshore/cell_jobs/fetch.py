@@ -198,9 +198,11 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
         )
     returned = Returned(Path.cwd())
     jobs = [JobFiles(row, stored, returned, {}) for row, stored in finished]
-    latest = _latest_versions(jobs, follows_removals=is_owned and not patterns)
+    # A member may fetch a function's files without ever waiting for the job with a magic.
+    follows_removals = is_owned and not patterns
+    latest = _latest_versions(jobs, follows_removals=follows_removals)
     notes = list(dict.fromkeys(note for job in jobs for note in job.notes)) if is_owned else []
-    if is_owned and not patterns:  # nothing else may have told this directory about a function's files
+    if follows_removals:
         with unobserved():
             notes += _follow_removals(jobs)
     subject = f"job {ids[0]}" if len(ids) == 1 else f"the {len(ids)} jobs"
@@ -228,8 +230,9 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
 def _follow_removals(jobs: list[JobFiles]) -> Iterator[str]:
     """Remove the local copies of what the user's jobs have removed, so that no later job gets them again."""
     for job in jobs:
-        is_own = job.removed and job.stored.area is None and not job.is_of_other_owner
-        if is_own and _envelope_if_from_here(job.stored) is not None:
+        if not job.removed or job.stored.area is not None or job.is_of_other_owner:
+            continue
+        if _envelope_if_from_here(job.stored) is not None:
             yield from Delivery(job, job.origin.finished_at).run_removals()
 
 
