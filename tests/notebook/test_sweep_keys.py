@@ -1,5 +1,7 @@
 """The jobs of a notebook's sweep write the same file."""
 
+import re
+
 import pytest
 from support.projects import project
 
@@ -66,6 +68,14 @@ Path('out/plain.pt').write_text(str(lr))
     notes = [kernel.run(f"%lakeshore load {job}").text for job in kernel.value("jobs")]
     latest = kernel.value("Path('cell.pt').read_text()")
     assert ["cell.pt is not this job's version" in note for note in notes] == [lr != latest for lr in "123"]
+
+
+def test_fetching_the_plain_file_of_a_cell_warns_only_after_another_write(kernel):
+    kernel.ok("%%lakeshore run cells\nPath('single.pt').write_text('cell')\njob = run.invocation_id")
+    fetching = "print(q.fetch(job, 'single.pt').read_text())"
+    assert kernel.run(fetching).text.strip() == "cell"
+    kernel.ok("Path('single.pt').write_text('a later version')")
+    assert re.search("may (not )?be (that|another) job's version", kernel.run(fetching).text)
 
 
 @pytest.mark.variants("True")

@@ -267,6 +267,14 @@ def test_owners_with_the_same_commit_do_not_share_its_directory(shared, tmp_path
     assert "wrote runs/last.txt in " in str(list(shared.queue("d").logs(job)))
 
 
+def test_a_shell_says_that_a_job_has_stored_no_files(shared):
+    queue = shared.queue("c")
+    queue.result(job := queue.submit(thunk(lambda: None)), timeout=120)
+    assert "has stored no files from its directory" in " ".join(
+        shared.shell("c", "fetch", job).stderr.split()
+    )
+
+
 def test_the_log_names_a_file_in_the_home_that_all_owners_share(shared):
     def save():
         for name in ("~/last.pt", "~/.cache-of-a-library"):
