@@ -147,7 +147,7 @@ def add_submit(p: Parser) -> None:
         "--dry-run",
         action="store_true",
         help="show what would be submitted, without submitting it. Any code that must run in the kernel "
-        "first still runs. For example, `train(load_data())` still calls load_data().",
+        "first still runs. For example, `data = load_data(); train(data)` still calls load_data().",
     )
     for flag in ("--background", "--detach"):
         p.refuse(flag, "A submitted job always runs in the background, unless you add --wait")
