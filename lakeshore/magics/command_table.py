@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 from collections.abc import Callable, Collection, Mapping
 
 from lakeshore.base.text import (
@@ -23,6 +24,15 @@ from lakeshore.notebook.submit.flags import add_submit
 from lakeshore.operations import kernel_help
 from lakeshore.operations.connect import HELP
 from lakeshore.states import TERMINAL, State, parse_states
+
+
+def sentence(summary: str) -> str:
+    """Return the summary of a command or an action as the first sentence of its help."""
+    return f"{summary[0].upper()}{summary[1:]}."
+
+
+def _add_action(actions: argparse._SubParsersAction[Parser], name: str, summary: str) -> Parser:
+    return actions.add_parser(name, help=summary, description=sentence(summary))
 
 
 def _release(p: Parser) -> None:
@@ -233,12 +243,12 @@ def _schedules(p: Parser) -> None:
         ("pause", "stop submitting jobs until the schedule is resumed"),
         ("resume", "resume a paused schedule at its next scheduled time"),
     ):
-        actions.add_parser(name, help=what).add_argument("name", metavar="NAME")
+        _add_action(actions, name, what).add_argument("name", metavar="NAME")
 
 
 def _worker(p: Parser) -> None:
     actions = p.add_subparsers(dest="action", required=True, metavar="start|stop|status", parser_class=Parser)
-    start = actions.add_parser("start", help="start a worker for a queue")
+    start = _add_action(actions, "start", "start a worker for a queue")
     start.add_argument("queue", metavar="QUEUE")
     how = start.add_mutually_exclusive_group()
     how.add_argument(
@@ -258,11 +268,13 @@ def _worker(p: Parser) -> None:
         help="run cells and pickled functions even if other users can write to the store or control plane. "
         "Those users could then run their own code in this worker.",
     )
-    for name, what in (
-        ("stop", "stop after the running jobs finish"),
-        ("status", "show this kernel's workers"),
-    ):
-        actions.add_parser(name, help=what).add_argument("queue", nargs="?", metavar="QUEUE")
+    stop = (
+        "stop this kernel's workers. A running job gets 30 seconds to finish, and is then interrupted and "
+        "returned to its queue"
+    )
+    only = "only the workers of this queue (default: all)"
+    for name, what in (("stop", stop), ("status", "show this kernel's workers")):
+        _add_action(actions, name, what).add_argument("queue", nargs="?", metavar="QUEUE", help=only)
 
 
 def _workers(p: Parser) -> None:
@@ -303,7 +315,7 @@ def _connect(p: Parser, texts: Mapping[str, str] = HELP) -> None:
 def _kernel(p: Parser) -> None:
     texts = kernel_help.OPTIONS
     actions = p.add_subparsers(dest="action", metavar="COMMAND", parser_class=Parser)
-    parsers = {name: actions.add_parser(name, help=what) for name, what in kernel_help.ACTIONS.items()}
+    parsers = {name: _add_action(actions, name, what) for name, what in kernel_help.ACTIONS.items()}
     _connect(parsers["add"], texts)
     parsers["add"].add_argument("--name", metavar="NAME", help=texts["name"])
     parsers["add"].add_argument("--env", action="append", metavar="NAME", help=texts["env"])
@@ -378,57 +390,79 @@ def _deleting(p: Parser) -> None:
 
 
 def _help(p: Parser) -> None:
-    p.add_argument("command", nargs="?", metavar="COMMAND")
+    p.add_argument("command", nargs="?", metavar="COMMAND", help="the command, such as submit or worker")
+    p.add_argument("subcommand", nargs="?", metavar="ACTION", help="an action of that command, such as start")
 
 
 def _no_arguments(p: Parser) -> None:
     pass
 
 
-COMMANDS: Mapping[str, tuple[Callable[[Parser], None], str]] = {
-    "run": (add_run, "run the cell as a job, wait for it, and load its variables"),
-    "auto": (add_auto, "run every following cell as if it started with %%lakeshore run"),
-    "local": (_no_arguments, "run the cell in the kernel, even if auto is on"),
-    "submit": (add_submit, "submit the cell to a queue"),
-    "recent": (
-        _no_arguments,
-        "show this notebook's recent jobs, with buttons such as Compare and Load",
-    ),
-    "status": (_no_arguments, "show queues, workers, the size of the store and suggested next steps"),
-    "ls": (_ls, "list jobs, newest first"),
-    "stream": (_stream, "show a job's live panel"),
-    "logs": (_logs, "show a job's printed output"),
-    "wait": (_wait, "wait for jobs to finish"),
-    "result": (_result, "return a job's result"),
-    "load": (add_load, "load the variables that a submitted cell assigned or changed"),
-    "release": (_release, "free the memory that this notebook's variables use on workers"),
-    "fetch": (_fetch, "download the files that a job wrote on a connected or shared machine"),
-    "compare": (_compare, "compare the recent runs of a cell: their curves, parameters and code"),
-    "table": (_table, "return the arguments and latest metrics of jobs as a pandas DataFrame"),
-    "curves": (add_ref, "return the whole curves of jobs as a pandas DataFrame"),
-    "notebook": (_notebook, "save a job's executed notebook, including partial output"),
-    "show": (_show, "show a job's details"),
-    "cancel": (_cancel, "cancel jobs"),
-    "requeue": (_requeue, "run failed or cancelled jobs again"),
-    "why": (add_ref, "explain why a job is not running, and suggest a fix"),
-    "tag": (_tag, "add or remove a job's tags"),
-    "rename": (_rename, "give a job or a sweep another name"),
-    "delete": (_delete, "delete finished jobs, with their variables and logs"),
-    "pause": (_queue, "pause a queue; running jobs continue"),
-    "resume": (_queue, "resume a paused queue"),
-    "limit": (_limit, "show or set a queue's concurrency and rate limits"),
-    "schedules": (_schedules, "list and manage recurring jobs"),
-    "connect": (_connect, "run jobs on another machine or a SLURM cluster, using ssh"),
-    "disconnect": (_disconnect, "use this machine again; jobs on the other machine keep running"),
-    "kernel": (_kernel, "add, list and stop durable kernels, and show the output that you have missed"),
-    "undo": (_undo, "bring back the variables from before the last cell of a durable kernel"),
-    "worker": (_worker, "start, stop or show this kernel's workers"),
-    "workers": (_workers, "list the active workers on all machines"),
-    "open": (_no_arguments, "open the web page that shows queues, jobs and workers"),
-    "plane": (_plane, "show or change where jobs are kept (a store or a control plane)"),
-    "queues": (_no_arguments, "list queues with their job counts by state"),
-    "prune": (_prune, "delete old finished jobs, or the variables of cells that have run again"),
-    "doctor": (_no_arguments, "check the setup and suggest fixes"),
-    "help": (_help, "list the commands, or show the help for one command"),
+Command = tuple[Callable[[Parser], None], str]
+"""The function that adds the arguments of a subcommand, and the summary of that subcommand."""
+
+GROUPS: Mapping[str, Mapping[str, Command]] = {
+    "Start jobs": {
+        "submit": (add_submit, "submit a cell or a notebook to a queue, without waiting"),
+        "run": (add_run, "run the cell as a job, wait for it, and load its variables"),
+        "worker": (_worker, "start, stop or show this kernel's workers"),
+    },
+    "Follow jobs": {
+        "recent": (_no_arguments, "show this notebook's recent jobs, like %lakeshore alone"),
+        "ls": (_ls, "list jobs, newest first"),
+        "stream": (_stream, "show a job's live panel"),
+        "logs": (_logs, "show a job's printed output"),
+        "show": (_show, "show a job's details"),
+        "why": (add_ref, "explain why a job is not running, and suggest a fix"),
+        "wait": (_wait, "wait for jobs to finish"),
+        "open": (_no_arguments, "open the web page that shows queues, jobs and workers"),
+    },
+    "Get results": {
+        "result": (_result, "return a job's result"),
+        "load": (add_load, "load the variables that a submitted cell assigned or changed"),
+        "fetch": (_fetch, "download the files that a job wrote on another or a shared machine"),
+        "compare": (_compare, "compare the recent runs of a cell: curves, parameters and code"),
+        "table": (_table, "return the arguments and latest metrics of jobs as a DataFrame"),
+        "curves": (add_ref, "return the whole curves of jobs as a DataFrame"),
+        "notebook": (_notebook, "save a job's executed notebook, including partial output"),
+    },
+    "Manage jobs and queues": {
+        "cancel": (_cancel, "cancel jobs"),
+        "requeue": (_requeue, "run failed or cancelled jobs again"),
+        "tag": (_tag, "add or remove a job's tags"),
+        "rename": (_rename, "give a job or a sweep another name"),
+        "delete": (_delete, "delete finished jobs, with their variables and logs"),
+        "queues": (_no_arguments, "list queues with their job counts by state"),
+        "pause": (_queue, "pause a queue; running jobs continue"),
+        "resume": (_queue, "resume a paused queue"),
+        "limit": (_limit, "show or set a queue's concurrency and rate limits"),
+        "schedules": (_schedules, "list and manage recurring jobs"),
+    },
+    "Durable kernels": {
+        "kernel": (_kernel, "add, list, stop and restore kernels, and show their missed output"),
+        "undo": (_undo, "bring back a durable kernel's variables from before the last cell"),
+    },
+    "Other machines": {
+        "connect": (_connect, "run jobs on another machine or a SLURM cluster, using ssh"),
+        "disconnect": (_disconnect, "use this machine again; jobs on the other machine keep running"),
+        "workers": (_workers, "list the active workers on all machines"),
+        "plane": (_plane, "show or change where jobs are kept (a store or a control plane)"),
+    },
+    "Maintenance and help": {
+        "status": (_no_arguments, "show queues, workers, the store's size and suggested next steps"),
+        "doctor": (_no_arguments, "check the setup and suggest fixes"),
+        "prune": (_prune, "delete old finished jobs, or the variables of superseded runs"),
+        "release": (_release, "free the memory that this notebook's variables use on workers"),
+        "help": (_help, "list the commands, or show the options of one command"),
+    },
+    "Every cell as a job (the durable kernel is usually the better choice)": {
+        "auto": (add_auto, "run every following cell as if it started with %%lakeshore run"),
+        "local": (_no_arguments, "run the cell in the kernel, even if auto is on"),
+    },
 }
-"""Maps each subcommand to the function that adds its arguments, and to its summary."""
+"""The subcommands under their headings, in the order of the help."""
+
+COMMANDS: Mapping[str, Command] = {
+    name: command for group in GROUPS.values() for name, command in group.items()
+}
+"""Every subcommand by name."""

@@ -16,7 +16,7 @@ from lakeshore.base.text import (
     parse_duration,
     parse_size,
 )
-from lakeshore.magics.command_table import COMMANDS
+from lakeshore.magics.command_table import COMMANDS, sentence
 from lakeshore.notebook.arguments import Parser
 from lakeshore.notebook.words import expand_all, split
 from lakeshore.operations.usage import extra_argument
@@ -124,7 +124,7 @@ def parser(command: str) -> Parser:
     """Return the parser of a subcommand."""
     add_arguments, what = COMMANDS[command]
     program = f"{'%%' if command in CELL_COMMANDS else '%'}lakeshore {command}"
-    parser = Parser(prog=program, description=f"{what[0].upper()}{what[1:]}.", allow_abbrev=False)
+    parser = Parser(prog=program, description=sentence(what), allow_abbrev=False)
     add_arguments(parser)
     return parser
 
@@ -206,28 +206,15 @@ def _bind_values(command: str, words: list[str]) -> list[str]:
     return out
 
 
-def summary() -> str:
-    """Return the short help, with one line for each command."""
-    lines = [
-        "Run cells as durable jobs, and manage jobs, queues and workers.",
-        "",
-        "    %%lakeshore run [QUEUE] [flags]              run the cell as a job and wait for it",
-        "    %%lakeshore [flags]                          the same, on the default queue",
-        "    %lakeshore auto QUEUE [flags]                run every following cell as a job",
-        "    %%lakeshore submit [QUEUE] [flags]           submit the cell or its calls without waiting",
-        "    %lakeshore submit FILE.ipynb QUEUE [flags]   submit a whole notebook",
-        "    %lakeshore COMMAND [arguments]               run a command (default: recent)",
-        "",
-        *(f"    {name:<10} {what}" for name, (_, what) in COMMANDS.items()),
-        "",
-        "REF is a job id, its start or end, a key, or a variable that holds one or more ids.",
-        "Every command accepts -h. %lakeshore? lists all flags.",
-        "",
-    ]
-    return "\n".join(lines)
-
-
-def overview() -> str:
-    """Return the full help, which `%lakeshore?` and `%%lakeshore?` display."""
-    parsers = (inner for name in COMMANDS for inner in _with_actions(parser(name)))
-    return "\n".join([summary(), *(inner.format_help() for inner in parsers)])
+def help_of(command: str, action: str | None = None) -> str:
+    """Return the help of a subcommand or of one of its actions. Raise `UsageError` if there is none."""
+    check(command)
+    outer = parser(command)
+    actions = {inner.prog.split()[-1]: inner for inner in _with_actions(outer) if inner is not outer}
+    if action is None:
+        more = f"\nFor the options of an action, run %lakeshore help {command} ACTION.\n" if actions else ""
+        return outer.format_help() + more
+    if action not in actions:
+        hint = nearest(action, actions)
+        raise UsageError(f"{outer.prog} has no action {action!r}.{hint} See %lakeshore help {command}")
+    return actions[action].format_help()

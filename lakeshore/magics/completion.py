@@ -71,6 +71,11 @@ def _complete(
     return word, [text for text in candidates if text.startswith(word)]
 
 
+def _actions_of(command: str) -> list[str]:
+    first = first_argument([command]) if command in COMMANDS else None
+    return [] if first is None else list(first.choices or ())
+
+
 def _candidates(words: list[str], word: str, plane: Callable[[], Plane], *, cell: bool) -> Iterable[str]:
     if not words:
         return CELL_COMMANDS if cell else [name for name in COMMANDS if name not in CELL_COMMANDS]
@@ -79,11 +84,13 @@ def _candidates(words: list[str], word: str, plane: Callable[[], Plane], *, cell
         return []
     if word.startswith("-"):
         return flags(command)
-    if command == "help":
+    if words == ["help"]:
         return list(COMMANDS)
+    if command == "help":
+        return _actions_of(words[1]) if len(words) == 2 else []
+    if len(words) == 1 and (actions := _actions_of(command)):  # such as the `start` of `worker start`
+        return actions
     first = first_argument(words)
-    if first is not None and first.choices and len(words) == 1:  # such as the `start` of `worker start`
-        return list(first.choices)
     kind = None if first is None else first.dest
     try:
         if words == ["auto"]:

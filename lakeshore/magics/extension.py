@@ -22,6 +22,7 @@ from lakeshore.cell_jobs.debugging import restore_debugger, watch_debugger
 from lakeshore.errors import Detached, LakeshoreError
 from lakeshore.magics import commands, completion
 from lakeshore.magics.line_commands import LineCommands
+from lakeshore.magics.overview import overview
 from lakeshore.notebook import detached_workers, first_line
 from lakeshore.notebook.arguments import HelpWanted
 from lakeshore.notebook.disturbances.watch import WATCH
@@ -184,10 +185,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         return f"{count}.{index + 1}" if index else str(count)
 
 
-# `%magic` displays the docstring. `%lakeshore?` prefers `getdoc`, so the slow full help is built on demand:
-# https://ipython.readthedocs.io/en/stable/api/generated/IPython.core.oinspect.html#IPython.core.oinspect.getdoc
-vars(LakeshoreMagics.lakeshore)["getdoc"] = commands.overview
-LakeshoreMagics.lakeshore.__doc__ = commands.summary()
+LakeshoreMagics.lakeshore.__doc__ = overview()
 
 
 @dataclass(frozen=True, slots=True)

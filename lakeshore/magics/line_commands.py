@@ -24,6 +24,7 @@ from lakeshore.base.text import first_line, plural, visible
 from lakeshore.cell_jobs.auto.mode import auto_of
 from lakeshore.errors import DispatchError, UnknownInvocation
 from lakeshore.magics import commands
+from lakeshore.magics.overview import overview
 from lakeshore.notebook import job_refs
 from lakeshore.notebook.disturbances.cancels import wait_for_threads
 from lakeshore.notebook.origin import notebook_path
@@ -431,10 +432,9 @@ class LineCommands:
 
     def _help(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
         if options.command is None:
-            sys.stdout.write(commands.summary())
-            return
-        commands.check(options.command)
-        sys.stdout.write(commands.parser(options.command).format_help())
+            sys.stdout.write(overview())
+        else:
+            sys.stdout.write(commands.help_of(options.command, options.subcommand))
 
 
 class _RecentJobs(Record):

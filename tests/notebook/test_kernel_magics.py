@@ -65,7 +65,7 @@ def test_tab_and_question_mark(shared_kernel: Kernel) -> None:
         assert reply["matches"] == matches
         assert text[: reply["cursor_start"]] + matches[0] == text[: text.rindex(" ") + 1] + matches[0]
     (page,) = kernel.run("%lakeshore?").reply["payload"]
-    assert all(word in page["data"]["text/plain"] for word in ("submit", "--on-interrupt", "doctor"))
+    assert all(word in page["data"]["text/plain"] for word in ("%%lakeshore submit gpu", "doctor"))
 
 
 @pytest.mark.quick

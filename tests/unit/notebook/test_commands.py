@@ -109,14 +109,6 @@ def test_help_on_each(command: str, flag: str) -> None:
         commands.parse(command, [flag])
 
 
-def test_overview_holds_every_command_and_flag() -> None:
-    text = commands.overview()
-    for command in commands.COMMANDS:
-        assert command in text
-        for flag in commands.flags(command):
-            assert flag in text, f"{command} {flag}"
-
-
 @pytest.mark.parametrize("age", ["90 min", "1 h 30 min", "1h30", "'2 days'", "1.5 h"])
 def test_durations_of_two_words(age: str) -> None:
     parsed = commands.parse("prune", split(f"--older-than {age} --dry-run"))

@@ -102,12 +102,6 @@ def test_help_of_a_command(nb: Notebook) -> None:
     assert nb.plane.queues() == {}
 
 
-@pytest.mark.parametrize("ask", ["%lakeshore?", "%%lakeshore?"])
-def test_question_mark_lists_all(nb: Notebook, ask: str) -> None:
-    shown = nb.run(ask).out
-    assert all(word in shown for word in ("submit", "--max-size", "worker", "requeue", "--older-than"))
-
-
 @pytest.mark.parametrize(
     ("text", "says"),
     [
@@ -125,6 +119,8 @@ def test_question_mark_lists_all(nb: Notebook, ask: str) -> None:
         ("%lakeshore cancel --all", "--queue Q --all"),
         ("%lakeshore cancel --queue gpu", "--queue Q --all"),
         ("%lakeshore help nope", "'nope'"),
+        ("%lakeshore help worker strat", "Did you mean start"),
+        ("%lakeshore help ls all", "no action 'all'"),
         ("%lakeshore ls $nope", "nope"),
         ("%lakeshore ls {nope}", "nope"),
     ],
@@ -561,6 +557,8 @@ def test_completion(nb: Notebook) -> None:
     assert complete(nb, "%%lakeshore submit gpu --re") == ["--result", "--retries"]
     assert complete(nb, "rows = %lakeshore ls g") == ["gpu"]
     assert complete(nb, "x = 1\n%lakeshore worker start g") == ["gpu"]
+    assert complete(nb, "%lakeshore help wo") == ["worker", "workers"]
+    assert complete(nb, "%lakeshore help worker sto") == ["stop"]
     assert complete(nb, "%lakeshore worker s") == ["start", "status", "stop"]
     assert complete(nb, f"%lakeshore cancel {id[:6]}") == [id]
     assert complete(nb, "%lakeshore ls --st") == ["--state"]
