@@ -422,8 +422,8 @@ GROUPS: Mapping[str, Mapping[str, Command]] = {
         "load": (add_load, "load the variables that a submitted cell assigned or changed"),
         "fetch": (_fetch, "download the files that a job wrote on another or a shared machine"),
         "compare": (_compare, "compare the recent runs of a cell: curves, parameters and code"),
-        "table": (_table, "return the arguments and latest metrics of jobs as a DataFrame"),
-        "curves": (add_ref, "return the whole curves of jobs as a DataFrame"),
+        "table": (_table, "return jobs' arguments and latest metrics as a pandas DataFrame"),
+        "curves": (add_ref, "return the whole curves of jobs as a pandas DataFrame"),
         "notebook": (_notebook, "save a job's executed notebook, including partial output"),
     },
     "Manage jobs and queues": {
