@@ -18,6 +18,7 @@ from lakeshore.functions.reference import by_reference
 from lakeshore.functions.source import kind_of, label_of
 from lakeshore.functions.thunk import Thunk, thunk
 from lakeshore.ids import new_id
+from lakeshore.operations.full_ids import full_id
 from lakeshore.planes.base import existing_row
 from lakeshore.planes.contract import Plane, check_id, check_whole
 from lakeshore.pools import outcomes
@@ -113,7 +114,8 @@ class Executor(concurrent.futures.Executor):
         UnknownInvocation
             If the job does not exist on this plane.
         """
-        existing_row(self.queue.plane, check_id(id))
+        id = full_id(self.queue.plane, check_id(id))
+        existing_row(self.queue.plane, id)
         return self._watcher.follow(id)
 
     def map(

@@ -12,8 +12,8 @@ _ID: Final = re.compile(
 
 
 def shorten_ids(text: str) -> str:
-    """Replace each generated job id with its last eight characters, which all commands accept.
+    """Replace each generated job id with its last eight characters, which commands and queues accept.
 
-    An id within a path or a longer name stays whole. So does one in quotes, because Python needs the full id.
+    An id within a path or a longer name stays whole. So does one in quotes, which may be part of a program.
     """
     return _ID.sub(r"\1", text)

@@ -14,6 +14,7 @@ from lakeshore.charts.columns import differing, unused_name
 from lakeshore.errors import NotSupported, job_not_found
 from lakeshore.metrics.numbers import EXACT_POINTS, Metric
 from lakeshore.operations.best_values import ExtremesReader
+from lakeshore.operations.full_ids import full_ids
 from lakeshore.operations.metrics import JobMetrics
 from lakeshore.operations.ranking import RANKS, Ranking
 from lakeshore.operations.sweep import Sweep, SweepJob, metric_keys
@@ -37,7 +38,7 @@ def table(plane: Plane, ids: Jobs, *, rank: str | None = None, metric: str | Non
         raise ValueError(f"rank: expected 'last', 'best' or None, got {rank!r}.")
     pandas = _import_pandas()
     now = time.time()
-    jobs = _read(plane, _ids_of(ids))
+    jobs = _read(plane, _ids_of(plane, ids))
     ranking = None
     if jobs and (rank is not None or metric is not None):
         ranking = _ranking(plane, jobs, rank, metric)
@@ -51,7 +52,7 @@ def curves(plane: Plane, ids: Jobs) -> pandas.DataFrame:
     pandas = _import_pandas()
     rows: list[dict[str, Any]] = []
     axes: dict[str, None] = {}
-    job_ids = _ids_of(ids)
+    job_ids = _ids_of(plane, ids)
     for id in job_ids:
         if plane.get(id) is None:
             raise job_not_found(id, "cannot build the table")
@@ -117,10 +118,10 @@ def _import_pandas() -> Any:
     return pandas
 
 
-def _ids_of(jobs: Jobs) -> list[str]:
-    if isinstance(jobs, str):
-        return [jobs]
-    return list(dict.fromkeys(str(job["id"]) if isinstance(job, Mapping) else job for job in jobs))
+def _ids_of(plane: Plane, jobs: Jobs) -> list[str]:
+    listed = [jobs] if isinstance(jobs, str) else jobs
+    ids = [str(job["id"]) if isinstance(job, Mapping) else job for job in listed]
+    return list(dict.fromkeys(full_ids(plane, ids)))
 
 
 def ranking_of(plane: Plane, ids: Sequence[str], rank: str | None, metric: str | None) -> Ranking:

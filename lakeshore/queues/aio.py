@@ -16,6 +16,7 @@ from functools import cache, partial, wraps
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 from lakeshore.errors import Detached, InvocationCancelled, InvocationFailed, WaitTimeout
+from lakeshore.operations.full_ids import full_id, is_short
 from lakeshore.operations.wait import Watch, timed_out, warn
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, JobRow, Plane, check_id, linked
@@ -152,6 +153,8 @@ class Queue:
             raise
 
     async def _result(self, id: str, timeout: float | None) -> Any:
+        if is_short(id):
+            id = await _in_thread(full_id, self.plane, id)
         waits, watch = _waits_of(self.plane), Watch(self.plane)
         packed: bytes | None = None
         while packed is None:

@@ -14,6 +14,7 @@ from lakeshore import settings
 from lakeshore.base.text import size
 from lakeshore.base.warning import warn_user
 from lakeshore.errors import CaptureTooLarge, ContentError, DispatchError, PackError, PlaneUnavailable
+from lakeshore.operations.full_ids import full_id
 from lakeshore.planes.base import capabilities, stores_content
 from lakeshore.planes.content.folder import ContentFolder
 from lakeshore.planes.content.store import Use
@@ -52,7 +53,18 @@ class Batch:
         sends the same files each time, so content that was just stored is not offered again.
     """
 
-    __slots__ = ("_held", "_limit", "_max_size", "_needed", "_skipped", "_use", "plane", "shared", "split")
+    __slots__ = (
+        "_full_ids",
+        "_held",
+        "_limit",
+        "_max_size",
+        "_needed",
+        "_skipped",
+        "_use",
+        "plane",
+        "shared",
+        "split",
+    )
 
     def __init__(
         self,
@@ -71,6 +83,7 @@ class Batch:
         self._use: Use | None = None
         self._held: set[str] = set()
         self._needed: dict[Requirements, None] = {}
+        self._full_ids: dict[str, str] = {}
 
     def __enter__(self) -> Batch:
         host_of(self.plane).prepare()
@@ -85,6 +98,12 @@ class Batch:
             # After an error, a prune releases it. Until then, a new submit resumes the upload.
             with contextlib.suppress(DispatchError):
                 store.release(self._use)
+
+    def full_id(self, id: str) -> str:
+        """Return the full id of a job that this batch refers to. Each short id is looked up only once."""
+        if id not in self._full_ids:
+            self._full_ids[id] = full_id(self.plane, id)
+        return self._full_ids[id]
 
     def note(self, fn: dict[str, Any]) -> None:
         """Record what a job that was just packed uses, given its envelope's `fn`."""

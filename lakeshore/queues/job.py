@@ -21,6 +21,7 @@ from lakeshore.ids import new_id
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, Plane, Submission, check_tags, ids_of, invocation_of
 from lakeshore.queues.batch import Batch
+from lakeshore.wire.id_completion import complete_id
 from lakeshore.wire.owned import takes_buffers
 
 
@@ -195,13 +196,16 @@ def submission(
         id = payload.take_id(id)
     elif id is None:
         id = new_id()
-    if parent is None and (context := active_context()) is not None:
+    if isinstance(parent, str):
+        parent = batch.full_id(parent)
+    elif parent is None and (context := active_context()) is not None:
         parent = context.invocation_id
     if envelope is None:
         if has_call:
-            made = payload.__envelope__(
-                id=id, plane=batch.plane, key=key, parent=parent, shared=batch.shared, split=batch.split
-            )
+            with Assigned(complete_id, batch.full_id):
+                made = payload.__envelope__(
+                    id=id, plane=batch.plane, key=key, parent=parent, shared=batch.shared, split=batch.split
+                )
             batch.note(getattr(made, "fn", {}))
             envelope = made.to_bytes()
         elif inspect.isgenerator(payload) or inspect.iscoroutine(payload) or inspect.isasyncgen(payload):
@@ -221,6 +225,8 @@ def submission(
                 )
             envelope = wire.pack(payload)
     waits, own_tags = (payload.waits, payload.tags) if has_call else ({"after": (), "after_any": ()}, ())
+    must_succeed = (*waits["after"], *ids_of(after, "after"))
+    must_finish = (*waits["after_any"], *ids_of(after_any, "after_any"))
     item = Submission(
         envelope=envelope,
         id=id,
@@ -228,8 +234,8 @@ def submission(
         priority=priority,
         parent=parent,
         delay=delay,
-        after=(*waits["after"], *ids_of(after, "after"), *wire.results_in(envelope)),
-        after_any=(*waits["after_any"], *ids_of(after_any, "after_any")),
+        after=(*map(batch.full_id, must_succeed), *wire.results_in(envelope)),
+        after_any=tuple(map(batch.full_id, must_finish)),
         tags=check_tags((*own_tags, *check_tags(tags))),
     )
     batch.store(item)

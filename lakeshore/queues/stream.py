@@ -17,6 +17,7 @@ from lakeshore.errors import (
     UnknownInvocation,
     WaitTimeout,
 )
+from lakeshore.operations.full_ids import full_id
 from lakeshore.operations.rewinds import Repeats, is_rewind
 from lakeshore.operations.wait import Watch, warn
 from lakeshore.planes.contract import LOG_SUFFIX, Plane, check_name, linked
@@ -122,12 +123,20 @@ class Stream:
 
     def check(self) -> None:
         """Raise `UnknownInvocation` unless the job exists."""
+        self._complete_id()
         if not self._exists and self.plane.get(self.id) is None:
             raise UnknownInvocation(
                 f"cannot stream job {self.id!r}: job not found. Check the id, the namespace, and which "
                 "store or control plane you are using (LAKESHORE_HOME, LAKESHORE_URL)."
             )
         self._exists = True
+
+    def _complete_id(self) -> None:
+        """Replace a short id. The constructor does not, because it must not block an event loop."""
+        if not self._exists:
+            suffix = self._journal.removeprefix(self.id)
+            self.id = full_id(self.plane, self.id)
+            self._journal = self.id + suffix
 
     def _read(self, timeout: float | None) -> tuple[int, bytes, wire.Event | None]:
         """Return the next frame and the event it completes, or raise `StopIteration` or the job's error."""
@@ -205,6 +214,7 @@ class Stream:
             )
 
     def _ipython_display_(self) -> None:
+        self._complete_id()
         hooks.show_stream(self)
 
 

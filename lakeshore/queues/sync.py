@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Literal, Never
 from lakeshore import wire
 from lakeshore.base import hooks
 from lakeshore.errors import Detached, DispatchError, UnpackError
+from lakeshore.operations.full_ids import full_id, full_ids
 from lakeshore.operations.wait import packed_result
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import (
@@ -29,6 +30,7 @@ from lakeshore.planes.contract import (
     check_id,
     check_name,
     check_spec,
+    ids_of,
 )
 from lakeshore.planes.default import default_plane
 from lakeshore.planes.limits import Limits
@@ -50,6 +52,9 @@ if TYPE_CHECKING:
 
 class SyncQueue:
     """A queue on a dispatch plane.
+
+    Wherever a method takes the id of an existing job, it also accepts the last eight characters, which
+    messages print. If several ids end in them, it raises `UnknownInvocation`, which lists those ids.
 
     Parameters
     ----------
@@ -224,6 +229,7 @@ class SyncQueue:
         Detached
             On Ctrl-C, which stops the wait but not the job. The message contains the job id.
         """
+        id = full_id(self.plane, id)
         try:
             result = packed_result(self.plane, id, timeout)
         except KeyboardInterrupt:
@@ -262,7 +268,8 @@ class SyncQueue:
         """
         from lakeshore.queues.fetching import fetch  # few programs need it
 
-        return fetch(self.plane, check_id(id), key, dest)
+        id = full_id(self.plane, check_id(id))
+        return fetch(self.plane, id, key, dest)
 
     def notebook(self, id: str, file: str | os.PathLike[str], *, html: bool = False) -> Path:
         """Save the executed notebook of a `notebook_job`, including partial output, and return its path.
@@ -283,7 +290,8 @@ class SyncQueue:
         UnknownInvocation
             If no job has this id.
         """
-        return hooks.save_notebook(self.plane, check_id(id), file, html=html)
+        id = full_id(self.plane, check_id(id))
+        return hooks.save_notebook(self.plane, id, file, html=html)
 
     def variables(
         self, id: str, *names: str, now: bool = False, allow_pickled: bool = False
@@ -312,7 +320,8 @@ class SyncQueue:
             If the job stored no variables or did not store one of `names`. Also if it has not finished,
             unless `now` is true and the job has a snapshot.
         """
-        return hooks.load_variables(self.plane, check_id(id), names, now=now, allow_pickled=allow_pickled)
+        id = full_id(self.plane, check_id(id))
+        return hooks.load_variables(self.plane, id, names, now=now, allow_pickled=allow_pickled)
 
     def stream(self, id: str, since: int = -1, timeout: float | None = 30.0) -> Stream:
         """Return a `Stream` of the values that a job yields, starting after the frame `since`.
@@ -339,12 +348,13 @@ class SyncQueue:
 
     def status(self, id: str) -> JobRow | None:
         """Return a job's row as a dict, or None if the job does not exist."""
-        return self.plane.get(id)
+        return self.plane.get(full_id(self.plane, id))
 
     def cancel(self, id: str) -> bool:
         """Cancel a queued or running job. Return False if it has already finished or does not exist."""
         from lakeshore.operations.actions import cancel
 
+        id = full_id(self.plane, id, exhaustive=True)
         return cancel(self.plane, [id])[id]
 
     def requeue(self, id: str, *, resume: bool = False) -> bool:
@@ -360,6 +370,7 @@ class SyncQueue:
         """
         from lakeshore.operations.actions import requeue
 
+        id = full_id(self.plane, id, exhaustive=True)
         outcome = requeue(self.plane, [id], resume=resume)[id]
         if outcome.error is not None:
             raise outcome.error
@@ -377,6 +388,7 @@ class SyncQueue:
         """
         from lakeshore.operations.actions import tag
 
+        id = full_id(self.plane, id, exhaustive=True)
         return tag(self.plane, id, tags, remove)
 
     def rename(self, id: str, name: str) -> None:
@@ -393,6 +405,7 @@ class SyncQueue:
         """
         from lakeshore.operations.actions import rename
 
+        id = full_id(self.plane, id, exhaustive=True)
         rename(self.plane, id, name)
 
     def delete(self, ids: str | Iterable[str], *, dry_run: bool = False) -> Removal:
@@ -410,7 +423,8 @@ class SyncQueue:
         """
         from lakeshore.operations.space import delete_all
 
-        return delete_all(self.plane, ids, dry_run=dry_run)
+        wanted = full_ids(self.plane, ids_of(ids, "ids"), exhaustive=True)
+        return delete_all(self.plane, wanted, dry_run=dry_run)
 
     def table(
         self,
@@ -495,7 +509,7 @@ class SyncQueue:
         """
         from lakeshore.operations.why import explain
 
-        return explain(self.plane, id)
+        return explain(self.plane, full_id(self.plane, id))
 
     def limits(self) -> Limits:
         """Return the limits of this queue: ``running``, ``per_minute``, ``paused`` and ``names``."""
@@ -657,6 +671,8 @@ class SyncQueue:
             The filters ``tags``, ``name``, ``args``, ``since`` and ``until``. A job must match all of them.
             See `Plane.invocations`, which can also list the jobs of all queues.
         """
+        if before is not None:
+            before = full_id(self.plane, before)
         return self.plane.invocations(self.name, state=state, limit=limit, before=before, **search)
 
     def workers(self) -> list[WorkerRow]:

@@ -56,6 +56,7 @@ from msgpack import Packer, unpackb
 from lakeshore.base import hooks
 from lakeshore.errors import UnpackError
 from lakeshore.wire import paths
+from lakeshore.wire.id_completion import complete_id
 from lakeshore.wire.large import Fields, Parts, split_raw, with_raw
 
 MAX_DIGITS = 100_000
@@ -487,7 +488,7 @@ class ResultOf:
     latest: Callable[[], str] | None = field(default=None, compare=False, repr=False)
 
     def _body(self) -> bytes:
-        id = self.id if self.latest is None else self.latest()
+        id = complete_id.get()(self.id) if self.latest is None else self.latest()
         return _RESULT_MARK + bytes([len(id)]) + id.encode("ascii")
 
     def __reduce__(self) -> tuple[Any, ...]:
