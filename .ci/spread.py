@@ -34,6 +34,14 @@ ALL = "not timing"
 PROCESSES = min(2 * (os.cpu_count() or 1), 16)
 """The number of processes in all. There are two for each core, so that waiting overlaps computing."""
 HALF = PROCESSES // 2
+PROGRAMS = {
+    "LEGACY_PYTHON": "legacy/bin/python",
+    "WINDOWS_PYTHON": "windows/python",
+    "FIREFOX": "firefox/bin/firefox",
+    "GECKODRIVER": "firefox/bin/geckodriver",
+    "VOILA": "voila/bin/voila",
+}
+"""The variables that tell the tests where .ci/run has installed a program in FOLDER."""
 
 
 @dataclass(frozen=True)
@@ -130,10 +138,7 @@ def execute(run: Run, folder: Path) -> Outcome:
         env["TEST_OUTCOMES"] = str(record)
         env["TEST_PYTHONS"] = os.pathsep.join(str(python) for python in pythons if python.exists())
         env["PATH"] += os.pathsep + str(folder / "programs" / "bin")
-        if (legacy := folder / "legacy" / "bin" / "python").exists():
-            env["LEGACY_PYTHON"] = str(legacy)
-        if (windows := folder / "windows" / "python").exists():
-            env["WINDOWS_PYTHON"] = str(windows)
+        env |= {name: str(folder / path) for name, path in PROGRAMS.items() if (folder / path).exists()}
         tasks.run(command, env=env, stdout=output, stderr=subprocess.STDOUT)
     print(f"--- {run.suite} on Python {run.python}\n{log.read_text('utf-8', 'replace')}", flush=True)
     return read_outcome(folder, run.suite, run.python)
