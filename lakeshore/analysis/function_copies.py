@@ -5,7 +5,9 @@ import __future__
 
 import ast
 import copy
+import dis
 import functools
+import inspect
 import linecache
 import sys
 from collections.abc import Collection, Iterator, Mapping
@@ -27,15 +29,23 @@ class Definition(NamedTuple):
     class_name: str | None
 
 
-def definition_of(code: CodeType, names: dict[str, Any]) -> Definition | None:
-    """Return the definition of an ordinary function with the globals `names`, or None if it is unknown."""
-    if suspends(code):
+def definition_of(code: CodeType, names: dict[str, Any], *, may_yield: bool = False) -> Definition | None:
+    """Return the definition of an ordinary function with the globals `names`, or None if it is unknown.
+
+    With `may_yield`, that includes a generator function which has no ``yield from``.
+    """
+    if suspends(code) and not (may_yield and _only_yields(code)):
         return None
     # `super()` needs the first parameter, which a resumed copy lacks if that is a closure's variable.
     if "__class__" in code.co_freevars and not set(code.co_varnames[:1]).isdisjoint(code.co_cellvars):
         return None
     text = "".join(linecache.getlines(code.co_filename, names))
     return _find(code, text)
+
+
+def _only_yields(code: CodeType) -> bool:
+    is_generator = code.co_flags & inspect.CO_GENERATOR
+    return bool(is_generator) and all(each.opname != "SEND" for each in dis.get_instructions(code))
 
 
 @functools.lru_cache(maxsize=256)

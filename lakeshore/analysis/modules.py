@@ -21,13 +21,14 @@ version number identifies its content, so that a result may be reused without lo
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import importlib.util
 import os
 import site
 import sys
 import sysconfig
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from itertools import accumulate
 from pathlib import Path
@@ -209,6 +210,7 @@ def _location_in(spec: ModuleSpec) -> Location:
 _installed: dict[tuple[str, str | None], bool] = {}
 _of_libraries: set[tuple[str, str | None]] = set()
 """The names and files of installed modules that are not own. Searches ask about these for every object."""
+_adopted: set[str] = set()
 
 
 def is_installed(module: ModuleType) -> bool:
@@ -289,6 +291,8 @@ def _outermost_package(name: str) -> str | None:
 
 
 def _is_own_at(name: str, location: Location, *, is_installed: bool) -> bool:
+    if name.partition(".")[0] in _adopted:
+        return location.file is None or location.file.endswith(".py")
     if is_installed:
         return _is_editable_at(name, location)
     if not location.places or name.partition(".")[0] == _OUR_WIDGETS:
@@ -334,10 +338,25 @@ def is_users_module(name: object) -> bool:
     """Return whether a module name is that of the notebook, or of one of the user's own modules."""
     if type(name) is not str or name == "builtins":  # searches ask for this one most often
         return False
+    if _adopted and name.partition(".")[0] in _adopted:
+        return True
     return name in MAIN_MODULES or is_own(sys.modules.get(name))
 
 
 _own: dict[str, tuple[object, bool]] = {}
+
+
+@contextlib.contextmanager
+def adopting(package: str) -> Iterator[None]:
+    """Count the modules of a top-level package as the user's own in the block, even if it is installed."""
+    _adopted.add(package)
+    _of_libraries.clear()
+    _own.clear()
+    try:
+        yield
+    finally:
+        _adopted.discard(package)
+        _own.clear()
 
 
 def loaded_own_modules() -> list[str]:

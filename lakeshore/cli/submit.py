@@ -147,6 +147,13 @@ def submit(
             "GPU.",
         ),
     ] = None,
+    resume: Annotated[
+        bool,
+        Option(
+            "--resume",
+            help="Take snapshots while the function runs, and continue from the latest one after a crash.",
+        ),
+    ] = False,
     after: After = None,
     after_any: AfterAny = None,
     notify: Annotated[
@@ -206,7 +213,9 @@ def submit(
     seconds = None if timeout is None else read_value(parse_duration, timeout, "--timeout")
     later = 0.0 if delay is None else read_value(parse_duration, delay, "--delay")
     calls = [
-        call.with_options(name=name, tags=tag, retries=retries, timeout=seconds, ranks=ranks)
+        call.with_options(
+            name=name, tags=tag, retries=retries, timeout=seconds, ranks=ranks, resume=resume or None
+        )
         for call in make_calls(_load(function), arg, grid, is_local=options.environment.url is None)
     ]
     if function.endswith(".ipynb"):

@@ -8,8 +8,18 @@ from __future__ import annotations
 import sys
 import threading
 import weakref
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
 from contextvars import Context, copy_context
 from types import coroutine
 from typing import Any, NoReturn
@@ -41,6 +51,7 @@ def run_body(
     check: Callable[[Any, list[str]], None] | None = None,
     forked: Callable[[BaseException | None], NoReturn] | None = None,
     manifest: Callable[[Yields], Any] = Yields.manifest,
+    yields: Yields | None = None,
 ) -> Any:
     """Run `fn` to completion in the current run context and return its result.
 
@@ -58,6 +69,8 @@ def run_body(
         exit that process, because the child's copy of the event loop shares file descriptors with the parent.
     manifest : callable, optional
         Computes the result of a generator that returned None.
+    yields : Yields, optional
+        Receives the yielded keys, if `fn` runs a generator itself.
 
     Raises
     ------
@@ -68,13 +81,12 @@ def run_body(
     """
     if isinstance(fn, BodyWrapper):
         fn = fn.fn
-    yields: Yields | None = None
     with carrying():
         result = fn(*args, **kwargs)
         while type(result) not in PLAIN_TYPES:
             if isinstance(result, Generator):
                 yields = yields or Yields()
-                result = _run_generator(result, emit, yields)
+                result = run_generator(result, emit, yields)
             elif isinstance(result, AsyncGenerator):
                 yields = yields or Yields()
                 result = _in_loop(_run_async_generator(result, emit, yields), forked)
@@ -93,8 +105,9 @@ def run_body(
     return result
 
 
-def _run_generator(generator: Generator[Any, Any, Any], emit: Callable[[Any], None], yields: Yields) -> Any:
-    try:
+def run_generator(generator: Generator[Any, Any, Any], emit: Callable[[Any], None], yields: Yields) -> Any:
+    """Pass each value of a generator to `yields` and to `emit`, and return its result."""
+    with closing_on_error(generator):
         while True:
             try:
                 value = next(generator)
@@ -102,6 +115,13 @@ def _run_generator(generator: Generator[Any, Any, Any], emit: Callable[[Any], No
                 return stop.value
             yields.add(value)
             emit(value)
+
+
+@contextmanager
+def closing_on_error(generator: Generator[Any, Any, Any]) -> Iterator[None]:
+    """Close a generator if the block raises."""
+    try:
+        yield
     except BaseException as error:
         try:
             generator.close()

@@ -17,14 +17,14 @@ from weakref import WeakKeyDictionary
 from lakeshore.base import call_hooks
 from lakeshore.base.warning import warn_user
 from lakeshore.context import active_context
-from lakeshore.errors import PackError
+from lakeshore.errors import PackError, TransportError
 from lakeshore.functions import uses
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.deferred import has_lazy_annotations, without_annotations
 from lakeshore.functions.job_name import JobName
 from lakeshore.functions.logs import logging_setup
 from lakeshore.functions.reference import by_reference, with_code
-from lakeshore.functions.source import label_of, signature_of
+from lakeshore.functions.source import kind_of, label_of, signature_of
 from lakeshore.ids import new_id
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, check_id, check_name, check_number, check_tags
@@ -72,6 +72,8 @@ class Options:
         The maximum size in bytes of a function that is sent by value, including the data that it captures.
     ranks : int
         The number of new processes that run the function together, as under ``torchrun``.
+    resume : bool
+        Whether the job takes snapshots, and continues from the latest one after its process was lost.
     """
 
     retries: int | None = None
@@ -82,6 +84,7 @@ class Options:
     transport: str | None = None
     capture_limit: int | None = None
     ranks: int | None = None
+    resume: bool | None = None
 
     def __post_init__(self) -> None:
         retries = self.retries
@@ -106,11 +109,20 @@ class Options:
             check_name(self.name, "name")
         if self.ranks is not None:
             check_ranks(self.ranks)
+        if self.resume is not None and not isinstance(self.resume, bool):
+            raise ValueError(f"resume must be True or False, got {self.resume!r}.")
+        if self.resume and self.ranks:
+            raise ValueError(
+                "a job with ranks cannot resume from snapshots. Remove the option resume, and save the job's "
+                "progress with run.checkpoint."
+            )
 
     def __getstate__(self) -> list[Any]:
-        """Return the fields in order. Without ranks, the pickle is that of earlier releases."""
+        """Return the fields in order. Without the newer ones, the pickle is that of earlier releases."""
         values = [getattr(self, each.name) for each in fields(self)]
-        return values if self.ranks else values[:-1]
+        if self.resume:
+            return values
+        return values[:-1] if self.ranks else values[:-2]
 
     def __setstate__(self, values: list[Any]) -> None:
         vars(self).update(zip((each.name for each in fields(self)), values, strict=False))
@@ -122,7 +134,7 @@ class Options:
 
     def cfg(self) -> JobConfig:
         """Return the options that a worker reads, as the envelope's `cfg`."""
-        names = ("retries", "backoff", "timeout", "name", "log", "ranks")
+        names = ("retries", "backoff", "timeout", "name", "log", "ranks", "resume")
         given = {name: value for name in names if (value := getattr(self, name)) is not None}
         return cast("JobConfig", given)
 
@@ -186,6 +198,15 @@ def _check_call(fn: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[s
         # `bind` would report the missing argument, but the misspelled one is the cause.
         reason = f"got an unexpected keyword argument {unknown[0]!r}" if near else error
         raise TypeError(f"{label_of(fn)}(): {reason}. Its signature is {signature}.{hint}") from None
+
+
+def _check_resumable(fn: Callable[..., Any]) -> None:
+    """Raise `TransportError` for a function of which no snapshot can be taken."""
+    if kind_of(fn) in ("async", "asyncgen"):
+        raise TransportError(
+            f"{label_of(fn)}() is async, so it cannot resume from snapshots. Submit it without resume, and "
+            "save its progress with run.checkpoint."
+        )
 
 
 _NO_ARGS, _NO_KWARGS = pack([]), pack({})
@@ -268,6 +289,7 @@ class Thunk:
         capture_limit: int | None = None,
         tags: str | Iterable[str] | None = None,
         ranks: int | None = None,
+        resume: bool | None = None,
     ) -> Thunk:
         """Return a copy of this call with different options. Options that are None are left unchanged.
 
@@ -292,6 +314,9 @@ class Thunk:
         ranks : int, optional
             Run the function in this many new processes on one worker, as under ``torchrun``. The job's values
             and its result are those of rank 0.
+        resume : bool, optional
+            Take snapshots of the function while it runs, and continue from the latest one after a crash. A
+            retry after an exception starts from the beginning.
 
         Raises
         ------
@@ -314,6 +339,7 @@ class Thunk:
             transport=transport,
             capture_limit=capture_limit,
             ranks=ranks,
+            resume=resume,
         )
         return call
 
@@ -438,6 +464,8 @@ class Thunk:
 
         fn, limit, cfg = self.fn, self.options.capture_limit, self.options.cfg()
         transport = self.options.transport or "auto"
+        if self.options.resume:
+            _check_resumable(fn)
         has_project = "process" not in self._cfg  # a `run` cell has its own modules and settings
         strings = sending.names_in([*self.args, *self.kwargs.values()]) if has_project else None
         known = self._shared if shared is None else self._known_in(shared, strings)
@@ -517,6 +545,10 @@ class Thunk:
                 )
             elif states:
                 cfg["random_states"] = pack(states)
+        if self.options.resume:
+            from lakeshore.functions.resumable import with_resume  # few jobs resume
+
+            described = with_resume(described, fn, self._arguments(), plane, batch)
         if self.args and (signature := _signature(fn)) is not None:
             cfg["params"] = signature.names[: len(self.args)]
         if code is not None:

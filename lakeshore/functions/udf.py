@@ -36,7 +36,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 _QUEUE_OPTIONS = ("_key", "_priority", "_delay", "_parent", "_tags")
-_CALL_OPTIONS = ("_retries", "_backoff", "_timeout", "_name", "_ranks")
+_CALL_OPTIONS = ("_retries", "_backoff", "_timeout", "_name", "_ranks", "_resume")
 _SUBMIT_OPTIONS = ("_queue", "_dispatch", *_QUEUE_OPTIONS, *_CALL_OPTIONS)
 
 
@@ -48,7 +48,7 @@ class UDF(BodyWrapper, Generic[P, R]):
     explicitly, use `local`, `remote` or `submit`.
 
     Submit options start with an underscore, because all other keywords are passed to the function:
-    ``_queue _key _priority _delay _parent _tags _dispatch _retries _backoff _timeout _name _ranks``.
+    ``_queue _key _priority _delay _parent _tags _dispatch _retries _backoff _timeout _name _ranks _resume``.
 
     Attributes
     ----------
@@ -57,7 +57,7 @@ class UDF(BodyWrapper, Generic[P, R]):
     queue : str, SyncQueue or None
         The queue that calls are submitted to.
     options : Options
-        The transport, retries, backoff, timeout, name and ranks given to the decorator.
+        The transport, retries, backoff, timeout, name, ranks and resume given to the decorator.
     kind : {"sync", "async", "generator", "asyncgen"}
         The kind of the undecorated function.
     """
@@ -137,7 +137,8 @@ class UDF(BodyWrapper, Generic[P, R]):
             The function's arguments, and options that start with an underscore. ``_queue`` (a name or a
             queue) and ``_dispatch`` (a plane) select the queue. ``_key``, ``_priority``, ``_delay``
             (seconds), ``_parent`` (a job id) and ``_tags`` are as in `SyncQueue.submit`. ``_retries``,
-            ``_backoff``, ``_timeout`` (seconds), ``_name`` and ``_ranks`` override the decorator's options.
+            ``_backoff``, ``_timeout`` (seconds), ``_name``, ``_ranks`` and ``_resume`` override the
+            decorator's options.
 
         Returns
         -------
@@ -310,6 +311,7 @@ def udf(
     timeout: float | None = None,
     name: str | None = None,
     ranks: int | None = None,
+    resume: bool | None = None,
 ) -> Callable[[Callable[P, R]], UDF[P, R]]: ...
 def udf(
     fn: Callable[..., Any] | None = None,
@@ -322,6 +324,7 @@ def udf(
     timeout: float | None = None,
     name: str | None = None,
     ranks: int | None = None,
+    resume: bool | None = None,
 ) -> Any:
     """Decorate a function so that it can run locally or as a job on a queue.
 
@@ -345,6 +348,8 @@ def udf(
         The display name of its jobs. Defaults to the name of the function.
     ranks : int, optional
         Run each job in this many new processes, as under ``torchrun``. A local call has only one process.
+    resume : bool, optional
+        Take snapshots while a job runs, and continue from the latest one after a crash.
 
     Returns
     -------
@@ -370,7 +375,13 @@ def udf(
     >>> id = square.submit(3)  # returns without waiting
     """
     options = Options(
-        retries=retries, backoff=backoff, timeout=timeout, name=name, transport=transport, ranks=ranks
+        retries=retries,
+        backoff=backoff,
+        timeout=timeout,
+        name=name,
+        transport=transport,
+        ranks=ranks,
+        resume=resume,
     )
     if isinstance(queue, str):
         check_name(queue, "queue")

@@ -50,6 +50,12 @@ class Yields:
         elif self._values is not None:
             self._values.append(value)
 
+    def continue_from(self, other: Yields) -> None:
+        """Replace what this object has collected with the state of another."""
+        self.keys = other.keys
+        self._values = other._values
+        self._length = other._length
+
     def manifest(self) -> Any:
         """Combine the yielded values into one key manifest, or return None if they are not all keys.
 

@@ -27,6 +27,8 @@ class Usage(NamedTuple):
         The mean utilization of the job's GPUs in percent, or None if it uses none or they do not report it.
     gpu_memory_bytes, peak_gpu_memory_bytes, gpu_limit_bytes : int or None
         Summed over the job's GPUs. None if it has used none.
+    seconds : int or None
+        How long the attempt had run. Earlier releases omit it.
     """
 
     cpu: float
@@ -38,6 +40,7 @@ class Usage(NamedTuple):
     gpu_memory_bytes: int | None = None
     peak_gpu_memory_bytes: int | None = None
     gpu_limit_bytes: int | None = None
+    seconds: int | None = None
 
     @property
     def is_near_limit(self) -> bool:

@@ -62,6 +62,11 @@ class _NotebookCall(Thunk):
                 f"{fn.__name__} is a whole notebook, which cannot run on several ranks. Submit one of its "
                 "functions instead, with `%%lakeshore submit --ranks N`."
             )
+        if self.options.resume:
+            raise TransportError(
+                f"{fn.__name__} is a whole notebook, which cannot resume from snapshots. Submit one of its "
+                "functions instead, with `%%lakeshore submit --resume`, or run it in the durable kernel."
+            )
         call = copy.copy(self)
         if plane is not None and host_of(plane).placement() is not None:
             hosted = copy.copy(fn)

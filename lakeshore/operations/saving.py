@@ -1,4 +1,4 @@
-"""Tell from the reports of a cell's job what a crash would cost."""
+"""Tell from the reports of a job what a crash would cost."""
 
 from __future__ import annotations
 
@@ -109,10 +109,10 @@ def may_have_snapshots(row: Mapping[str, Any]) -> bool:
     return bool(row.get("fence")) and is_cell(row)
 
 
-def saving_of(plane: Plane, row: Mapping[str, Any]) -> Saving:
+def saving_of(plane: Plane, row: Mapping[str, Any], *, is_resumable_call: bool = False) -> Saving:
     """Return what the job in `row` has reported so far."""
     saving = Saving()
-    if may_have_snapshots(row):
+    if is_resumable_call or may_have_snapshots(row):
         saving.read(StoredFacts(plane, row["id"]))
     return saving
 

@@ -28,6 +28,7 @@ from lakeshore.planes.limits import Limits
 from lakeshore.planes.renaming import given_name, is_name_tag
 from lakeshore.planes.workers import absence, problem_of
 from lakeshore.states import State
+from lakeshore.wire import resumable
 from lakeshore.wire.content import shown_size
 from lakeshore.wire.large import take_args
 from lakeshore.wire.origin import Origin
@@ -295,13 +296,15 @@ def describe(plane: Plane, row: Mapping[str, Any]) -> JobDetails:
     except NotSupported:  # an older control plane does not return envelopes
         job = summarize(plane, row, row_only=True)
     except UnpackError:
+        is_resumable = False
         call = {"transport": "a plain payload (not a function call), for a program that claims jobs itself"}
     else:
         fn = envelope.fn
+        is_resumable = resumable.resumes(fn)
         origin, source = Origin.of(envelope), fn.get("source")
         call = {
             "function": fn.get("where") or f"{fn.get('module')}:{fn.get('qualname')}",
-            "transport": fn.get("kind"),
+            "transport": resumable.to_load(fn).get("kind"),
             "arguments": envelope.arguments(),
             "options": {name: value for name, value in envelope.cfg.items() if name not in _INTERNAL_OPTIONS},
         }
@@ -314,7 +317,7 @@ def describe(plane: Plane, row: Mapping[str, Any]) -> JobDetails:
         function_source=source if isinstance(source, str) else None,
         usage=reported.usage,
         lacks_space=reported.waiting is not None,
-        saving=saving_of(plane, row),
+        saving=saving_of(plane, row, is_resumable_call=is_resumable),
     )
 
 
@@ -377,6 +380,12 @@ def name_of(plane: Plane, id: str) -> str | None:
 def listed_envelope(plane: Plane, id: str) -> wire.Envelope | None:
     """Return a job's envelope, or an outline if it is large. Return None for a plain payload."""
     return outlined(plane.envelope(id) or b"")
+
+
+def is_resumable_call(plane: Plane, id: str) -> bool:
+    """Return whether a job is a call that was submitted with the option ``resume``."""
+    envelope = listed_envelope(plane, id)
+    return envelope is not None and resumable.resumes(envelope.fn)
 
 
 def outlined(data: bytes) -> wire.Envelope | None:

@@ -25,6 +25,8 @@ class JobConfig(TypedDict, total=False):
     """Whether the job's output is stored."""
     ranks: int
     """The number of processes that run the function."""
+    resume: bool
+    """Whether the call continues from snapshots, for listings. Workers go by `lakeshore.wire.resumable`."""
 
     # Any call
     params: list[str]

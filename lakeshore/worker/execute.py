@@ -33,7 +33,7 @@ from lakeshore.functions.logs import logs_as
 from lakeshore.metrics.logged import Logger
 from lakeshore.planes.contract import Claimed
 from lakeshore.queues.notice import KIND as NOTICE
-from lakeshore.wire import readers
+from lakeshore.wire import readers, resumable
 from lakeshore.worker import display, job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children.outdated import OutdatedProcess
@@ -49,7 +49,7 @@ from lakeshore.worker.running.folders import Folders
 from lakeshore.worker.running.outputs import JobOutputs
 from lakeshore.worker.running.packing import Packer
 from lakeshore.worker.running.results import Results
-from lakeshore.worker.running.resuming import Checkpointer
+from lakeshore.worker.running.resuming import Checkpointer, run_resuming
 from lakeshore.worker.running.state import RunState
 from lakeshore.worker.running.uploads import Uploads
 from lakeshore.worker.sigterm_effects import watch
@@ -183,9 +183,8 @@ class _Run:
             with Assigned(copies.collected, loaded):
                 if project is not None:
                     project.open(mount, may_move=self._may_move)
-                fn = loading.function(
-                    envelope.fn, loading.rules_for(envelope.fn, rules, project), mount, opener
-                )
+                described = resumable.to_load(envelope.fn)
+                fn = loading.function(described, loading.rules_for(described, rules, project), mount, opener)
             self._state.names = getattr(fn.fn if isinstance(fn, BodyWrapper) else fn, "__globals__", {})
             args, kwargs = loading.arguments(envelope, opener)
             move_back = None
@@ -213,6 +212,8 @@ class _Run:
             from lakeshore.worker.ranks.member import run_in_rank  # few jobs have ranks
 
             call = run_in_rank
+        elif described is not envelope.fn:
+            call = partial(run_resuming, self._state, self.results)
         with context as run, logs_as(setup) if isinstance(setup, dict) else nullcontext():
             self.outputs.begin(run.root)
             in_settings = _NO_CONTEXT if project is None else project.settings

@@ -13,6 +13,7 @@ from lakeshore.errors import LakeshoreError
 from lakeshore.functions import transport
 from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.wire.resumable import resumes
 from lakeshore.worker import patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children.keeper import Keeper
@@ -40,7 +41,8 @@ class InlineRunner:
     Three kinds of job still get child processes: cells of ``%%lakeshore run``, jobs with ranks, and jobs from
     a notebook in another directory, because other code may depend on this process's working directory.
     So does a job that needs another version of a module whose top level must not run twice, and a job
-    with an owner, which shares no process with the jobs of others.
+    with an owner, which shares no process with the jobs of others, and a call that resumes, whose snapshots
+    are of a whole process.
     """
 
     def __init__(
@@ -74,7 +76,7 @@ class InlineRunner:
 
     def run(self, job: RunningJob, envelope: Envelope) -> Outcome:
         """Run one job function and return its outcome."""
-        is_separated = job.claimed.owner is not None and self._can_separate_owners
+        is_separated = (job.claimed.owner is not None or resumes(envelope.fn)) and self._can_separate
         if is_separated or (envelope.cfg and self._needs_child(envelope.cfg)):
             return self._run_in_child(job, envelope)
         began = time.monotonic()
@@ -107,7 +109,7 @@ class InlineRunner:
                 self._state.put_back()
 
     @functools.cached_property
-    def _can_separate_owners(self) -> bool:
+    def _can_separate(self) -> bool:
         """Whether there can be a child process, which needs the registered functions."""
         try:
             for fn in self._rules.registry.values():

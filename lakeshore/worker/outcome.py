@@ -34,6 +34,9 @@ KILL_AFTER: Final = 5.0
 FINISH_SECONDS: Final = 120.0
 """Extra seconds for a cancelled or timed-out cell to serialize its variables, or to send the next piece."""
 
+PROCESS_DIED: Final = "ProcessDied"
+"""The type of the error of a job whose process has ended without an outcome."""
+
 PACKAGE: Final = str(Path(version.__file__).parent) + os.sep
 """The directory of the lakeshore package."""
 _ASYNCIO: Final = tuple(str(Path(os.__file__).parent / name) for name in ("asyncio", "selectors.py"))

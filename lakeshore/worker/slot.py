@@ -22,13 +22,15 @@ from lakeshore.planes.base import capabilities, end_each
 from lakeshore.planes.contract import CHECKPOINT_SUFFIX, Claimed, ClaimSpec, Ended, Ending, Plane
 from lakeshore.planes.owners import FAIR
 from lakeshore.states import State
-from lakeshore.worker import time_limit
+from lakeshore.wire.resumable import resumes
+from lakeshore.worker import lost_work, time_limit
 from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.heartbeat import Heartbeat, RunningJob, is_permanent, retry_while_unavailable
 from lakeshore.worker.inventory import InventoryReport
 from lakeshore.worker.options import Event, WorkerOptions
 from lakeshore.worker.outcome import (
     NO_OPTIONS,
+    PROCESS_DIED,
     CannotRun,
     Failed,
     Outcome,
@@ -38,7 +40,7 @@ from lakeshore.worker.outcome import (
     failed,
     read_job,
 )
-from lakeshore.worker.reporting import positions
+from lakeshore.worker.reporting import beginnings, positions
 from lakeshore.worker.reporting.journals import Flusher, write_result
 
 CLAIM_WAIT: Final = 0.5
@@ -272,6 +274,7 @@ class Slot:
         shared, options = self._shared, self._shared.options
         began = time.monotonic()
         job_options, losses, name = NO_OPTIONS, 0, ""
+        is_resumable = False
         try:
             outcome: Outcome | None
             job = read_job(claimed.envelope)
@@ -296,7 +299,10 @@ class Slot:
                         claimed, self.worker_id, options.lease, timeout=job_options.timeout, log=log
                     )
                     shared.heartbeat.watch(self.running)
+                    if claimed.fence > 1 and log:
+                        self._name_lost_work(claimed, envelope)
                     outcome = self._runner.run(self.running, envelope)
+                    is_resumable = resumes(envelope.fn)
                     if self.running.is_at_time_limit:
                         outcome = _at_time_limit(self.running, outcome)
         except ClaimLost:
@@ -311,10 +317,34 @@ class Slot:
         end = ending(
             outcome, claimed, job_options, retries=options.retries, backoff=options.backoff, losses=losses
         )
+        if is_resumable and end.retry and isinstance(outcome, Failed) and outcome.type != PROCESS_DIED:
+            self._start_afresh(claimed)
         has_checkpoint = self.running is not None and self.running.has_checkpoint
         if not self._forget_running():
             end = Ending("drop")
         return _Finished(claimed, end, name, time.monotonic() - began, has_checkpoint)
+
+    def _start_afresh(self, claimed: Claimed) -> None:
+        """Drop the snapshot of a call that has raised, since its state may be the cause."""
+        start = partial(beginnings.start_afresh, self._shared.plane, claimed, self.worker_id)
+        with contextlib.suppress(ClaimLost, DispatchError):  # the completion then fails too
+            retry_while_unavailable(start, f"completing job {claimed.id}", self._give_up_reason)
+
+    def _name_lost_work(self, claimed: Claimed, envelope: wire.Envelope) -> None:
+        """Say in the log that the option ``resume`` would have saved the previous attempt's work."""
+        with contextlib.suppress(DispatchError):  # it is only advice
+            if advice := lost_work.advice(self._shared.plane, claimed, envelope):
+                self._log_note(claimed, advice)
+
+    def _log_note(self, claimed: Claimed, text: str) -> None:
+        write = partial(
+            self._shared.plane.journal_extend,
+            f"{claimed.id}.log",
+            wire.value_frames({"stream": "stderr", "text": f"[lakeshore: {text}]\n"}),
+            worker_id=self.worker_id,
+            fence=claimed.fence,
+        )
+        retry_while_unavailable(write, f"starting job {claimed.id}", self._give_up_reason)
 
     def _check_earlier_attempts(self, claimed: Claimed, *, log: bool) -> tuple[int, Failed | None]:
         """Count the attempts whose worker died, and start the log with a summary of the earlier attempts."""
@@ -326,15 +356,7 @@ class Slot:
         has_snapshot = partial(positions.has_snapshot, plane, claimed.id)
         # A job with a snapshot continues its log, and the status line says that it resumed.
         if is_shown and not retry_while_unavailable(has_snapshot, what, self._give_up_reason):
-            text = f"[lakeshore: {earlier.summary}]\n"
-            write = partial(
-                plane.journal_extend,
-                f"{claimed.id}.log",
-                wire.value_frames({"stream": "stderr", "text": text}),
-                worker_id=self.worker_id,
-                fence=claimed.fence,
-            )
-            retry_while_unavailable(write, what, self._give_up_reason)
+            self._log_note(claimed, earlier.summary)
         return earlier.losses, earlier.refusal
 
     def _finish(self, finished: _Finished) -> None:

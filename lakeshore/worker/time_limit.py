@@ -39,8 +39,8 @@ def message(home: Path) -> str:
     return (
         f"the job reached {limit} of its SLURM allocation without saving any progress, so it would not "
         "finish in another one. Connect again with a higher --time, or let the job save more often. A "
-        "`%%lakeshore run` cell is saved between statements and loop iterations, unless its status line "
-        "names an obstacle. Any other job must call run.checkpoint"
+        "`%%lakeshore run` cell, or a function that was submitted with --resume, is saved between statements "
+        "and loop iterations, unless its panel names an obstacle. Any other job must call run.checkpoint"
     )
 
 

@@ -50,6 +50,7 @@ from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table
 from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, hook_items, is_hook_table
 from lakeshore.functions import built_modules, capture, deferred, named_types, windows
 from lakeshore.functions.pickler import Culprit, Pickler
+from lakeshore.functions.project import running
 from lakeshore.functions.project.module_origins import Place, is_as_imported, is_replacement, origin_of
 from lakeshore.functions.project.module_places import is_data
 from lakeshore.functions.reference import is_installed_global, reference_of
@@ -309,7 +310,10 @@ class VariablePickler(Pickler):
         if self.table.has_module_places and is_as_imported(function):
             return imported_function, (function.__module__, function.__qualname__)
         if not is_notebooks and reference_of(function) is not None and not is_replacement(function):
-            return super().reducer_override(function)
+            if not running.is_named_copy(function.__module__):
+                return super().reducer_override(function)
+            if _is_global(function):
+                return NotImplemented
         self.by_value.add(id(function))
         names: Any = function.__globals__
         for reduce in FUNCTION_REDUCERS.for_module(names.get("__name__")):
@@ -336,6 +340,8 @@ class VariablePickler(Pickler):
     def _reduce_class(self, cls: type) -> Any:
         if self.table.reduce_class is not None and (of_job := self.table.reduce_class(cls)):
             return of_job
+        if running.is_named_copy(cls.__module__) and _is_global(cls):
+            return NotImplemented  # a job makes cloudpickle copy them, for the processes that it starts
         if _is_renamed(cls):
             return rebuild.module_global, (cls.__module__, cls.__name__, type(cls).__name__)
         home = _module_that_exports(cls)
@@ -481,6 +487,14 @@ class _Trial(VariablePickler):
         if libraries.is_active_bar(obj) and self.table.reduce_live is None:
             raise Culprit("a progress bar cannot be loaded")
         return super().reducer_override(obj)
+
+
+def _is_global(definition: Any) -> bool:
+    """Return whether `pickle` finds a function or a class under its name."""
+    found: Any = sys.modules[definition.__module__]
+    for name in definition.__qualname__.split("."):
+        found = getattr(found, name, None)
+    return found is definition
 
 
 def _is_renamed(cls: type) -> bool:

@@ -270,13 +270,7 @@ class JobVariables:
                     values[name] = value
                 else:
                     gone.append(name)
-        # Only now, since the changes are found by comparing the usual pickles.
-        table.refine = Structures(table).refine
-        table.ordinary = set()
-        values[UPDATED_SETS] = tuple(each for each in map(target_of, changes.updates) if type(each) is set)
-        with sharing_globals():
-            ending, parcel = pack_outcome(table, self._before, Outcome({**values, **more}, changes, {}))
-        table.refine = None  # a cycle would keep the variables alive
+        ending, parcel = packed_preview(table, self._before, {**values, **more}, changes)
         return Preview(ending, parcel, [taken.group["version"] for taken in self._groups], gone)
 
     def _unread(self, taken: _JobGroup) -> dict[str, Any]:
@@ -469,6 +463,20 @@ class JobVariables:
         values = {piece.name: piece.value for piece in returned if piece.name is not None}
         kept.returned = Returned(values, serials)
         kept.last_job = self._job
+
+
+def packed_preview(
+    table: Table, before: Mapping[str, Any], values: Mapping[str, Any], changes: Changes
+) -> tuple[Ending, Parcel]:
+    """Pack the values and the changes of a cell that is still running, with a fork of its table."""
+    # Only now, since the changes are found by comparing the usual pickles.
+    table.refine = Structures(table).refine
+    table.ordinary = set()
+    sets = tuple(each for each in map(target_of, changes.updates) if type(each) is set)
+    with sharing_globals():
+        packed = pack_outcome(table, before, Outcome({**values, UPDATED_SETS: sets}, changes, {}))
+    table.refine = None  # a cycle would keep the variables alive
+    return packed
 
 
 def _describe(ending: Ending, groups: list[HeldGroup], table: Table) -> None:

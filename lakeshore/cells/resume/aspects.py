@@ -58,6 +58,9 @@ class Session(Protocol):
         Whether this attempt continues from a snapshot.
     checkpoint : Checkpoint or None
         The state of a training call that started after the snapshot.
+    shares_files : bool
+        Whether other jobs may write to the same paths, as the calls of a sweep do. A change is then only
+        undone if the file is exactly as this job has left it.
     """
 
     cell: Cell
@@ -69,6 +72,7 @@ class Session(Protocol):
     serial: int
     is_resumed: bool
     checkpoint: Checkpoint | None
+    shares_files: bool
 
     @property
     def sink(self) -> Runner:

@@ -11,12 +11,13 @@ import math
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, field
 from types import CellType, CodeType, FrameType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple, NoReturn, Protocol
 
 from lakeshore.analysis import function_copies
+from lakeshore.analysis.bytecode import suspends
 from lakeshore.analysis.code_names import is_top_level
 from lakeshore.analysis.function_copies import Definition
 from lakeshore.analysis.modules import is_own
@@ -149,6 +150,9 @@ class Flow:
         The values of the slots, by key.
     is_skipping : bool
         Whether the code is on its way to the saved position.
+    consume : callable or None
+        If it is set, a generator function that the cell itself calls gets save points too. This runs the
+        generator to its end, and returns the value of the call.
     """
 
     def __init__(
@@ -161,6 +165,7 @@ class Flow:
     ) -> None:
         self.held: dict[int, Any] = {}
         self.is_skipping = False
+        self.consume: Callable[[Generator[Any, Any, Any]], Any] | None = None
         self._namespace = namespace
         self._file = file
         self._on_point = on_point
@@ -325,7 +330,15 @@ class Flow:
         copy = function_copies.function_of(body.code, plain.__globals__, function_copies.cells_of(plain))
         copy.__defaults__ = plain.__defaults__
         copy.__kwdefaults__ = plain.__kwdefaults__
-        return copy if plain is function else MethodType(copy, function.__self__)
+        return self._consuming(body, copy if plain is function else MethodType(copy, function.__self__))
+
+    def _consuming(self, body: Body, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a function that runs a body to its end, even if that is a generator."""
+        consume = self.consume
+        assert body.code is not None
+        if consume is None or not suspends(body.code):
+            return function
+        return lambda *args, **kwargs: consume(function(*args, **kwargs))
 
     def resumed_callee(self, key: int) -> Callable[[], Any]:
         """Return a function that continues the call which a statement was making."""
@@ -347,16 +360,16 @@ class Flow:
         assert body.code is not None
         copy = function_copies.function_of(body.code, activation.names, activation.cells)
         self.held[body.cells_key] = list(activation.variables.values())  # unlike arguments, it frees them
-        return functools.partial(
-            copy, *(activation.variables[each.arg] for each in definition.node.args.args)
-        )
+        arguments = (activation.variables[each.arg] for each in definition.node.args.args)
+        return functools.partial(self._consuming(body, copy), *arguments)
 
     def _body_for(self, site: Site, function: FunctionType) -> Body | None:
         code = function.__code__
         if code not in site.bodies:
             site.bodies[code] = None
             if self._is_users(function.__globals__) and not _is_recursive(site, code):
-                definition = function_copies.definition_of(code, function.__globals__)
+                may_yield = self.consume is not None and site.point.body is self._root
+                definition = function_copies.definition_of(code, function.__globals__, may_yield=may_yield)
                 if definition is not None and can_be_saved(definition.node.body, site.point.place.depth):
                     with contextlib.suppress(SyntaxError):
                         site.bodies[code] = self._compile(site, definition, None)

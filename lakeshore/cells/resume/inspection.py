@@ -137,7 +137,7 @@ def _read(store: ContentStore, head: Latest) -> Parcel:
 def why_none(plane: Plane, row: Mapping[str, Any], cell: Cell | None) -> str:
     """Return why an unfinished job has no snapshot."""
     if cell is None:
-        return "only cells under %%lakeshore run take snapshots"
+        return "only the snapshots of cells under %%lakeshore run can be loaded"
     if "snapshots" not in cell:
         return "it was submitted with --no-resume, or by an earlier version of lakeshore"
     if not row["fence"]:

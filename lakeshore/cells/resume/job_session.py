@@ -13,18 +13,18 @@ from lakeshore.cells.clients import credentials
 from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resident.group_parcels import read_parcel
-from lakeshore.cells.resident.job_variables import JobVariables
 from lakeshore.cells.resume import position, snapshots, variables
 from lakeshore.cells.resume.files import set_aside
 from lakeshore.cells.resume.flow import Point, line_in_cell
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.pace import Pace
-from lakeshore.cells.resume.process.sources import SourceReader
+from lakeshore.cells.resume.position import Position
+from lakeshore.cells.resume.process.sources import SourceReader, Sources
 from lakeshore.cells.resume.report import Report
 from lakeshore.cells.resume.session import ASPECTS, Session, all_aspects, described, ticking
 from lakeshore.cells.resume.snapshots import Checkpoint, Snapshot, State
 from lakeshore.errors import ClaimLost
-from lakeshore.operations.stored import saving_frames
+from lakeshore.operations.stored import SavingReport, saving_frames
 from lakeshore.shipping import standby
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
@@ -46,11 +46,11 @@ class JobSession(Session):
     sink: Sink
 
     def __init__(
-        self, cell: Cell, job_variables: JobVariables, sink: Sink, reads: Reads, earlier: Snapshot | None
+        self, cell: Cell, job_variables: variables.Saved, sink: Sink, reads: Reads, earlier: Snapshot | None
     ) -> None:
         run = context.current()
         self.cell = cell
-        report = Report(sink, lambda report: sink.variables(saving_frames(report)))
+        report = Report(sink, self._send_report)
         super().__init__(sink, job_variables.table.namespace, report, self._new_pace())
         self.job = run.invocation_id or ""
         self.inputs = job_variables.table.objects
@@ -68,10 +68,16 @@ class JobSession(Session):
         if earlier is not None:
             self._report.notes += earlier["notes"]
             self._report.note_crashes()
-        elif run.fence > 1 and not standby.has_only_waited.get():
+        elif self._has_lost_an_attempt():
             self._report.note_restart()
         self._contexts = contextlib.ExitStack()
         self._use([kind(self) for kind in ASPECTS], cell["file"])
+
+    def _send_report(self, report: SavingReport) -> None:
+        self.sink.variables(saving_frames(report))
+
+    def _has_lost_an_attempt(self) -> bool:
+        return context.current().fence > 1 and not standby.has_only_waited.get()
 
     def _new_pace(self) -> Pace:
         run = context.current()
@@ -132,11 +138,13 @@ class JobSession(Session):
             self.start_again(f"its snapshot could not be loaded ({described(error)})")
         self._report.saved_at = self._earlier["saved_at"]
         self._report.line = state["line"]
-        when = timestamp(self._report.saved_at)
-        resumed = f"the cell resumed at line {state['line']} from its snapshot of {when}"
+        resumed = self._resumed(state, timestamp(self._report.saved_at))
         if n_items := self.flow.n_kept_items():
             resumed += f", with {n_items:,} finished {plural(n_items, 'item')} of the loop in that statement"
         self._report.remarks.insert(0, resumed)
+
+    def _resumed(self, state: State, when: str) -> str:
+        return f"the cell resumed at line {state['line']} from its snapshot of {when}"
 
     @accesses.unobserved()
     def _load(self, state: State) -> None:
@@ -169,7 +177,15 @@ class JobSession(Session):
 
     def _tick(self) -> None:
         super()._tick()
+        self._read_sources()
+
+    def _read_sources(self) -> Sources:
+        """Return the sources that a snapshot stores."""
         self._sources.read_new()
+        return self._sources.sources
+
+    def _position(self, point: Point, *, is_in_call: bool) -> Position:
+        return position.capture(self.flow, point, self.namespace, is_in_call=is_in_call)
 
     def save_checkpoint(self, value: Any, number: int, fingerprint: bytes) -> bool:
         """Add the state of a training call to the latest snapshot, which keeps its serial."""
@@ -216,7 +232,7 @@ class JobSession(Session):
         began = time.monotonic()
         self.depth = depth
         self._add_library_aspects()
-        at = position.capture(self.flow, point, self.namespace, is_in_call=is_in_call)
+        at = self._position(point, is_in_call=is_in_call)
         preview = variables.pack(self._job_variables, self._aspects, at)
         if self._pace.postpones(preview.parcel.size, time.monotonic() - began):
             return False
@@ -232,8 +248,7 @@ class JobSession(Session):
             sources="",
             facts={variables.name_of(aspect): aspect.facts() for aspect in self._aspects},
         )
-        self._sources.read_new()
-        self._writer.put_state(preview.parcel, self._sources.sources, state)
+        self._writer.put_state(preview.parcel, self._read_sources(), state)
         snapshot = self._snapshot(state)
         self._commit(snapshot)
         self._state = state

@@ -153,7 +153,7 @@ def _activation(
     if code is None:  # the cell itself, or the code under `%time`
         return activation
     activation.names = namespace if stored["module"] is None else vars(sys.modules[stored["module"]])
-    activation.definition = function_copies.definition_of(code, activation.names)
+    activation.definition = function_copies.definition_of(code, activation.names, may_yield=True)
     if activation.definition is None:
         raise CannotResume(f"`{code.co_name}` has been edited since the cell was saved")
     activation.variables = chosen(stored["variables"])

@@ -96,6 +96,8 @@ def lasting_aspects() -> dict[type[Aspect], str]:
 class Session(abc.ABC):
     """The snapshots of one attempt. `lakeshore.cells.resume.aspects.Session` describes its attributes."""
 
+    shares_files = False
+
     def __init__(self, sink: Runner, namespace: dict[str, Any], report: Report, pace: Pace) -> None:
         self.sink = sink
         self.namespace = namespace
@@ -197,8 +199,11 @@ class Session(abc.ABC):
         point = self.flow.running_point(sys._current_frames().get(self._thread))
         if point is None or (point.place.depth and overdue < 2 * self._pace.interval):
             return  # an inner loop may still be saved
+        self._report.note_obstacle(self._why_delayed(point))
+
+    def _why_delayed(self, point: Point) -> str:
         line = where(point.body, point.place.statement.lineno)
-        self._report.note_obstacle(
+        return (
             f"the statement at {line} cannot be saved while it runs. Split its work into the iterations of "
             "a loop, in the cell or in a function without decorators that the cell calls"
         )

@@ -6,7 +6,7 @@ Each large buffer of the parcel is content of its own, so a snapshot writes only
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Any, Final, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
 
 from lakeshore import wire
 from lakeshore.cells.parcel import Parcel
@@ -74,6 +74,13 @@ class Checkpoint(TypedDict):
     contents: list[str]
 
 
+class StreamEnd(TypedDict):
+    """How many values a job's stream had when a snapshot was committed, and how many frames these take."""
+
+    n_values: int
+    n_frames: int
+
+
 class Snapshot(TypedDict):
     """The head of a snapshot.
 
@@ -86,6 +93,8 @@ class Snapshot(TypedDict):
     state : State or None
         If it is None, the cell starts at its first line. Unless there is a checkpoint, an earlier snapshot
         could not be used, and the cell is not saved any more.
+    stream, modules
+        For a submitted call, the end of its stream, and `SourceDigests.digests`.
     """
 
     format: int
@@ -94,6 +103,8 @@ class Snapshot(TypedDict):
     notes: list[str]
     state: State | None
     checkpoint: Checkpoint | None
+    stream: NotRequired[StreamEnd]
+    modules: NotRequired[dict[str, bytes]]
 
 
 def contents_of(snapshot: Snapshot | None) -> list[str]:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Protocol
 
 from lakeshore.cells.clients import credentials
 from lakeshore.cells.ending import apply, client_obstacle, variables_in
@@ -12,7 +12,7 @@ from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling import set_order
 from lakeshore.cells.pickling.changes import names_holding
 from lakeshore.cells.pickling.table import Table
-from lakeshore.cells.resident.job_variables import JobVariables, Preview
+from lakeshore.cells.resident.job_variables import Preview
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
@@ -22,7 +22,21 @@ from lakeshore.operations.stored import Ending
 from lakeshore.wire.parcel_records import UPDATES, Kind, label_of
 
 
-def pack(job_variables: JobVariables, aspects: Sequence[Aspect], position: Position) -> Preview:
+class Saved(Protocol):
+    """The part of `JobVariables` that snapshots need. A submitted call has its own."""
+
+    table: Table
+
+    def preview(self, table: Table, more: Mapping[str, Any]) -> Preview:
+        """Pack the variables, and `more` values, with a fork of the table."""
+        ...
+
+    def note_replaced(self, numbers: list[int]) -> None:
+        """Record which inputs a restored snapshot has replaced with changed copies."""
+        ...
+
+
+def pack(job_variables: Saved, aspects: Sequence[Aspect], position: Position) -> Preview:
     """Pickle the cell's changes so far, its position, and the objects of the aspects.
 
     Raises
@@ -98,7 +112,7 @@ def _lost_change(numbers: list[int], table: Table) -> str:
 
 
 def restore(
-    job_variables: JobVariables, ending: Ending, parcel: Parcel, note: Callable[[str], None]
+    job_variables: Saved, ending: Ending, parcel: Parcel, note: Callable[[str], None]
 ) -> dict[str, Any]:
     """Give the cell the variables of a snapshot. Return the other values of its parcel."""
     table = job_variables.table.fork()  # the notebook does not know the objects that the parcel adds

@@ -58,6 +58,8 @@ on_thread: Final[ContextVar[Job | None]] = ContextVar("lakeshore_modules", defau
 """The job of this context, in a process that it shares."""
 of_process: Job | None = None
 """The job that has this process to itself."""
+takes_snapshots = False
+"""Whether that job's variables are pickled for its next attempt, which will have the same copies."""
 
 
 def current() -> Job | None:
@@ -70,6 +72,11 @@ def is_copy(name: object) -> bool:
     """Return whether the running job has a copy of a module, which no other process can import."""
     job = current()
     return job is not None and name in job.copies
+
+
+def is_named_copy(name: object) -> bool:
+    """Return whether the pickles of variables refer to the definitions in a copy by their names."""
+    return takes_snapshots and name != "__main__" and is_copy(name)
 
 
 def is_importing(frame: FrameType) -> bool:

@@ -24,6 +24,7 @@ from lakeshore.metrics.numbers import Yielded, add_numbers
 from lakeshore.metrics.reports import Reported
 from lakeshore.notebook import detached_workers
 from lakeshore.notebook.panels.reader import BatchReader, Cursor, WaitNotes, reader_of
+from lakeshore.notebook.panels.snapshot_notes import SnapshotNotes
 from lakeshore.notebook.panels.turn_notes import GpuNote
 from lakeshore.notebook.planes import impatient
 from lakeshore.notebook.render import panel as job_panel
@@ -55,7 +56,7 @@ from lakeshore.operations.shared_paths import SharedPaths
 from lakeshore.operations.shown_workers import shown_workers
 from lakeshore.operations.status import is_present, limits_text, origin_of, queue_limits
 from lakeshore.operations.stored import StoredFacts
-from lakeshore.operations.summary import listed_envelope
+from lakeshore.operations.summary import is_resumable_call, listed_envelope
 from lakeshore.operations.sweep import Sweep
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
@@ -282,8 +283,8 @@ class JobFeed:
         return []
 
     def _take_saving(self, row: Mapping[str, Any]) -> list[str]:
-        """Record where a cell runs, and when it was last saved. Return its notes about snapshots."""
-        if not may_have_snapshots(row):
+        """Record where a cell runs, and when a job was last saved. Return its notes about snapshots."""
+        if not may_have_snapshots(row) and not (row["fence"] and self._is_resumable_call):
             return []
         if self.ended or time.monotonic() >= self._saving_at:
             self._saving_at = time.monotonic() + SAVING_SECONDS
@@ -291,9 +292,13 @@ class JobFeed:
         if self._facts.hardware is not None and self.panel.worker is not None:
             self.panel.place = place_text(self._facts.hardware, agent_url(self.plane))
         self.panel.saved = self._saving.text(row, is_lasting=self.panel.run_time(self._clock()) is None)
-        if self.panel.saved:
+        if self.panel.saved and is_cell(row):
             self.has_variables = True
         return self._saving.notes()
+
+    @cached_property
+    def _is_resumable_call(self) -> bool:
+        return is_resumable_call(self.plane, self.id)
 
     def _combine_metrics(self) -> None:
         panel = self.panel
@@ -661,6 +666,7 @@ class GroupFeed:
         self._sweep = Sweep(impatient(plane), ids)
         self._wait_notes = WaitNotes(plane)
         self._shared_paths = SharedPaths(impatient(plane))
+        self._snapshot_notes = SnapshotNotes(impatient(plane), ids)
         self.panel = SweepState(name, rank=rank)
         self.ended = not ids
         self.news: object = None
@@ -697,6 +703,7 @@ class GroupFeed:
         self._read_extremes(EXTREMES_SECONDS)
         self.ended = not self._sweep.unfinished and not self._lacks_extremes
         notes = self._notes() + self._shared_paths.notes(self.panel.jobs, has_ended=self.ended)
+        notes += self._snapshot_notes.notes(self.panel.jobs, has_ended=self.ended)
         changed = changed or notes != self.panel.notes
         self.panel.notes = notes
         self.news = hash(tuple((job.state, job.cursor, job.seconds(time.time())) for job in self.panel.jobs))

@@ -141,6 +141,12 @@ def submit(
     if plan.shape == "ipython":
         hooks.submit_ipython_cell(shell, plan, options, header, body, plane=plane, number=number)
         return
+    if plan.shape == "cell" and options.resume:
+        raise UsageError(
+            f"--resume continues a function, but this cell would be submitted as a whole ({plan.label}). End "
+            "the cell with a call of the function, or use `%%lakeshore run --background`, which resumes a "
+            "whole cell"
+        )
     _register_source(plan, code)
     if plan.shape == "call":
         _warn_of_local_work(plan)
@@ -246,6 +252,11 @@ def _check(shell: Any, options: argparse.Namespace, plane: Plane) -> None:
         check_ranks(options.ranks, "--ranks")
         if windows.needs_thread(plane):
             posix.require("running a job on several ranks")
+    if options.resume and options.ranks:
+        raise UsageError(
+            "--resume cannot be combined with --ranks, because a job with ranks takes no snapshots. Save its "
+            "progress with run.checkpoint"
+        )
     _check_schedule(options)
     _check_variables(options.env)
     for refs in (options.after, options.after_any):
@@ -462,6 +473,7 @@ def _thunk(call: Call, plan: planner.Plan, options: argparse.Namespace) -> Thunk
         capture_limit=min(filter(None, (options.max_size, settings.payload_limit())), default=None),
         tags=options.tags,
         ranks=options.ranks,
+        resume=options.resume or None,
     )
 
 

@@ -86,6 +86,11 @@ def add_submit(p: Parser) -> None:
         "combinations, up to 2,000,000.",
     )
     add(
+        "--resume",
+        action="store_true",
+        help="take snapshots of the function while it runs, and continue from the latest one after a crash",
+    )
+    add(
         "--ranks",
         type=int,
         metavar="N",

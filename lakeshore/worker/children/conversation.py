@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import signal
 import time
@@ -20,6 +21,7 @@ from lakeshore.worker.outcome import (
     FINISH_SECONDS,
     KILL_AFTER,
     PACKAGE,
+    PROCESS_DIED,
     Declined,
     Done,
     Failed,
@@ -102,8 +104,15 @@ class Conversation:
         self._has_new_snapshot = False  # whether the job's checkpoint is a snapshot of this attempt
         self._has_new_calls = False
         self._has_resumed_snapshot = False
+        self._is_call = False  # whether the snapshots are those of a call rather than of a cell
         self._holdings: Holdings | None = None
         self._refusal: Failed | None = None  # set if a piece of a large result or a notification is rejected
+
+    def begin_call(self) -> None:
+        """Prepare for a call that resumes."""
+        self._is_call = True
+        with contextlib.suppress(ClaimLost):  # `follow` must still stop the child
+            self._journals.store_beginning()
 
     def follow(self) -> Outcome:
         """Handle messages until the job has finished, and return its outcome.
@@ -364,11 +373,11 @@ class Conversation:
             return Stopped("release", None, self._frames)
         advice = ""
         if self._has_new_snapshot or self._has_resumed_snapshot:
-            advice = (
-                f". To continue from the cell's snapshot, run %lakeshore requeue {self._name[0]} --resume "
-                "and then the cell"
-            )
-        return Failed("ProcessDied", f"the job's process {how}{advice}{output}", frames=self._frames)
+            requeue = f"%lakeshore requeue {self._name[0]} --resume"
+            advice = f". To continue from the cell's snapshot, run {requeue} and then the cell"
+            if self._is_call:
+                advice = f". To continue from the job's snapshot, run {requeue}"
+        return Failed(PROCESS_DIED, f"the job's process {how}{advice}{output}", frames=self._frames)
 
     def _may_resume(self) -> bool:
         """Return whether a cell that was killed has got further, and did not run out of memory."""

@@ -66,6 +66,7 @@ from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.planes.store_names import store_of
 from lakeshore.wire import Envelope, ranks
 from lakeshore.wire.job_config import JobConfig
+from lakeshore.wire.resumable import resumes
 from lakeshore.worker.children.child_process import ChildProcess
 from lakeshore.worker.children.conversation import ChildCancelHandle, Conversation
 from lakeshore.worker.children.keeper import Holdings, Keeper
@@ -187,12 +188,13 @@ class ChildRunner:
         code = "" if self._rules.remote is None else self._rules.remote.code_of(envelope.cfg)
         if self._code not in (None, code):
             self._discard()  # it has loaded another job's code
-        outcome = self._run_call(job, code)
+        run = partial(self._run_call, job, code, is_resumable=resumes(envelope.fn))
+        outcome = run()
         if not asks_for_process(outcome):
             return outcome
-        return in_new_process(job, lambda: self._run_call(job, code))
+        return in_new_process(job, run)
 
-    def _run_call(self, job: RunningJob, code: str) -> Outcome:
+    def _run_call(self, job: RunningJob, code: str, *, is_resumable: bool) -> Outcome:
         child = self._child
         if child is None or not child.begin(job.claimed):
             child = self._ready_child()
@@ -201,7 +203,7 @@ class ChildRunner:
         keep = False
         has_ended = False
         try:
-            outcome = self._converse(child, job, is_cell=False).outcome
+            outcome = self._converse(child, job, is_cell=False, is_resumable=is_resumable).outcome
             self._ended_at = time.monotonic()
             has_ended = job.reason in (None, "cancelled", "timeout")
             keep = job.reason is None and self._may_reuse(child) and not asks_for_process(outcome)
@@ -293,12 +295,16 @@ class ChildRunner:
     def _end_programs(self, job: RunningJob, child: ChildProcess) -> None:
         ending.end(Attempt.of(self._store, job.claimed, child.pid).mark)
 
-    def _converse(self, child: ChildProcess, job: RunningJob, *, is_cell: bool) -> _Ended:
+    def _converse(
+        self, child: ChildProcess, job: RunningJob, *, is_cell: bool, is_resumable: bool = False
+    ) -> _Ended:
         """Follow a job that was sent to a child until it has finished."""
         cancel = job.cancel = ChildCancelHandle(child)
         journals = self._begin(job, child, is_cell=is_cell)
         end_programs = partial(self._end_programs, job, child)
         conversation = Conversation(child, cancel, journals, job.claimed, job.saves, end_programs)
+        if is_resumable:
+            conversation.begin_call()
         try:
             outcome = conversation.follow()
         finally:

@@ -41,6 +41,7 @@ from lakeshore.worker.full_disk import retry_unless_full
 from lakeshore.worker.heartbeat import RunningJob, retry_while_unavailable
 from lakeshore.worker.output import COMMIT_BYTES
 from lakeshore.worker.reporting import checkpoints, positions, remembered
+from lakeshore.worker.reporting.beginnings import BEGINNING
 from lakeshore.worker.reporting.log_buffer import LogBuffer, note_item
 from lakeshore.worker.reporting.positions import Position
 
@@ -418,11 +419,19 @@ class Journals:
         """
         position, frames = positions.split(self.stored_frames())
         if position is None:
-            self.has_own_checkpoints = next(frames, None) is not None
+            self.has_own_checkpoints = next(frames, BEGINNING) != BEGINNING
             return read(())
         self._has_begun = True  # the snapshot stays until the next one replaces it
         self._resumable = position
         return read(frames)
+
+    def store_beginning(self) -> None:
+        """Give a call that resumes a checkpoint, unless it has one. See `beginnings`."""
+        first = next(self.stored_frames(), None) if self._job.claimed.fence > 1 else None
+        if first is None:
+            self.checkpoint([BEGINNING], wait=True)
+        elif first == BEGINNING:
+            self._has_begun = True
 
     def rewind(self) -> None:
         """Return the log and the curves to the snapshot that was read, and drop this attempt's output."""
@@ -706,7 +715,7 @@ class Journals:
                 pid, is_new = self.measured or (os.getpid(), False)
                 self._meter = Meter(pid, is_shared=self.measured is None, is_new=is_new)
             if (last or time.monotonic() >= self._meter.due_at) and (usage := self._meter.measure()):
-                self._reports.use(usage)
+                self._reports.use(usage._replace(seconds=round(time.monotonic() - self._job.started_at)))
         except Exception:  # noqa: BLE001 - measuring must never fail a job
             self._can_measure = False
             _log.exception("could not measure the resource use of job %s", self._job.claimed.id)

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from lakeshore import wire
 from lakeshore.operations.frames import frames_so_far
 from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
+
+FORGET: Final = "forget the earlier attempts"
+"""After this value, later attempts do not get those that came before it."""
+_PACKED_FORGET: Final = wire.pack(FORGET)
 
 
 def frames_of(value: Any, *, is_first: bool) -> list[bytes]:
@@ -32,6 +36,9 @@ def read(plane: Plane, id: str) -> list[Any]:
             latest = []
         elif type(event.value) is dict and "remembered" in event.value:
             latest.append(event.value["remembered"])
+            if latest[-1] == _PACKED_FORGET:
+                earlier = []
+                latest = []
     return [wire.unpack(packed) for packed in earlier]
 
 

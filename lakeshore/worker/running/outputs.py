@@ -14,6 +14,7 @@ from lakeshore.keys import inside, strings
 from lakeshore.outputs.entries import parents_of
 from lakeshore.outputs.records import Author
 from lakeshore.outputs.writing import Writer, before_reading
+from lakeshore.wire.resumable import resumes
 from lakeshore.worker.running.state import RunState
 
 if TYPE_CHECKING:
@@ -52,7 +53,8 @@ class JobOutputs:
                 root,
                 Author(state.claimed.id, state.rules.store, state.claimed.fence),
                 may_continue=state.claimed.fence > 1 or state.rules.rank is not None,
-                is_pinned="process" in state.envelope.cfg,  # the snapshots of a cell hold its paths
+                # A snapshot holds the paths.
+                is_pinned="process" in state.envelope.cfg or resumes(state.envelope.fn),
                 note=self._note,
             )
             self._writers.setdefault(root, writer)  # the job may have several threads

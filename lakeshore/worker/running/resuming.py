@@ -1,4 +1,4 @@
-"""Save and load the checkpoints of `run.checkpoint` and `run.resume`."""
+"""Save and load the checkpoints of `run.checkpoint` and `run.resume`, and start a call that resumes."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from lakeshore import wire
 from lakeshore.base.locks import Lock
 from lakeshore.context import current
 from lakeshore.errors import ClaimLost, DispatchError
+from lakeshore.functions.body import run_body
 from lakeshore.wire.content import Split
 from lakeshore.wire.owned import FillingOpener
 from lakeshore.worker.output import COMMIT_BYTES
@@ -18,6 +19,39 @@ from lakeshore.worker.running.packing import Packer
 from lakeshore.worker.running.results import Results
 from lakeshore.worker.running.state import RunState
 from lakeshore.worker.running.uploads import Uploads
+
+
+def run_resuming(
+    state: RunState, results: Results, fn: Any, args: list[Any], kwargs: dict[str, Any], **options: Any
+) -> Any:
+    """Act like `run_body` for a call with the option ``resume``. If it can take no snapshots, say why."""
+    obstacle = _obstacle_of(state)
+    if obstacle is None:
+        from lakeshore.cells.resume.calls.running import ResumingCall  # it loads the engine of cells
+
+        call = ResumingCall(state, results, fn, args, kwargs)
+        return run_body(call, (), {}, yields=call.yields, **options)
+    from lakeshore.operations.stored import SavingReport, saving_frames  # few workers have such an obstacle
+
+    report = SavingReport(saved_at=None, line=None, obstacle=obstacle, notes=[], remarks=[])
+    state.sink.variables(saving_frames(report))
+    return run_body(fn, args, kwargs, **options)
+
+
+def _obstacle_of(state: RunState) -> str | None:
+    if not state.rules.allow_pickled:
+        return (
+            "this job takes no snapshots, because they are pickles, which its worker does not load. Start "
+            "the worker with --allow-pickled"
+        )
+    if not state.rules.is_child:
+        return (
+            "this job takes no snapshots, because its worker runs on Windows, or has registered functions "
+            "that cannot be sent to a child process"
+        )
+    if "pooled" in state.envelope.fn:
+        return "a call of an executor or of joblib takes no snapshots. Submit the function with q.submit"
+    return None
 
 
 class Checkpointer:

@@ -121,9 +121,13 @@ class FileContents(Aspect):
                 self._undo_lost_attempts()
             folder = self._backups / f"{self._attempt}-first"
             observer.writers.adopt_open(each.stream for found in file_handlers().values() for each in found)
-        observer.log = FirstLog(folder, functools.partial(self._announce, folder), self.session.reads)
+        self._use_log(FirstLog(folder, functools.partial(self._announce, folder), self.session.reads))
         self._exits.enter_context(accesses.watching(self._on_early_access))
         self._allow_leftovers()
+
+    def _use_log(self, log: UndoLog) -> None:
+        log.shares_files = self.session.shares_files
+        self._observer.log = log
 
     def _announce(self, folder: Path) -> None:
         backups.discard_abandoned(self._backups)
@@ -135,7 +139,7 @@ class FileContents(Aspect):
             return
         attempts = [LostAttempt(Path(os.fsdecode(log[_FIRST_LOG])), log["started_ns"]) for log in logs]
         with SetAside(self.session) as aside:
-            restart = Restart(attempts, aside)
+            restart = Restart(attempts, aside, shares_files=self.session.shares_files)
             restart.run()
         self._kept = restart.kept()
         self._undecided = restart.undecided
@@ -231,7 +235,7 @@ class FileContents(Aspect):
             shutil.rmtree(self._backups, ignore_errors=True)
             # The backups of an attempt that has lost its claim must not mix with those of the next.
             folder = self._backups / f"{self._attempt}-{self._tag}"
-            self._observer.log = UndoLog(folder, remember, self.session.reads)
+            self._use_log(UndoLog(folder, remember, self.session.reads))
             self._observer.forget_names()
         for path in self._mapped:
             self._observer.before_mapping(path)
@@ -247,7 +251,7 @@ class FileContents(Aspect):
         self._remains.inherit(saved["remains"])
         changes = self._lost_changes()
         with accesses.unobserved(), SetAside(self.session) as aside:
-            rollback = Rollback(self._remains, aside)
+            rollback = Rollback(self._remains, aside, shares_files=self.session.shares_files)
             rollback.undo(changes)
             rollback.check(outputs)
         self._kept = rollback.exposed

@@ -22,6 +22,7 @@ from lakeshore.cells.resume.files.undo_log import (
     STAMPS,
     WRITING,
     Change,
+    is_as_left,
     read_limit,
     read_number,
 )
@@ -42,7 +43,8 @@ class Restart:
         What the user must know.
     """
 
-    def __init__(self, attempts: list[LostAttempt], aside: SetAside) -> None:
+    def __init__(self, attempts: list[LostAttempt], aside: SetAside, *, shares_files: bool = False) -> None:
+        self._shares_files = shares_files
         self.undecided: set[str] = set()
         self.notes: list[str] = []
         self._attempts = attempts
@@ -94,9 +96,11 @@ class Restart:
         return f"the cell may resume from {shown(found)} by itself" if found else None
 
     def _undo(self, attempt: LostAttempt, in_use: set[str]) -> None:
-        folders = _folders_to_remove(attempt)
+        folders = set() if self._shares_files else _folders_to_remove(attempt)
         for path, changes in sorted(attempt.changes.items()):  # a directory before its files
             if _is_as_before(changes[0]) or is_folder(path) or not _can_undo(changes):
+                continue
+            if self._shares_files and not is_as_left(changes):
                 continue
             with contextlib.suppress(OSError):  # it is then among the `kept` files
                 _undo_file(changes, self._aside, is_in_use=path in in_use)

@@ -13,7 +13,14 @@ from typing import Final, NamedTuple
 from lakeshore.cells.resume.files.paths import Version, shown, version_of
 from lakeshore.cells.resume.files.remains import Remains
 from lakeshore.cells.resume.files.set_aside import SetAside
-from lakeshore.cells.resume.files.undo_log import ANY_SIZE, MOST_FILES, Change, lift_limit, read_limit
+from lakeshore.cells.resume.files.undo_log import (
+    ANY_SIZE,
+    MOST_FILES,
+    Change,
+    is_as_left,
+    lift_limit,
+    read_limit,
+)
 from lakeshore.cells.resume.obstacles import CannotResume
 
 _LINE_BYTES: Final = 4096
@@ -31,7 +38,8 @@ class Output(NamedTuple):
 class Rollback:
     """Returns the files to their state at a snapshot, and adds what it cannot undo to `remains`."""
 
-    def __init__(self, remains: Remains, aside: SetAside) -> None:
+    def __init__(self, remains: Remains, aside: SetAside, *, shares_files: bool = False) -> None:
+        self._shares_files = shares_files
         self._aside = aside
         self._remains = remains
         self.exposed: set[str] = set()  # what a program or a database has changed
@@ -58,6 +66,11 @@ class Rollback:
         first = changes[0]
         path = first.path
         now = version_of(path)
+        is_written = any(change.kind in ("extended", "replaced") for change in changes)
+        if self._shares_files and is_written and not is_as_left(changes):
+            if now != version_before(first):
+                self.shared.add(path)
+            return
         if first.kind == "created":
             if now is None:
                 return
@@ -125,6 +138,8 @@ class Rollback:
                 remains.absent.add(path)
             elif now is None or _has_lost_data(now, output):
                 lost.append(path)
+            elif self._shares_files and path not in self._changed:
+                continue  # another job has written to it, as it may have done without the crash
             elif not output.is_appended:
                 remains.spoiled.add(path)
             elif now.size_bytes > output.size_bytes and path not in self._changed:

@@ -80,6 +80,22 @@ def read_limit(change: Change) -> int | None:
     return read_number(Path(change.folder, "limits"), change.number)
 
 
+def is_as_left(changes: list[Change]) -> bool:
+    """Return whether the records of a file prove that no other process has written to it since the first."""
+    first = changes[0]
+    limit = read_limit(first)
+    if limit is None or limit == SHARED:
+        return False
+    now = version_of(first.path)
+    if now is None or is_folder(first.path):
+        return True
+    stamp = read_number(Path(first.folder, STAMPS), first.number)
+    if stamp == now.modified_ns:
+        return limit == ANY_SIZE or now.size_bytes <= limit
+    # The file was open, so only its size can tell. Another job's new version may have the same size.
+    return stamp == WRITING and now.size_bytes == limit and all(each.kind != "replaced" for each in changes)
+
+
 def _new_table(path: Path) -> mmap.mmap | bytearray:
     """Map a file with a number for each changed file, so that a write needs no further system call.
 
@@ -142,12 +158,18 @@ class UndoLog:
         Stores a record durably.
     reads : Reads
         The job's inputs, to which a backup must not add its file.
+
+    Attributes
+    ----------
+    shares_files : bool
+        Whether to record that another process has replaced a file between two of the job's changes.
     """
 
     def __init__(
         self, folder: Path, remember: Callable[[Change], None], reads: Reads, copied_bytes: int = COPIED_BYTES
     ) -> None:
         self.folder = folder
+        self.shares_files = False
         self._remember = remember
         self._reads = reads
         self.files: dict[str, LoggedFile] = {}
@@ -191,6 +213,8 @@ class UndoLog:
         if file is None:
             return
         may_empty = False
+        if self.shares_files and file.recorded and not _has_stamp(path, file):
+            file.limit.value = SHARED
         if is_folder(path):
             self.record_if_first("removed folder", path)
         elif file.recorded.isdisjoint(("created", "replaced")):
@@ -263,6 +287,12 @@ class UndoLog:
             with self._reads.copying(path), contextlib.suppress(OSError):
                 shutil.copy2(path, backup, follow_symlinks=False)
         return False
+
+
+def _has_stamp(path: str, file: LoggedFile) -> bool:
+    """Return whether a file is missing, or has not changed since the job last closed it."""
+    now = version_of(path)
+    return now is None or is_folder(path) or now.modified_ns == file.stamp.value
 
 
 def _detach(path: str) -> None:

@@ -1,0 +1,229 @@
+"""Run a submitted call as a cell that takes snapshots, in a process that runs no other job meanwhile."""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import functools
+import inspect
+import linecache
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from itertools import chain
+from pathlib import Path
+from types import FunctionType, MethodType
+from typing import Any, Final, cast
+
+from lakeshore.analysis import bytecode, function_copies, modules
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.imports import patched
+from lakeshore.base.patching import tolerating
+from lakeshore.cells.clients import lending, standard
+from lakeshore.cells.request import Cell, Snapshots
+from lakeshore.cells.resume.calls.session import ADVANCE, ARGS, CODE, FUNCTION, KWARGS, CallSession
+from lakeshore.cells.resume.calls.stream import RESULT, YIELDED, Stream
+from lakeshore.cells.resume.files import backups
+from lakeshore.cells.resume.job_session import latest_snapshot
+from lakeshore.cells.resume.process.user_code import UserCode
+from lakeshore.cells.settings import environment
+from lakeshore.cells.settings.base import RECORDERS
+from lakeshore.functions.body import BodyWrapper
+from lakeshore.functions.project import module_origins, running
+from lakeshore.functions.project.mentions import parts_of, strings_among
+from lakeshore.functions.source import label_of
+from lakeshore.functions.yields import Yields
+from lakeshore.tracking import accesses, native
+from lakeshore.tracking.accesses import Access
+from lakeshore.tracking.patches import reporting_entropy, reporting_looks
+from lakeshore.tracking.reads import Reads
+from lakeshore.wire.resumable import Resume
+from lakeshore.worker.running.results import Results
+from lakeshore.worker.running.state import RunState
+
+_FILE: Final = str(Path(__file__).with_name("<call>"))
+"""The file name of the cell. It is within the package, so that tracebacks omit its frame."""
+
+
+class ResumingCall:
+    """A call that continues from its job's snapshot. It takes over the list and the dict of its arguments.
+
+    Attributes
+    ----------
+    yields : Yields
+        Once the call has returned, the keys that it has yielded in all attempts.
+    """
+
+    def __init__(
+        self, state: RunState, results: Results, fn: Any, args: list[Any], kwargs: dict[str, Any]
+    ) -> None:
+        self.yields = Yields()
+        self._state = state
+        self._results = results
+        self._option: Resume = state.envelope.fn["resume"]
+        self._variables = _variables_for(fn, args, kwargs)
+        args.clear()
+        kwargs.clear()
+
+    def __call__(self) -> Any:
+        """Run the function, and its generator if it returns one. Return the result."""
+        job = self._state.claimed.id
+        function = _python_function(self._variables[FUNCTION])
+        namespace = _namespace_for(function)
+        namespace.update(self._variables)
+        self._variables.clear()
+        try:
+            with self._prepared(function):
+                result = self._run(function, namespace)
+        except Exception:  # the job may be requeued, and then continue from its snapshot
+            environment.discard(job, may_be_requeued=True)
+            raise
+        finally:
+            for name in (FUNCTION, ARGS, KWARGS, ADVANCE, RESULT, YIELDED):
+                namespace.pop(name, None)
+        if not self._state.is_forked():
+            environment.discard(job)
+            backups.discard(job)
+        return result
+
+    @contextlib.contextmanager
+    def _prepared(self, function: FunctionType | None) -> Iterator[None]:
+        """Make the process record what the job of a cell does, as far as snapshots need it."""
+        with contextlib.suppress(OSError):  # an earlier attempt may have left the credentials of clients
+            environment.take_over(self._state.claimed.id, take_all=False)
+        with (
+            _showing(self._option["sources"]),
+            _as_own_code(function),
+            _recording_modules(),
+            lending.in_job(list(self._option["sources"].values())),
+            reporting_looks(),
+            reporting_entropy(),
+            native.reporting(),
+            patched(RECORDERS, standard.PATCHES),
+        ):
+            yield
+
+    def _run(self, function: FunctionType | None, namespace: dict[str, Any]) -> Any:
+        sink = self._state.sink
+        cell = self._cell(namespace)
+        earlier = latest_snapshot(cell, sink)
+        stream = Stream(namespace, self._results, earlier)
+        namespace[ADVANCE] = stream.advance
+        reads = Reads(lambda uses: None, ())  # the result of a call is not reused, so it has no inputs
+        session = CallSession(cell, namespace, stream, sink, reads, earlier)
+        obstacle = _obstacle_of(function, namespace[FUNCTION])
+        with (
+            accesses.watching(functools.partial(_note_setting, reads)),
+            session.running(),
+            lending.borrowing((), reads),
+        ):
+            if obstacle is not None:
+                session.name_obstacle(obstacle)
+            tree = ast.fix_missing_locations(session.flow.transform(ast.parse(CODE)))
+            exec(compile(tree, _FILE, "exec", dont_inherit=True), namespace)  # noqa: S102 - our own code
+        self.yields.continue_from(stream.yielded.keys)
+        return namespace[RESULT]
+
+    def _cell(self, namespace: dict[str, Any]) -> Cell:
+        """Return the parts of a `Cell` that snapshots use."""
+        arguments = [*namespace[ARGS], *namespace[KWARGS].values()]
+        codes = UserCode.of_value(namespace[FUNCTION]).codes
+        literals = chain.from_iterable(bytecode.string_literals(each.code) for each in codes)
+        parts = {
+            "code": CODE,
+            "file": _FILE,
+            "texts": sorted({*literals, *strings_among(parts_of(arguments))}),
+            "own_files": self._option["store"],
+            "environment": {},
+            "may_retry": False,
+            "snapshots": Snapshots(every=self._option["every"]),
+        }
+        return cast("Cell", parts)
+
+
+def _variables_for(fn: Any, args: list[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
+    """Return the variables of the cell. Only a function or a method can get save points."""
+    if isinstance(fn, BodyWrapper):
+        return _variables_for(fn.fn, args, kwargs)
+    if type(fn) is functools.partial:
+        return _variables_for(fn.func, [*fn.args, *args], fn.keywords | kwargs)
+    method = inspect.getattr_static(type(fn), "__call__", None)
+    if type(method) is FunctionType:
+        fn = MethodType(method, fn)
+    return {FUNCTION: fn, ARGS: list(args), KWARGS: dict(kwargs)}
+
+
+def _python_function(fn: Any) -> FunctionType | None:
+    plain = fn.__func__ if type(fn) is MethodType else fn
+    return plain if type(plain) is FunctionType else None
+
+
+def _namespace_for(function: FunctionType | None) -> dict[str, Any]:
+    """Return the globals of the functions that the submitter's notebook or script defines."""
+    job = running.current()
+    if job is not None and "__main__" in job.copies:
+        return vars(job.modules["__main__"])
+    if function is not None and not _has_module(function):
+        return function.__globals__
+    return {"__name__": "__main__"}
+
+
+def _has_module(function: FunctionType) -> bool:
+    """Return False for a function whose pickle has given it a dict of its own as its globals."""
+    names = function.__globals__
+    return modules.namespace_of(sys.modules.get(names.get("__name__", ""))) is names
+
+
+def _as_own_code(function: FunctionType | None) -> contextlib.AbstractContextManager[None]:
+    """Return a context in which the function's package is saved like the user's, even if it is installed."""
+    name = "" if function is None else str(function.__globals__.get("__name__", ""))
+    package = name.partition(".")[0]
+    is_library = modules.is_standard_or_ours(package) or package in registry.packages()
+    if not package or is_library or modules.is_users_module(name):
+        return contextlib.nullcontext()
+    return modules.adopting(package)
+
+
+def _obstacle_of(function: FunctionType | None, fn: Callable[..., Any]) -> str | None:
+    """Return why a function will have no save points, if that is already certain."""
+    if function is None or not modules.is_users_module(function.__globals__.get("__name__")):
+        return None  # it may be a library's wrapper of a generator, or a training call
+    code = function.__code__
+    if bytecode.suspends(code) or code.co_name == "<lambda>":
+        return None
+    if function_copies.definition_of(code, function.__globals__) is not None:
+        return None
+    return (
+        f"`{label_of(fn)}` cannot be saved while it runs, because its source is missing or was edited after "
+        "its import. Define it in a cell or a file, and import the file again after each edit"
+    )
+
+
+@contextlib.contextmanager
+def _showing(sources: Mapping[str, str]) -> Iterator[None]:
+    """Put the sources of the pickled functions where `function_copies` and tracebacks look for them."""
+    before = {file: linecache.cache[file] for file in sources.keys() & linecache.cache.keys()}
+    for file, text in sources.items():
+        lines = [f"{line}\n" for line in text.split("\n")]
+        linecache.cache[file] = (len(text), None, lines, file)
+    try:
+        yield
+    finally:
+        linecache.cache.update(before)
+
+
+@contextlib.contextmanager
+def _recording_modules() -> Iterator[None]:
+    """Record the modules as each attempt loads them, so that a snapshot can hold the changes."""
+    with tolerating("record the job's modules"):
+        module_origins.record_new()
+    running.takes_snapshots = True
+    try:
+        yield
+    finally:
+        running.takes_snapshots = False
+        module_origins.forget()
+
+
+def _note_setting(reads: Reads, access: Access, subject: str) -> None:
+    if access in ("setting", "import's setting"):
+        reads.note(access, subject)

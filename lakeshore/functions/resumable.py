@@ -1,0 +1,77 @@
+"""Prepares a call with the option ``resume`` for its envelope. `lakeshore.cells.resume.calls` runs it."""
+
+from __future__ import annotations
+
+import contextlib
+import linecache
+import re
+import symtable
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from types import CodeType
+from typing import Any, Final
+
+from lakeshore import settings
+from lakeshore.analysis.excerpts import excerpt
+from lakeshore.analysis.parsing import without_warnings
+from lakeshore.analysis.syntax import parsed
+from lakeshore.cells.resume.process.user_code import UserCode
+from lakeshore.functions.body import BodyWrapper
+from lakeshore.functions.source import label_of, traveling_file
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
+from lakeshore.wire.resumable import Resume, resuming
+
+_IPYTHON_LINE: Final = re.compile(r"^([ \t]*)([\w, ]+=[ \t]*)?(%+[a-z]|!(?!=)).*", re.MULTILINE)
+
+
+def with_resume(
+    described: Mapping[str, Any],
+    fn: Callable[..., Any],
+    arguments: list[Any],
+    plane: Plane | None,
+    batch: dict[Any, Any],
+) -> dict[str, Any]:
+    """Return the `fn` of an envelope whose call resumes, given the result of `transport.describe`."""
+    pickled = frozenset((file, line) for file, line, _ in described.get("sources", ()))
+    key = (Resume, id(fn), pickled)
+    if key not in batch:
+        batch[key] = _sources(fn, arguments, pickled) if pickled else {}
+    store = None if plane is None else capabilities(plane).path
+    resume = Resume(
+        kind=described["kind"],
+        every=settings.snapshot_every(),
+        sources=batch[key],
+        store=[] if store is None else [str(store)],
+    )
+    return resuming(described, resume)
+
+
+def _sources(
+    fn: Callable[..., Any], arguments: list[Any], pickled: frozenset[tuple[str, int]]
+) -> dict[str, str]:
+    """Return `Resume.sources`, given the file and the first line of each pickled function.
+
+    The pickle comes with the lines of each function, but a worker needs its class and its module's imports
+    too, to compile it with save points.
+    """
+    body = fn.fn if isinstance(fn, BodyWrapper) else fn
+    label = label_of(fn)
+    by_file = defaultdict[str, set[CodeType]](set)
+    for each in UserCode.of_value([body, *arguments]).codes:
+        code = each.code
+        if (traveling_file(code.co_filename, label), code.co_firstlineno) in pickled:
+            by_file[code.co_filename].add(code)
+    return {traveling_file(file, label): _definitions(file, codes) for file, codes in by_file.items()}
+
+
+def _definitions(file: str, codes: set[CodeType]) -> str:
+    text = "".join(linecache.getlines(file))
+    if not parsed(text):  # a cell as it was typed
+        text = _IPYTHON_LINE.sub(r"\1pass", text)
+    definitions = excerpt(text, frozenset(codes))
+    # Python compiles a method call differently if the name is imported, even in a block that is left out.
+    with contextlib.suppress(SyntaxError, ValueError), without_warnings():
+        symbols = symtable.symtable(text, file, "exec").get_symbols()
+        definitions += "".join(f"\nimport {each.get_name()}" for each in symbols if each.is_imported())
+    return definitions
