@@ -12,6 +12,7 @@ import functools
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
+from dataclasses import dataclass
 from types import FunctionType, MethodDescriptorType, MethodType
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -49,14 +50,16 @@ def report_once(message: str) -> None:
         _log.warning("%s", message)
 
 
-class _Site(NamedTuple):
-    """An attribute to replace. The fields are the arguments of `Patches.add`."""
+@dataclass(slots=True, eq=False, repr=False)
+class _Site:
+    """An attribute to replace: the arguments of `Patches.add`, and the latest replacement."""
 
     owner: Callable[[], Any]
     name: str
     replace: Callable[[Any], Any]
     create: bool
     on_top: bool
+    replacement: object = None
 
 
 class _Mark(NamedTuple):
@@ -115,13 +118,14 @@ class Patches(contextlib.AbstractContextManager["Patches"]):
 
     def _try(self, site: _Site) -> None:
         try:  # not `tolerating`, which is too slow for every site of every job
-            self._apply(site)
+            owner = site.owner()
+            found = getattr(owner, site.name, _MISSING)
+            if site.replacement is None or found is not site.replacement:
+                self._apply(site, owner, found)
         except Exception as error:  # noqa: BLE001 - as there
             _report(f"patch `{site.name}`", error)
 
-    def _apply(self, site: _Site) -> None:
-        owner = site.owner()
-        found = getattr(owner, site.name, _MISSING)
+    def _apply(self, site: _Site, owner: Any, found: Any) -> None:
         is_missing = found is _MISSING
         if owner is None or is_missing != site.create:
             return
@@ -134,6 +138,7 @@ class Patches(contextlib.AbstractContextManager["Patches"]):
         vars(replacement)[_MARK] = _Mark(id(replacement), found)
         self._replaced[id(owner), site.name] = owner
         setattr(owner, site.name, replacement)
+        site.replacement = replacement
 
     def restore(self) -> None:
         """Restore the original of each replacement that is still in place, and forget all patches.

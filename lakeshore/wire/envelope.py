@@ -140,12 +140,10 @@ class Envelope:
                 f"the job was stored in format version {version}, but the installed lakeshore supports only "
                 f"versions up to {WIRE_VERSION}. Upgrade lakeshore: {install_command(upgrade=True)}"
             )
-        fields = {name: table[name] for name in _TYPES if table.get(name) is not None}
-        fields = {"prefix": "", "key": None, "cfg": {}, "parent": None, **fields}
-        fault = _fault(fields)
-        if fault:
-            raise UnpackError(f"the job's stored data is damaged: {fault}")
-        envelope = cls(**fields)
+        fields = tuple(map(table.get, _TYPES))
+        if tuple(map(type, fields)) not in _SOUND:
+            fields = _with_defaults(table)
+        envelope = cls(*fields[1:], v=version)  # type: ignore[misc]
         if type(accepts := table.get("accepts")) is int:
             envelope.accepts = accepts
         if version > 1:
@@ -265,6 +263,7 @@ _TYPES: dict[str, tuple[type, ...]] = {
     "cfg": (dict,),
     "parent": (str, type(None)),
 }
+"""The types of the fields. After the version, they are in the order of `Envelope`."""
 _SOUND = frozenset(itertools.product(*_TYPES.values()))
 """Every valid combination of field types."""
 _fields_of = operator.attrgetter(*_TYPES)
@@ -287,6 +286,15 @@ def _packed(table: dict[str, Any]) -> bytes | None:
         return plain_packb(table)
     except Exception:  # noqa: BLE001 - `pack` then finds the reason, outside this handler
         return None
+
+
+def _with_defaults(table: dict[str, Any]) -> tuple[Any, ...]:
+    """Return the fields of a stored envelope that omits optional ones, or raise `UnpackError`."""
+    fields = {name: table[name] for name in _TYPES if table.get(name) is not None}
+    fields = {"prefix": "", "key": None, "cfg": {}, "parent": None, **fields}
+    if fault := _fault(fields):
+        raise UnpackError(f"the job's stored data is damaged: {fault}")
+    return tuple(map(fields.get, _TYPES))
 
 
 def _fault(table: dict[str, Any]) -> str | None:

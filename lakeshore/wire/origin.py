@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -87,6 +86,8 @@ class Origin:
         The front end's ids decide. Without lasting ids, similar code counts as the same cell. That is an
         estimate, so it must not decide whether a job is reused.
         """
+        import difflib  # a worker does not need it
+
         if not self._is_same_notebook(other):
             return False
         if self.cell_id and other.cell_id:

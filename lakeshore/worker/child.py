@@ -7,6 +7,7 @@ diagram.
 
 from __future__ import annotations
 
+import _signal  # type: ignore[import-not-found]
 import atexit
 import contextlib
 import fcntl
@@ -34,8 +35,8 @@ from lakeshore.base.locks import Lock, RLock
 from lakeshore.errors import ClaimLost, DispatchError, JobCancelled, UnknownInvocation
 from lakeshore.functions import transport
 from lakeshore.planes.contract import Claimed
-from lakeshore.queues.notice import KIND as NOTICE
 from lakeshore.wire.codecs import plain_packb
+from lakeshore.wire.notice import KIND as NOTICE
 from lakeshore.worker import job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children import gpu_use, pipe
@@ -548,7 +549,8 @@ class ChildMain:
         self, id: str, envelope: bytes, attempt: int, queue: str, fence: int, owner: str | None = None
     ) -> None:
         self._is_asked_to_stop = False
-        signal.signal(signal.SIGTERM, self._on_term)  # a job may have replaced the handler
+        # A job may have replaced the handler. `signal.signal` only adds slow conversions of enums.
+        _signal.signal(signal.SIGTERM, self._on_term)
         for stream in self._streams:
             stream.restore()
         claimed = Claimed(id, envelope, attempt, queue, fence, owner=owner)

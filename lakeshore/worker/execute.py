@@ -30,10 +30,9 @@ from lakeshore.errors import (
 from lakeshore.functions import copies
 from lakeshore.functions.body import BodyWrapper, run_body
 from lakeshore.functions.logs import logs_as
-from lakeshore.metrics.logged import Logger
 from lakeshore.planes.contract import Claimed
-from lakeshore.queues.notice import KIND as NOTICE
 from lakeshore.wire import readers, resumable
+from lakeshore.wire.notice import KIND as NOTICE
 from lakeshore.worker import display, job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children.outdated import OutdatedProcess
@@ -42,7 +41,6 @@ from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import Done, Failed, Outcome, Stopped, failed, user_traceback
 from lakeshore.worker.output import Sink
 from lakeshore.worker.programs.attempt import Attempt
-from lakeshore.worker.reporting.plain_writes import PlainWrites
 from lakeshore.worker.reporting.written_keys import record_keys
 from lakeshore.worker.running import loading
 from lakeshore.worker.running.folders import Folders
@@ -55,6 +53,7 @@ from lakeshore.worker.running.uploads import Uploads
 from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:
+    from lakeshore.metrics.logged import Logger
     from lakeshore.shipping.git_trees.mount import Mount
     from lakeshore.shipping.moved_values import MoveCall
 
@@ -214,7 +213,7 @@ class _Run:
             call = run_in_rank
         elif described is not envelope.fn:
             call = partial(run_resuming, self._state, self.results)
-        with context as run, logs_as(setup) if isinstance(setup, dict) else nullcontext():
+        with context as run, logs_as(setup) if isinstance(setup, dict) else _NO_CONTEXT:
             self.outputs.begin(run.root)
             in_settings = _NO_CONTEXT if project is None else project.settings
             with (
@@ -236,10 +235,12 @@ class _Run:
             written = self._uploads.publish_all(run, value)
         if move_back is not None:
             value = move_back(value)
-        record_keys(self._state.sink, run.root, written, is_uploaded=rules.remote is not None)
+        if written:
+            record_keys(self._state.sink, run.root, written, is_uploaded=rules.remote is not None)
         done = self.results.finish(value)
         merged = self.outputs.close(has_succeeded=not self._state.cancel.stopping())
-        self._uploads.share(run.root, merged)
+        if merged:
+            self._uploads.share(run.root, merged)
         return done
 
     def _result_of(self, job: str) -> object:
@@ -252,6 +253,8 @@ class _Run:
         cfg = self._state.envelope.cfg
         if "sweep" not in cfg or "process" in cfg:  # the cells of a sweep have their own directories
             return _NO_CONTEXT
+        from lakeshore.worker.reporting.plain_writes import PlainWrites  # only a sweep needs it
+
         return PlainWrites(self._state.sink, self.outputs.is_key).watching()
 
     def _context(self) -> AbstractContextManager[RunContext]:
@@ -296,7 +299,7 @@ class _Run:
         """Return a context that stores the cell's variables on exit, if the job asks for that."""
         keep = self._state.envelope.cfg.get("keep")
         if not isinstance(keep, dict) or not self._state.rules.allow_pickled:
-            return nullcontext()
+            return _NO_CONTEXT
         return hooks.keep_variables(self._state.names, keep, self._state.sink)
 
     def _notify(self) -> Done | Failed:
@@ -318,11 +321,13 @@ class _Run:
             self._state.sink.progress(done, total, note)
 
     def _log(self, values: Mapping[Any, Any]) -> None:
-        if not self._state.is_forked():
-            self._logger = self._logger or Logger(
-                self._state.sink.record, partial(self._state.sink.write, "stderr")
-            )
-            self._logger(values)
+        if self._state.is_forked():
+            return
+        if self._logger is None:
+            from lakeshore.metrics.logged import Logger  # it would delay the start of every child process
+
+            self._logger = Logger(self._state.sink.record, partial(self._state.sink.write, "stderr"))
+        self._logger(values)
 
     def _show(self, obj: object) -> None:
         if self._state.is_forked():

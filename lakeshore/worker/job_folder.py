@@ -77,6 +77,8 @@ def folder_to_enter(cfg: JobConfig, owner: str | None = None) -> str | None:
     has only other notebooks, the job would read and overwrite their files, so it gets a directory of its own.
     For a job with an owner, see `displacement_of`.
     """
+    if "origin" not in cfg:
+        return None
     folder = folder_of(cfg)
     if folder is not None or owner is not None:
         return folder

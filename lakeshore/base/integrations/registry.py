@@ -87,7 +87,7 @@ def _has_entry_points(folder: str) -> bool:
 
 def imported() -> list[str]:
     """Return the packages with an integration that this process has imported."""
-    return [package for package in packages() if package in sys.modules]
+    return list(filter(sys.modules.__contains__, packages()))
 
 
 @functools.cache

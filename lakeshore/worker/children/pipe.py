@@ -28,6 +28,8 @@ SKIP: Final = b"s"
 
 _HEAD: Final = struct.Struct(">Q")
 _READ: Final = 1024 * 1024
+_CHUNK: Final = 256 * 1024
+"""The most that one read takes. A larger message gets a buffer of its own."""
 _PLAIN: Final = frozenset((str, bytes, int, type(None)))
 """Types that msgpack represents exactly, so that a message of only these can skip `wire.pack`'s checks."""
 
@@ -73,11 +75,12 @@ class Inbox:
         Whether to return large bytes as views of that buffer instead of copies.
     """
 
-    __slots__ = ("_buffer", "_filled", "_large", "_messages", "_socket", "_views")
+    __slots__ = ("_buffer", "_chunk", "_filled", "_large", "_messages", "_socket", "_views")
 
     def __init__(self, sock: socket.socket, *, views: bool = False) -> None:
         self._socket, self._views = sock, views
         self._buffer = bytearray()
+        self._chunk = memoryview(bytearray(_CHUNK))  # `recv` would map and unmap this much for each message
         self._large: memoryview | None = None
         self._filled = 0
         self._messages: list[list[Any]] = []
@@ -103,10 +106,10 @@ class Inbox:
                 self._messages.append(decode(self._large, wire.MAX_DEPTH, views=self._views))
                 self._large = None
             return read > 0
-        data = self._socket.recv(_READ, flags)
-        self._buffer += data
+        read = self._socket.recv_into(self._chunk, 0, flags)
+        self._buffer += self._chunk[:read]
         self._split()
-        return bool(data)
+        return read > 0
 
     def _split(self) -> None:
         start, buffer = 0, self._buffer
@@ -117,7 +120,7 @@ class Inbox:
                 self._messages.append(wire.unpack(bytes(buffer[begin:end])))
                 start = end
                 continue
-            if size >= _READ // 4:
+            if size >= _CHUNK:
                 whole = bytearray(size)
                 self._filled = len(buffer) - begin
                 whole[: self._filled] = buffer[begin:]

@@ -134,6 +134,7 @@ class ChildRunner:
         self._start_process = spawn
         self._checks_gpus = checks_gpus
         self._store = store_of(plane)
+        self._is_in_allocation = bool(settings.allocation())
         self._once, self._most_jobs, self._concurrency = once, most_jobs, concurrency
         self._ended_at = 0.0  # when the child's last job finished
         self._child: ChildProcess | None = None  # for jobs other than cells, whose child the keeper has
@@ -289,7 +290,7 @@ class ChildRunner:
         job.deadline = time.monotonic() + job.timeout
         journals = Journals(self._plane, job, self._flusher, tee=self._tee, exact=is_cell)
         journals.measured = child.pid, not child.n_jobs
-        job.saves = Saves(self._plane, job.claimed) if settings.allocation() else None
+        job.saves = Saves(self._plane, job.claimed) if self._is_in_allocation else None
         return journals
 
     def _end_programs(self, job: RunningJob, child: ChildProcess) -> None:

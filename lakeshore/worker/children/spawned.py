@@ -21,9 +21,10 @@ from lakeshore.worker.cores import thread_limits
 
 _SOCKET_BYTES: Final = 4 * 1024 * 1024
 _START: Final = (
-    "import sys, json; sys.path[:] = json.loads(sys.argv[2]); "
-    "from lakeshore.worker.child import main; main(*map(int, sys.argv[1].split()))"
+    "import gc; gc.disable(); import sys, json; sys.path[:] = json.loads(sys.argv[2]); "
+    "from lakeshore.worker.child import main; gc.freeze(); gc.enable(); main(*map(int, sys.argv[1].split()))"
 )
+"""The child's program. Its imports create only lasting objects, so collections would find nothing."""
 _SAME_HASHES: Final = {"PYTHONHASHSEED": "0"}
 """With this, a cell that resumes in another process finds its sets of strings in the same order."""
 

@@ -33,6 +33,7 @@ _IMPORT_PATH: Final = os.pathsep.join(filter(os.path.isabs, sys.path))
 
 current: Final[ContextVar[Attempt | None]] = ContextVar("attempt", default=None)
 _exported: Final = ctypes.create_string_buffer(f"{VARIABLE}=".encode(), 128)
+_exports_marks = False
 _lock: Final = RLock()
 
 
@@ -42,8 +43,8 @@ class Attempt:
 
     Attributes
     ----------
-    job : str
-        A hash that identifies the job on this machine.
+    identity : str
+        Any text that identifies the job on this machine.
     fence : int
         It is higher for each later attempt.
     pid : int
@@ -54,7 +55,7 @@ class Attempt:
         The thread that runs the attempt.
     """
 
-    job: str
+    identity: str
     fence: int
     pid: int
     is_guarded: bool = True
@@ -65,7 +66,12 @@ class Attempt:
     @classmethod
     def of(cls, store: str, claimed: Claimed, pid: int) -> Attempt:
         """Return the attempt of a claim, given the result of `store_of`."""
-        return cls(short_id(store, claimed.id), claimed.fence, pid)
+        return cls(f"{store}\0{claimed.id}", claimed.fence, pid)
+
+    @property
+    def job(self) -> str:
+        """The hash of the identity. Most attempts on a thread never need it."""
+        return short_id(self.identity)
 
     @property
     def mark(self) -> str:
@@ -79,7 +85,8 @@ class Attempt:
                 for record in records().glob(f"{self.job}.*"):
                     if int(record.name.split(".")[1]) < self.fence:
                         ending.end(record.name)
-        _exported.value = f"{VARIABLE}={self.mark}".encode()
+        if _exports_marks:
+            _exported.value = f"{VARIABLE}={self.mark}".encode()
         current.set(self)
 
     def prepare(self) -> None:
@@ -132,6 +139,8 @@ def export_marks() -> None:
 
     The environment refers to the buffer itself (putenv(3)), whereas `os.putenv` would leak a copy per job.
     """
+    global _exports_marks
+    _exports_marks = True
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(_exported))  # C code may read it after Python has finished
     ctypes.CDLL(None).putenv(_exported)
 

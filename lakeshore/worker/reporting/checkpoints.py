@@ -12,7 +12,6 @@ from typing import Any, Final, NamedTuple
 from lakeshore import wire
 from lakeshore.errors import UnpackError
 from lakeshore.functions.yields import Yields
-from lakeshore.operations.frames import frames_so_far
 from lakeshore.planes.contract import CHECKPOINT_SUFFIX, Claimed, Plane
 from lakeshore.wire.codecs import CONTENT_MARK
 from lakeshore.wire.content import Opener
@@ -71,11 +70,15 @@ def _parts(frames: Iterable[bytes]) -> Iterator[Any]:
 
 def stored(plane: Plane, id: str, since: int = -1) -> Iterator[tuple[int, bytes]]:
     """Return the `frames_so_far` of a job's latest checkpoint."""
+    from lakeshore.operations.frames import frames_so_far  # a child process has no plane, and starts sooner
+
     return frames_so_far(plane, id + CHECKPOINT_SUFFIX, since)
 
 
 def yielded_keys(plane: Plane, id: str, n_frames: int) -> bytes | None:
     """Return the packed manifest of the yielded keys, or None if a frame is missing or is not a key."""
+    from lakeshore.operations.frames import frames_so_far  # as above
+
     yields, assembler = Yields(), wire.Assembler()
     for _, frame in frames_so_far(plane, id):
         if CONTENT_MARK in frame:

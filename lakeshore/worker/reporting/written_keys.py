@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore import wire
-from lakeshore.outputs.location import folder_for
 from lakeshore.worker.output import Sink
 
 MOST_KEYS: Final = 200
@@ -19,6 +18,8 @@ MOST_KEYS: Final = 200
 
 def record_keys(sink: Sink, root: Path, written: Mapping[str, Path], *, is_uploaded: bool) -> None:
     """Write the first keys with the size of each file. See `lakeshore.operations.stored` for the format."""
+    from lakeshore.outputs.location import folder_for  # most jobs write no key
+
     keys, n_more = [], max(0, len(written) - MOST_KEYS)
     times = []
     for key, path in islice(written.items(), MOST_KEYS):

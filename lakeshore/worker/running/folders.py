@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from lakeshore import settings
 from lakeshore.errors import TransportError
-from lakeshore.queues.notice import KIND as NOTICE
+from lakeshore.wire.notice import KIND as NOTICE
 from lakeshore.worker import job_folder, os_process
 from lakeshore.worker.outcome import Done, Failed, failed
 from lakeshore.worker.running.state import RunState

@@ -14,7 +14,6 @@ from lakeshore.base.patching import Assigned
 from lakeshore.errors import PickleRefused, UnknownInvocation, UnpackError
 from lakeshore.functions import transport
 from lakeshore.functions.body import BodyWrapper
-from lakeshore.queues.stream import STREAMED
 from lakeshore.wire.codecs import CONTENT_MARK
 from lakeshore.wire.content import LazyOpener, Opener
 from lakeshore.wire.paths import are_arguments
@@ -98,7 +97,8 @@ def arguments(envelope: wire.Envelope, opener: Opener | None) -> tuple[list[Any]
     if opener is not None and envelope.cfg.get("lazy_content"):
         opener = LazyOpener(opener)
     with Assigned(are_arguments, True):
-        args, kwargs = wire.unpack(envelope.args, opener), wire.unpack(envelope.kwargs, opener)
+        args = wire.unpack(envelope.args, opener)
+        kwargs = {} if envelope.kwargs == _NO_KWARGS else wire.unpack(envelope.kwargs, opener)
     if not isinstance(args, list) or not isinstance(kwargs, dict):
         raise UnpackError(
             "the job's arguments are invalid: expected args to be a list and kwargs to be a dict. Submit "
@@ -109,6 +109,7 @@ def arguments(envelope: wire.Envelope, opener: Opener | None) -> tuple[list[Any]
 
 def result_of(state: RunState, id: str) -> Any:
     """Return the result of another job, for a `result_of` in this job's arguments."""
+    from lakeshore.queues.stream import STREAMED  # it would delay the start of every child process
 
     def read(pieces: Iterable[bytes]) -> Any:
         rest = iter(pieces)

@@ -11,18 +11,19 @@ from typing import TYPE_CHECKING
 
 from lakeshore.context import RunContext
 from lakeshore.keys import inside, strings
-from lakeshore.outputs.entries import parents_of
-from lakeshore.outputs.records import Author
-from lakeshore.outputs.writing import Writer, before_reading
 from lakeshore.wire.resumable import resumes
 from lakeshore.worker.running.state import RunState
 
 if TYPE_CHECKING:
+    from lakeshore.outputs.writing import Writer
     from lakeshore.worker.running.received_keys import ReceivedKeys
 
 
 class JobOutputs:
-    """The `lakeshore.context.KeyPaths` of a job. See `lakeshore.outputs` for the rules."""
+    """The `lakeshore.context.KeyPaths` of a job. See `lakeshore.outputs` for the rules.
+
+    That package is imported on first use, since it would delay the start of every child process.
+    """
 
     def __init__(self, state: RunState) -> None:
         self._state = state
@@ -48,6 +49,9 @@ class JobOutputs:
 
     def _writer(self, root: Path) -> Writer:
         if root not in self._writers:
+            from lakeshore.outputs.records import Author
+            from lakeshore.outputs.writing import Writer
+
             state = self._state
             writer = Writer(
                 root,
@@ -89,6 +93,8 @@ class JobOutputs:
 
     def to_read(self, root: Path, key: str) -> Path:
         """Return the job's own version of a key if it has one, and otherwise the shared path."""
+        from lakeshore.outputs.writing import before_reading
+
         with self._or_unprotected():
             writer = self._writer(root)
             writer.catch_up()
@@ -106,6 +112,8 @@ class JobOutputs:
 
     def _common_path(self, key: str) -> Path | None:
         """Return the file without an owner in the worker's root, unless the control plane has the key."""
+        from lakeshore.outputs.writing import before_reading
+
         rules = self._state.rules
         if not (rules.root / key).exists():
             return None
@@ -120,6 +128,8 @@ class JobOutputs:
         remote = self._state.rules.remote
         if remote is None or claimed.fence == 1 or root != self._root:
             return
+        from lakeshore.outputs.entries import parents_of
+
         writer = self._writer(root)
         for name in (key, *parents_of(key)):  # the file may be part of a directory's key
             if name in self._sought or (name != key and not writer.lacks(key)):
@@ -131,9 +141,13 @@ class JobOutputs:
         """Return whether a path is that of one of the job's keys, or is in such a directory."""
         return any(writer.has_path(path) for writer in self._writers.copy().values())
 
+    def may_have_keys(self) -> bool:
+        """Return whether this attempt has used a key, or an earlier attempt or another rank may have."""
+        return bool(self._writers) or self._state.rules.rank is not None
+
     def mentioned_in(self, value: object, run: RunContext) -> dict[str, Path]:
         """Return the paths of the keys in a yielded, saved or returned value, from any rank or attempt."""
-        if not self._writers and self._state.rules.rank is None:
+        if not self.may_have_keys():
             return {}
         texts = list(strings(value))
         with self._or_unprotected():

@@ -10,7 +10,6 @@ from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.patching import Assigned
 from lakeshore.errors import ClaimLost, DispatchError, PackError
 from lakeshore.functions.completions import left_parts, report_left
-from lakeshore.planes.content.store import StorageError
 from lakeshore.wire import readers
 from lakeshore.wire.content import Split
 from lakeshore.worker import display
@@ -70,6 +69,8 @@ class Packer:
 
     def put(self, split: Split) -> None:
         """Store the large parts of a value that was just packed."""
+        from lakeshore.planes.content.store import StorageError  # most jobs have no large values
+
         try:
             with self._state.claim:
                 self._state.sink.content.put("job", split, waits=not self.is_shrinking)

@@ -11,8 +11,8 @@ from lakeshore import wire
 from lakeshore.context import current, written_keys
 from lakeshore.errors import ClaimLost, DispatchError, KeyContractError, PackError
 from lakeshore.functions.yields import Yields, is_key_manifest
-from lakeshore.metrics.numbers import numbers_in
 from lakeshore.planes.contract import RESULT_SUFFIX
+from lakeshore.wire.codecs import plain_packb
 from lakeshore.wire.content import Split
 from lakeshore.wire.large import BYTES, Packed, cut
 from lakeshore.worker import result_table
@@ -26,6 +26,8 @@ from lakeshore.worker.running.uploads import Uploads
 RESULT_BYTES: Final = 60 * 1024 * 1024
 """A result above this size does not fit into one request to a control plane. If it cannot be stored as
 content, because the client or the plane is from an earlier release, it is stored in pieces."""
+_NUMBER_BYTES: Final = 9
+"""The largest size of None, a bool, a float or an int of 64 bits on the wire."""
 
 
 class Results:
@@ -86,9 +88,10 @@ class Results:
         """
         if "process" in self._state.envelope.cfg:  # a `run` cell gives back variables instead of a result
             yielded = [*yielded, *(key.given for key in written_keys())]
-        self._uploads.outputs.mentioned_in([result, yielded], current())  # this mends links between keys
+        run = current()
+        self._uploads.outputs.mentioned_in([result, yielded], run)  # this mends links between keys
         try:
-            current().check_keys(result, frozenset(yielded))
+            run.check_keys(result, frozenset(yielded))
         except KeyContractError as exc:
             if result is not None:
                 with suppress(PackError):
@@ -100,12 +103,21 @@ class Results:
 
     def finish(self, value: Any) -> Done:
         """Store the result of the function."""
+        if self._is_plain_number(value):  # it has no large parts, needs no pickle, and is no table
+            return Done(plain_packb(value), self.frames)
         try:
             packed = self._packed_result(value)
         except (DispatchError, PackError) as exc:
             raise self._after_storing_small_parts(value, "result", exc) from None
         result_table.show(self._state.envelope, value, packed, self._state.sink.display)
         return Done(packed, self.frames)
+
+    def _is_plain_number(self, value: Any) -> bool:
+        """Return whether a result is None or a number that msgpack stores exactly, within the limit."""
+        kind = type(value)
+        is_exact = value is None or kind is float or kind is bool or (kind is int and value.bit_length() < 64)
+        limit = self._state.rules.max_payload
+        return is_exact and (limit is None or limit >= _NUMBER_BYTES)
 
     def _packed_result(self, value: Any) -> bytes:
         """Serialize the result. If only a part of it is serializable, save that part in the job's stream."""
@@ -116,6 +128,7 @@ class Results:
             if len(packed) <= RESULT_BYTES:
                 return b"".join(packed.whole())
             from lakeshore.functions.results import described
+            from lakeshore.metrics.numbers import numbers_in
 
             return self._store(packed, *described(value), numbers_in(value))
         except PackError as exc:

@@ -9,7 +9,6 @@ from typing import Any
 
 from lakeshore import wire
 from lakeshore.errors import ClaimLost, DispatchError, LakeshoreError
-from lakeshore.outputs import owner_folders
 from lakeshore.planes.contract import Claimed
 from lakeshore.worker import os_process
 from lakeshore.worker.cancel import CancelScope
@@ -50,6 +49,8 @@ class RunState:
 
     def owner_name(self) -> str:
         """Return the name of the directories of the job's owner."""
+        from lakeshore.outputs import owner_folders  # most jobs have no owner
+
         remote = self.rules.remote
         return owner_folders.name_of(
             self.claimed.owner or "", "default" if remote is None else remote.namespace
@@ -59,6 +60,8 @@ class RunState:
         """Return the root of the job's keys."""
         if self.claimed.owner is None:
             return self.rules.root
+        from lakeshore.outputs import owner_folders  # as above
+
         return owner_folders.root_of(self.rules.root, self.owner_name())
 
     def open(self, name: str) -> memoryview:

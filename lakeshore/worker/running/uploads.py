@@ -10,7 +10,6 @@ from pathlib import Path
 from lakeshore.context import RunContext, stamp_of
 from lakeshore.errors import ClaimLost, DispatchError, KeyContractError, LakeshoreError
 from lakeshore.keys import join, strings
-from lakeshore.worker.full_disk import NoSpace
 from lakeshore.worker.running.outputs import JobOutputs
 from lakeshore.worker.running.state import RunState
 
@@ -31,7 +30,7 @@ class Uploads:
 
     def publish_all(self, run: RunContext, result: object) -> dict[str, Path]:
         """Upload the files of a function that has returned, and return their paths by key."""
-        if self._state.rules.rank:
+        if self._state.rules.rank or not (self.outputs.may_have_keys() or run.written()):
             return {}
         # The job may have deleted the file of an earlier checkpoint.
         written = {full: path for full, path in run.written().items() if path.exists()}
@@ -76,6 +75,8 @@ class Uploads:
 
     def attach(self, path: Path, key: str) -> bool:
         """Store a copy of a file that the job wrote on a host. Return whether this call has stored it."""
+        from lakeshore.worker.full_disk import NoSpace  # only a job on a host needs it
+
         claimed = self._state.claimed
         remote = self._state.rules.remote
         # An agent serves the files of a stopped job from its directory, which a control plane cannot.
