@@ -61,6 +61,25 @@ def test_a_reload_at_frame_20_of_60_shows_all_and_continues_to_the_end(front: Fr
     assert "60 frames" in output.locator(VISIBLE_RECORD).text_content()
 
 
+def test_a_finished_panel_is_as_compact_as_the_live_one(front: Front) -> None:
+    front.page.set_viewport_size({"width": 1300, "height": 900})
+    front.execute("values = [{**training(n, 40), 'weight': n * n} for n in range(40)]")
+    output = front.cell("id = submit(); panel = show_jobs(plane, id); begin(values, 0, hold=30)")
+    output.locator(".lakeshore-view .lk-plot").nth(1).wait_for()
+    live = output.locator(".lakeshore-view").bounding_box()
+    front.execute("go.set()")
+    record = output.locator(f"{VISIBLE_RECORD}[data-state=succeeded]")
+    expect(output.locator(".lakeshore-view")).to_have_count(0)
+    expect(record.locator(".lk-plot")).to_have_count(2)
+    assert record.bounding_box()["height"] < 1.2 * live["height"]
+    values, plots = record.locator(".lk-body"), record.locator(".lk-plots")
+    assert values.bounding_box()["x"] + values.bounding_box()["width"] < plots.bounding_box()["x"]
+
+    front.page.set_viewport_size({"width": 600, "height": 900})
+    wait_until(lambda: values.bounding_box()["y"] > plots.bounding_box()["y"] + 200)
+    assert output.evaluate(WRONG) == []
+
+
 def test_a_notebook_saved_in_mid_run_shows_a_record_when_its_kernel_was_killed(front: Front) -> None:
     output = front.cell("id = train(60, 0.02, hold=30)")
     reach(front, 20)

@@ -20,10 +20,11 @@ RECORD_PLOTS, PLOT_BYTES = 3, 32_000
 
 
 class Plots(NamedTuple):
-    """The plots of a record, the metrics that they leave out, and how many more plots there could be."""
+    """The plots of a record, the metrics that they leave out, and the numbers of shown and other plots."""
 
     html: str
     rest: list[Metric]
+    n_shown: int
     n_hidden: int
 
 
@@ -33,7 +34,7 @@ def record_plots(metrics: Mapping[str, Metric], first: str = "") -> Plots:
     shown = groups[:RECORD_PLOTS]
     while len((html := groups_html(shown)).encode()) > PLOT_BYTES:
         shown.pop()
-    return Plots(html, unplotted(metrics, shown), len(groups) - len(shown))
+    return Plots(html, unplotted(metrics, shown), len(shown), len(groups) - len(shown))
 
 
 def unplotted(metrics: Mapping[str, Metric], groups: Sequence[Sequence[Metric]]) -> list[Metric]:

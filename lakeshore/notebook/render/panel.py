@@ -54,6 +54,8 @@ PANEL: Final = "lakeshore-panel mathjax_ignore tex2jax_ignore"
 """The CSS classes of every panel. They stop the front end from treating a job's ``$`` as math."""
 LIVE_ROWS, LIVE_LINES = 12, 10
 LIVE_PLOTS = 2
+_PLOT_PIXELS, _FIGURE_PIXELS = 246, 480
+"""The least width that a plot with its gap, or a figure, needs next to the values of a record."""
 HTML_BYTES = 16_000
 """Maximum size of a panel or record, excluding figures and plots. A larger panel shows less of each part."""
 
@@ -120,22 +122,44 @@ def _live_groups(state: PanelState) -> list[list[Metric]]:
 
 def record_html(state: PanelState, now: float) -> str:
     """Return the static record: stylesheet, final state, last values, figure and id in one element."""
-    figures = _figures(state, state.figures)
     notes = notes_html(record_notes(state, now))
     plots = record_plots(state.metrics, state.chosen)
-    rows, lines = (LIVE_ROWS, LIVE_LINES) if plots.html else (RECORD_ROWS, RECORD_LINES)
-    rich = plots.html + figures + (state.result.html if isinstance(state.result, Figure) else "")
-    return fitted(
-        lambda share: (
+    pictures = plots.html + _figures(state, state.figures)
+    width = max(plots.n_shown * _PLOT_PIXELS, _FIGURE_PIXELS if state.figures else 0)
+    rows, lines = _record_lengths(state, has_plots=bool(plots.html))
+
+    def render(share: float) -> str:
+        body = _body(state, _newest_values(state, rows, share), lines, share)
+        return (
             f'<style>{STYLE}</style><div class="{PANEL} lk-record" role="status" {_data(state)}>'
             f"{_head(state, now)}{_bar(state, now, live=False)}"
             f"{_result(state, share, live=False)}{_error(state, share)}"
-            f"{_numbers(plots.rest, share)}{plots.html}{notes}{figures}"
-            f"{_body(state, _newest_values(state, rows, share), lines, share)}"
+            f"{_numbers(plots.rest, share)}{notes}{_side_by_side(body, pictures, width)}"
             f"{fold_html(state.id, details_html(state))}</div>"
-        ),
-        HTML_BYTES + len(rich.encode()),
-    )
+        )
+
+    rich = pictures + (state.result.html if isinstance(state.result, Figure) else "")
+    return fitted(render, HTML_BYTES + len(rich.encode()))
+
+
+def _record_lengths(state: PanelState, *, has_plots: bool) -> tuple[int, int]:
+    """Return how many values and log lines a record shows. Next to plots, they share the height of those."""
+    if not has_plots:
+        return RECORD_ROWS, RECORD_LINES
+    if state.tail and state.log:
+        return LIVE_ROWS // 2, LIVE_LINES // 2
+    return LIVE_ROWS, LIVE_LINES
+
+
+def _side_by_side(body: str, pictures: str, width: int) -> str:
+    """Put the values and the log to the left of the pictures, if those still get `width` pixels.
+
+    In a narrower panel, or without the stylesheet, the pictures come first.
+    """
+    if not (body and pictures):
+        return pictures + body
+    side = f'<div class="lk-side" style="flex-basis:{width}px">{pictures}</div>'
+    return f'<div class="lk-columns">{side}{body}</div>'
 
 
 def cell_html(state: PanelState, now: float) -> str:
@@ -360,6 +384,11 @@ color:inherit;white-space:normal}
 gap:6px 20px;align-items:start;
 border-top:1px solid var(--lk-line);margin-top:6px;padding-top:6px}
 .lk-body>div{min-width:0}
+.lk-columns{display:flex;flex-flow:row-reverse wrap;justify-content:flex-end;align-items:start;gap:0 28px}
+.lk-columns>.lk-side{flex:1 1;min-width:0}
+.lk-columns>.lk-body{flex:4 1 24em;max-width:max-content;min-width:0;grid-template-columns:minmax(0,1fr);
+border-top:0;padding-top:0}
+.lk-side>.lk-plots{grid-template-columns:repeat(auto-fit,minmax(min(100%,230px),1fr))}
 .lakeshore-panel pre{margin:0;padding:0;line-height:1.45;white-space:pre-wrap;word-break:normal;
 overflow-wrap:anywhere;background:none;border:0;
 color:inherit;overflow:hidden;unicode-bidi:isolate}

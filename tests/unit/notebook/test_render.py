@@ -146,6 +146,11 @@ def test_all_is_read_without_a_style_or_a_class(make: Callable[[PanelState, floa
     assert "<table>" in html and 'align="right"' in bare(html)
 
 
+def test_a_sanitized_record_keeps_its_plots_and_then_its_table() -> None:
+    html = bare(render.record_html(replace(training(), state="succeeded"), NOW))
+    assert html.index('alt="loss') < html.index('alt="accuracy') < html.index("<table>") < html.index("<pre>")
+
+
 def test_every_picture_of_ours_has_its_size() -> None:
     for tag, attributes in parsed(render.record_html(training(), NOW)):
         assert tag != "img" or (attributes["width"] and attributes["height"])
