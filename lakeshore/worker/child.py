@@ -34,6 +34,7 @@ from lakeshore import wire
 from lakeshore.base.locks import Lock, RLock
 from lakeshore.errors import ClaimLost, DispatchError, JobCancelled, UnknownInvocation
 from lakeshore.functions import transport
+from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.wire.notice import KIND as NOTICE
@@ -456,17 +457,21 @@ class ChildMain:
         watch.start(self._is_draining, self._read_life)
         while self._inbox.receive():
             self._messages.extend(self._inbox.take())
-            while self._messages:
-                kind, *fields = self._messages.popleft()
-                if kind == "rules":
-                    self._take_rules(*fields)
-                elif kind == "drop":
-                    self._drop_objects()
-                elif kind == "deleted":
-                    if self._free_deleted is not None:
-                        self._free_deleted(bytes(fields[0]))
-                elif not self._is_unusable and self._may_begin():
-                    self._job(*fields)
+            # Jobs that were sent ahead share one installation of the patches for threads.
+            with carrying() if len(self._messages) > 1 else contextlib.nullcontext():
+                while self._messages:
+                    self._handle(*self._messages.popleft())
+
+    def _handle(self, kind: str, *fields: Any) -> None:
+        if kind == "rules":
+            self._take_rules(*fields)
+        elif kind == "drop":
+            self._drop_objects()
+        elif kind == "deleted":
+            if self._free_deleted is not None:
+                self._free_deleted(bytes(fields[0]))
+        elif not self._is_unusable and self._may_begin():
+            self._job(*fields)
 
     def prepare_exit(self) -> None:
         """Let Python's exit complete what the jobs have left open. The parent sets the deadline."""

@@ -44,6 +44,10 @@ PROCESSES = {
         f"{REMOTE} {STORE} lakeshore.wire",
     ),
     "worker": ("daemon planes.sqlite queues.sync worker.loop", f"{REMOTE} asyncio cloudpickle tarfile zmq"),
+    "child": (
+        "worker.child",
+        f"{REMOTE} {STORE} lakeshore.outputs lakeshore.planes.base lakeshore.planes.content lakeshore.queues",
+    ),
     "keeper": (
         "worker.child kernel.host.job kernel.host.keeper",
         f"{REMOTE} {STORE} IPython importlib.metadata jupyter_client urllib.request",

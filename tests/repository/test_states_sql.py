@@ -63,7 +63,7 @@ def transitions():
 
 def verbs(name):
     """Return the verbs of a statement: an engine may claim ready rows alone, and join that to an ack."""
-    return name.removesuffix("_ready").removesuffix("_newest").removesuffix("_fair").split("_and_")
+    return re.sub(r"(_newest|_fair|_batch)?(_ready)?$", "", name).split("_and_")
 
 
 def test_there_are_sql_files():

@@ -140,6 +140,13 @@ UPDATE OR FAIL invocation SET
     lease_until = :until, lease_boot = :boot, started_at = :now
 WHERE seq = :seq AND state = 'queued';
 
+-- name: claim_batch_ready
+-- Like claim_ready, for the rows in the JSON array :seqs. The + keeps the planner from using an index of the states.
+UPDATE OR FAIL invocation SET
+    state = 'running', attempt = attempt + 1, fence = fence + 1, worker_id = :worker, after = :after,
+    lease_until = :until, lease_boot = :boot, started_at = :now
+WHERE seq IN (SELECT value FROM json_each(:seqs)) AND +state = 'queued';
+
 -- name: sample
 -- Gumbel-max: arg max of priority/T - ln(-ln u) draws row r with P(r) = exp(priority_r/T) / sum.
 -- Source: E. J. Gumbel, Statistical Theory of Extreme Values, 1954; priorities are taken relative to

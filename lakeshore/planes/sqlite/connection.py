@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -148,7 +149,7 @@ class Connection(Transaction):
         if n == 1 or newest or self.rows("others_due", params)[0].due:
             return None
         rows = self.rows("ready_rows", {**params, "n": n})
-        self.run_many("claim_ready", ({**params, "seq": row.seq} for row in rows))
+        self.update("claim_batch_ready", {**params, "seqs": json.dumps([row.seq for row in rows])})
         return rows
 
     def claim_in_turn(self, params: dict[str, Any]) -> list[Row]:

@@ -39,6 +39,13 @@ def test_an_instance_of_the_reader_s_own_class_comes_back(q, drain, isolation):
     assert type(result["model"]) is Model
 
 
+def test_numbers_come_back_exactly_on_both_sides_of_64_bits(q, drain):
+    values = [None, True, -0.0, 2**63 - 1, 2**63, 2**64, -(2**63), -(2**63) - 1]
+    jobs = q.submit_many([thunk(lambda value: value, value) for value in values])
+    drain()
+    assert [repr(q.result(job)) for job in jobs] == list(map(repr, values))
+
+
 def test_an_instance_of_a_local_class_comes_back(q, drain, isolation):
     class Report:
         rows = 3
