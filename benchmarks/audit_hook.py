@@ -1,6 +1,6 @@
 """What the audit hook costs a plain cell, and what would go wrong if it waited for the first job.
 
-python benchmarks/audit_hook.py
+python benchmarks/audit_hook.py [--only-cost]
 
 Python cannot remove an audit hook, or limit it to some events. The only way to spare a notebook that never
 uses ``%%lakeshore run`` is to install the hook late. Each notebook below reads data in a plain cell, shuffles
@@ -9,12 +9,15 @@ it without a seed, and adds it up in a job. It runs again in a new kernel after 
 
 from __future__ import annotations
 
+import argparse
 import json
 import os
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
+
+from peers.ranges import spread
 
 KERNEL = """
 import json, sys
@@ -62,12 +65,15 @@ def is_stale(cells: list[str], top: Path) -> bool:
     return len(answers) == 1
 
 
-def measure(top: Path) -> None:
-    """Print the cost of each hook, and the outcome of each notebook."""
+def print_costs(top: Path) -> None:
+    """Print the time of a copy with each hook, as a multiple of the time without one."""
     rounds = [{name: answer_of([cell, COPY], top) for name, cell in HOOKS.items()} for _ in range(5)]
-    best = {name: min(each[name] for each in rounds) for name in HOOKS}
-    for name, seconds in best.items():
-        print(f"deepcopy with {name:20} {seconds / best['no hook']:.2f}")
+    for name in HOOKS:
+        print(f"deepcopy with {name:20} {spread([each[name] / each['no hook'] for each in rounds])}")
+
+
+def print_outcomes(top: Path) -> None:
+    """Print whether each notebook notices the edit."""
     print(f"{'data from':20} {'as it is':10} with a late hook")
     for name, reader in READERS.items():
         read = f"rows = random.sample(json.loads({reader}), 100)"
@@ -78,10 +84,15 @@ def measure(top: Path) -> None:
 
 def main() -> None:
     """Measure with a store of its own."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only-cost", action="store_true", help="do not run the notebooks")
+    options = parser.parse_args()
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as top:
         os.environ.update(LAKESHORE_HOME=f"{top}/home", IPYTHONDIR=f"{top}/ipython")
         try:
-            measure(Path(top))
+            print_costs(Path(top))
+            if not options.only_cost:
+                print_outcomes(Path(top))
         finally:
             stop = [sys.executable, "-m", "lakeshore.cli", "worker", "stop", "--now"]
             subprocess.run(stop, capture_output=True, check=False)

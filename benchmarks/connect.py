@@ -1,6 +1,6 @@
 """`%lakeshore connect` to a host with only sshd, beside plain ssh and a local worker in the same run.
 
-python benchmarks/connect.py [--python PATH]
+python benchmarks/connect.py [--python PATH] [--round-trips [SECONDS ...]]
 
 It needs root and sshd, like the tests of `connect`. The host is another user on this machine, so the times
 include no network delay, except where a proxy adds one.
@@ -93,16 +93,17 @@ def main() -> None:
     parser.add_argument(
         "--python", default=sys.executable, help="the laptop's Python, sent if the host lacks it"
     )
-    base = parser.parse_args().python
+    parser.add_argument("--round-trips", type=float, nargs="*", default=ROUND_TRIPS, metavar="SECONDS")
+    options = parser.parse_args()
     if reason := missing():
         sys.exit(reason)
     with tempfile.TemporaryDirectory() as folder, contextlib.closing(LabMachine()) as lab:
         os.environ |= {"LAKESHORE_HOME": f"{folder}/home", "LAKESHORE_SSH": lab.ssh}
         os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-        python = make_laptop(Path(folder, "laptop"), "scikit-learn", python=base)
+        python = make_laptop(Path(folder, "laptop"), "scikit-learn", python=options.python)
         project = tempfile.mkdtemp(dir=folder)
         measure(lab, python, project)
-        for round_trip in ROUND_TRIPS:
+        for round_trip in options.round_trips:
             measure_distance(lab, python, project, round_trip)
 
 

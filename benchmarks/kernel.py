@@ -3,7 +3,7 @@
 python benchmarks/kernel.py [small] [everyday] [model] [ssh] [--scale N] [--rounds N]
 
 ``everyday`` needs pandas, matplotlib and scikit-learn, and ``model`` needs PyTorch and Transformers. ``ssh``
-needs root and sshd, like the tests of `connect`. Each figure is the median of the rounds.
+needs root and sshd, like the tests of `connect`. Each figure is the median of the rounds, with their range.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+
+from peers.ranges import spread
 
 from lakeshore.kernel.client.specs import Spec
 
@@ -203,7 +205,7 @@ def main() -> None:
     for name in options.stages:
         rounds = [dict(stages[name](options.scale)) for _ in range(options.rounds)]
         for label in rounds[0]:
-            print(f"{name:9} {label:52} {statistics.median(each[label] for each in rounds):8.2f}", flush=True)
+            print(f"{name:9} {label:52} {spread([each[label] for each in rounds])}", flush=True)
 
 
 if __name__ == "__main__":

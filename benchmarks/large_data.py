@@ -75,9 +75,12 @@ def in_turns(
 
 
 def summary(rounds: list[dict[str, float]]) -> dict[str, float]:
-    """Return the median of each time and the maximum of each size."""
+    """Return the median and the range of each time, and the maximum of each size."""
     values = {key: [each[key] for each in rounds] for key in rounds[0]}
-    return {key: statistics.median(each) if key in TIMES else max(each) for key, each in values.items()}
+    figures = {key: statistics.median(each) if key in TIMES else max(each) for key, each in values.items()}
+    for key in values.keys() & TIMES:
+        figures |= {f"{key}, least": min(values[key]), f"{key}, most": max(values[key])}
+    return figures
 
 
 def print_table(figures: Figures) -> None:
@@ -88,6 +91,16 @@ def print_table(figures: Figures) -> None:
         print((f"{(SYSTEMS | EARLIER)[name]:<22}" + "".join(f"{cell:>13}" for cell in cells)).rstrip())
     print("\nSizes are multiples of the array. The store's includes SQLite's WAL, but not PostgreSQL's.")
     print("The cache is the workers'. The peak is that of the submitter's whole process, with the array.\n")
+
+
+def print_ranges(figures: Figures) -> None:
+    """Print the shortest and the longest time of each sweep."""
+    for name, its in figures.items():
+        ranges = [
+            f"{key} {its[f'{key}, least']:.2f} to {its[f'{key}, most']:.2f} s" for key in TIMES if key in its
+        ]
+        print(f"range of {(SYSTEMS | EARLIER)[name]}: {', '.join(ranges)}")
+    print()
 
 
 def print_ratios(figures: Figures) -> None:
@@ -160,6 +173,7 @@ def main() -> None:
     with checked_out(options.release) as release:
         figures, skipped = in_turns(names, options.rounds, options.megabytes, options.peers_python, release)
     print_table(figures)
+    print_ranges(figures)
     print_ratios(figures)
     for figure in targets(figures) if options.megabytes == 100 else ():
         print("\n".join(figure.lines()))

@@ -16,6 +16,7 @@ from typing import Any
 
 import psutil
 from jupyter_client.manager import start_new_kernel
+from peers.ranges import spread
 from run_cell import milliseconds
 
 MAGIC = "%%lakeshore run bench\n"
@@ -43,7 +44,8 @@ def compare(plain: Any, ours: Any, label: str, code: str, rounds: int = 1) -> No
     """Run a cell in both kernels in turns, and print the medians."""
     pairs = [(milliseconds(plain, code), milliseconds(ours, MAGIC + code)) for _ in range(rounds)]
     without, with_magic = map(statistics.median, zip(*pairs, strict=True))
-    print(f"{label}: plain {without:.0f} ms, with the magic {with_magic:.0f} ms; {with_magic / without:.2f}x")
+    ratio = spread([sent / usual for usual, sent in pairs])
+    print(f"{label}: plain {without:.0f} ms, with the magic {with_magic:.0f} ms; ratio {ratio}")
 
 
 def main() -> None:
@@ -62,7 +64,7 @@ def main() -> None:
             before = [process.memory_info().rss for process in processes]
             compare(plain, ours, "build, with the start of the worker", BUILD)
             compare(plain, ours, "first training", TRAIN)
-            compare(plain, ours, "later training", TRAIN, rounds=3)
+            compare(plain, ours, "later training", TRAIN, rounds=5)
             compare(plain, ours, "generate", GENERATE, rounds=5)
             time.sleep(pause)
             compare(plain, ours, "generate after a pause", GENERATE)

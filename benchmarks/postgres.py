@@ -28,6 +28,7 @@ from typing import Any
 import psycopg
 from peers.board import Figure
 from peers.pgserver import server
+from peers.ranges import spread
 from peers.side import Side, SideError
 from psycopg import conninfo
 
@@ -113,6 +114,8 @@ def draining(run: Run) -> None:
             medians = {label: statistics.median(each) for label, each in rates.items()}
             ours[workers] = medians["postgres"]
             told_drain(run, workers, medians)
+            for label, each in rates.items():
+                print(f"    rounds of {label}, workers: {workers}, jobs/s: {spread(each, ',.0f')}")
         run.add("drain, 4 workers over 1", "x", ours[4] / ours[1], goal=1.0)
         rate = max(20_000 / float(mine.ask("submit_many", n=20_000)) for _ in range(3))
         run.add("submit_many: rows", "/s", rate, goal=20_000)

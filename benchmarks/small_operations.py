@@ -16,6 +16,7 @@ import sys
 from typing import Any
 
 from kernel import project
+from peers.ranges import spread
 
 GOAL = 2.0
 SNAPSHOT_SECONDS = 3
@@ -81,11 +82,11 @@ def main() -> None:
             kernel.ok(START)
         for name in arguments.workloads:
             rounds = [[seconds(*way, WORKLOADS[name]) for way in ways] for _ in range(arguments.rounds)]
-            in_kernel = statistics.median(ours / base for base, ours, _ in rounds)
-            in_job = statistics.median(ours / base for base, _, ours in rounds)
+            in_kernel = [ours / base for base, ours, _ in rounds]
+            in_job = [ours / base for base, _, ours in rounds]
             milliseconds = 1000 * statistics.median(base for base, _, _ in rounds)
-            print(f"{name}: plain {milliseconds:.0f} ms; kernel {in_kernel:.2f}x; run {in_job:.2f}x")
-            worst = max(worst, in_kernel, in_job)
+            print(f"{name}: plain {milliseconds:.0f} ms; kernel {spread(in_kernel)}; run {spread(in_job)}")
+            worst = max(worst, statistics.median(in_kernel), statistics.median(in_job))
     sys.exit(worst > GOAL)
 
 

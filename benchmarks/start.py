@@ -3,8 +3,8 @@
 python benchmarks/start.py [--rounds N] [--only NAME ...]
 
 Each path starts a kernel with an empty LAKESHORE_HOME and runs its cells. The paths take turns with a plain
-kernel, and each figure is the median of the rounds. Memory is the proportional set size of all processes that
-the path has started, which needs Linux. Python must be able to write its bytecode caches.
+kernel, and each figure is the median of the rounds, with their range. Memory is the proportional set size of
+all processes that the path has started, which needs Linux. Python must be able to write its bytecode caches.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from typing import NamedTuple
 
 import psutil
 from jupyter_client.manager import start_new_kernel
+from peers.ranges import spread
 
 SETTLING_SECONDS = 4.0
 """The durable kernel's first save follows its cell."""
@@ -94,7 +95,7 @@ def measure(start: Start) -> Figures:
 
 
 def main() -> None:
-    """Print the medians, and their ratios to those of the plain kernel."""
+    """Print the medians, and the ratios to the plain kernel of the same round."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--only", nargs="+", choices=list(STARTS), default=list(STARTS))
@@ -104,13 +105,14 @@ def main() -> None:
         for name, measured in rounds.items():
             measured.append(measure(STARTS[name]))
     medians = {name: Figures(*map(statistics.median, zip(*rounds[name], strict=True))) for name in rounds}
-    plain = medians["plain"]
     print(f"Python {platform.python_version()}, {os.cpu_count()} cores, load {os.getloadavg()[0]:.1f}")
     for name, each in medians.items():
+        pairs = list(zip(rounds[name], rounds["plain"], strict=True))
+        times = spread([ours.seconds / plain.seconds for ours, plain in pairs])
+        sizes = spread([ours.megabytes / plain.megabytes for ours, plain in pairs])
         print(
-            f"{name:8}{each.seconds:6.2f} s ({each.seconds / plain.seconds:.2f}x)"
-            f"{each.megabytes:6.0f} MB ({each.megabytes / plain.megabytes:.2f}x)"
-            f"{each.n_processes:3.0f} processes"
+            f"{name:8}{each.seconds:6.2f} s, ratio {times};{each.megabytes:5.0f} MB, ratio {sizes};"
+            f"{each.n_processes:2.0f} processes"
         )
 
 
