@@ -1,6 +1,8 @@
 """What snapshots cost a cell that trains a 330 MB model with AdamW, beside the same cell with `--no-resume`.
 
-python benchmarks/snapshots.py [--minutes N]
+With `--submit`, the loop is in a function, which is submitted with and without `--resume`.
+
+python benchmarks/snapshots.py [--minutes N] [--submit]
 """
 
 from __future__ import annotations
@@ -10,6 +12,8 @@ import os
 import subprocess
 import sys
 import tempfile
+import textwrap
+import time
 from pathlib import Path
 from typing import Any
 
@@ -52,6 +56,23 @@ def _train(client: Any, folder: str, flags: str, seconds: float) -> None:
     print(f"training {flags or 'with snapshots'}: {Path(folder, 'report').read_text()}")
 
 
+def _train_submitted(client: Any, folder: str, flags: str, seconds: float) -> None:
+    """Also report the job's time outside its loop, which includes preparing for snapshots."""
+    body = textwrap.indent(BUILD + TRAIN.format(seconds=seconds), "    ")
+    function = f"def train():{body}    return total\n"
+    cell = f"%%lakeshore submit bench -q --wait --result in_loop {flags}\n{function}job = train()"
+    began = time.monotonic()
+    reply = client.execute_interactive(cell, output_hook=lambda message: None, timeout=seconds + 300)
+    assert reply["content"]["status"] == "ok", reply["content"]
+    total = time.monotonic() - began
+    in_loop = client.execute_interactive("", user_expressions={"it": "in_loop"})["content"][
+        "user_expressions"
+    ]
+    outside = total - float(in_loop["it"]["data"]["text/plain"])
+    report = Path(folder, "report").read_text()
+    print(f"submitted {flags or 'without --resume'}: {report}; {outside:.1f} s outside the loop")
+
+
 def _compare_loop(client: Any, label: str, code: str) -> None:
     """Show what testing for a due snapshot costs a loop that does almost nothing else."""
     cells = (f"{MAGIC} --no-resume\n{code}", f"{MAGIC}\n{code}")
@@ -64,12 +85,19 @@ def main() -> None:
     """Run the cells in one kernel, with a worker on this machine."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=5.0)
-    seconds = parser.parse_args().minutes * 60
+    parser.add_argument("--submit", action="store_true")
+    options = parser.parse_args()
+    seconds = options.minutes * 60
     with tempfile.TemporaryDirectory() as folder:
         os.environ.update(LAKESHORE_HOME=folder, OMP_NUM_THREADS="1")
         manager, client = start_new_kernel(cwd=folder, stderr=subprocess.DEVNULL)
         try:
             milliseconds(client, "%load_ext lakeshore")
+            if options.submit:
+                milliseconds(client, f"{IMPORTS}\n%lakeshore worker start bench --detach")
+                for flags, duration in (("", 1), ("", 20), ("--resume", seconds)):  # the first one imports
+                    _train_submitted(client, folder, flags, duration)
+                return
             _compare_loop(client, "a loop of additions", ARITHMETIC)
             _compare_loop(client, "a loop of calls", CALLS)
             _compare_loop(client, "nested loops of calls", NESTED)

@@ -374,12 +374,11 @@ def train(steps, lr):
 @pytest.mark.parametrize("rates", [[0.03], [0.01, 0.02, 0.03, 0.04]], ids=["one job", "sweep"])
 def test_workers_that_are_killed_at_random_change_no_result_and_no_stream(tmp_path, rates, seed):
     steps = 100 // len(rates)
-    options = f"--concurrency {min(2, len(rates))}"
     with contextlib.closing(Submitter(tmp_path, "own", LAKESHORE_SNAPSHOT_EVERY="0.2")) as notebook:
         notebook.enter({}, DIRECTLY)
         notebook.ok(f"%%lakeshore submit q --resume -q{README}jobs = [train({steps}, lr) for lr in {rates}]")
         expected = notebook.kernel.value(f"[directly(train({steps}, lr)) for lr in {rates}]")
-        assert_same_despite_kills(notebook, notebook.kernel.value("jobs"), expected, seed, options)
+        assert_same_despite_kills(notebook, notebook.kernel.value("jobs"), expected, seed)
 
 
 def test_a_job_on_a_thread_worker_continues_after_a_restart_of_the_kernel(tmp_path):

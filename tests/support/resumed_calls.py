@@ -1,13 +1,14 @@
 """Submit calls with ``--resume`` from a kernel, kill them, and compare them with direct calls."""
 
 import contextlib
+import os
 import random
+import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 from lakeshore import Dispatch, SyncQueue
-from lakeshore.worker.launch import is_stoppable
-from support.processes import alive, processes_of
 from support.resuming import CRASH, forget_steps, n_crashes
 from support.waiting import wait_until
 
@@ -51,8 +52,8 @@ def queue_of(notebook):
     return SyncQueue(notebook.queue, dispatch=Dispatch(notebook.root / "home" / "dispatch.sqlite"))
 
 
-def assert_same_despite_kills(notebook, ids, expected, seed, options=""):
-    """Kill two detached workers at random moments, while a reader of each job's stream is open.
+def assert_same_despite_kills(notebook, ids, expected, seed):
+    """Kill two workers at random moments, while a reader of each job's stream is open.
 
     `expected` has the values and the result of each job.
     """
@@ -69,25 +70,31 @@ def assert_same_despite_kills(notebook, ids, expected, seed, options=""):
         readers = [pool.submit(read, id, values) for id, values in zip(ids, seen, strict=True)]
         try:
             for count in sorted(generator.sample(range(1, n_values // 2), 2)):
-                notebook.ok(f"%lakeshore worker start q --detach {options}")
-                count = max(count, sum(map(len, seen)) + 1)
-                wait_until(lambda count=count: sum(map(len, seen)) >= count, 200)
-                time.sleep(generator.uniform(0, 0.03))
-                _kill_workers(notebook.root / "home")
-            notebook.ok(f"%lakeshore worker start q --detach {options}")
-            results = [q.result(id, timeout=200) for id in ids]
+                least = max(count, sum(map(len, seen)) + 1)
+                with _worker(notebook, concurrency=min(2, len(ids))):
+                    wait_until(lambda least=least: sum(map(len, seen)) >= least, 200)
+                    time.sleep(generator.uniform(0, 0.03))
+            with _worker(notebook, concurrency=min(2, len(ids))):
+                results = [q.result(id, timeout=200) for id in ids]
             for reader in readers:
                 reader.result()
         finally:
             for id in ids:  # the readers of a failed test must end
                 q.cancel(id)
-        assert list(zip(seen, results, strict=True)) == expected
+        found = list(zip(seen, results, strict=True))
+        assert found == expected, (found, expected)
         assert [list(q.stream(id)) for id in ids] == seen
-        assert sum(q.status(id)["attempt"] - 1 for id in ids) >= 2, "the kills have missed the jobs"
+        assert sum(q.status(id)["fence"] - 1 for id in ids) >= 2, "the kills have missed the jobs"
 
 
-def _kill_workers(home):
-    workers = [process for process in processes_of(home) if is_stoppable(process.cmdline())]
-    for worker in workers:
-        worker.kill()
-    wait_until(lambda: not any(alive(worker.pid) for worker in workers))
+@contextlib.contextmanager
+def _worker(notebook, concurrency):
+    """Run a worker during the block, and then kill it."""
+    command = [sys.executable, "-m", "lakeshore.cli", "worker", "start", "--queue", notebook.queue]
+    command += ["--concurrency", str(concurrency), "--lease", "3"]
+    env = os.environ | {"LAKESHORE_HOME": str(notebook.root / "home")}
+    with subprocess.Popen(command, cwd=notebook.folder, env=env, stderr=subprocess.DEVNULL) as process:
+        try:
+            yield
+        finally:
+            process.kill()

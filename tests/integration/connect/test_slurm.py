@@ -196,10 +196,25 @@ def test_a_time_limit_resumes_a_checkpoint_and_ends_a_job_without_one(lab, queue
         (home / f"resumed-{rank}").write_text(first)
         return allocation
 
+    def unchanged():
+        import itertools, time  # noqa: E401, I001
+
+        first = os.environ["SLURM_JOB_ID"]
+        for step in itertools.count():
+            yield step
+            if os.environ["SLURM_JOB_ID"] != first:
+                return first, os.environ["SLURM_JOB_ID"]
+            time.sleep(0.2)
+
     saving, plain = queue("--time=1", allocations=1), queue("--time=1", allocations=1, name="plain")
+    resuming = queue("--time=1", allocations=1, name="resuming")
     ranks = queue("--time=1", allocations=1, name="ranks")
     trained, endless = saving.submit(thunk(train)), plain.submit(where("never"))
     on_ranks = ranks.submit(thunk(train_on_ranks).with_options(ranks=2))
+    resumed = resuming.submit(thunk(unchanged).with_options(resume=True))
+    steps = list(resuming.stream(resumed, timeout=SECONDS))
+    assert steps == list(range(len(steps))) and len(steps) > 2
+    assert len(set(resuming.result(resumed))) == 2 and resuming.status(resumed)["losses"] == 0
     steps = list(saving.stream(trained, timeout=SECONDS))
     assert steps == list(range(len(steps))) and len(steps) > 1
     assert saving.status(trained)["losses"] == 0

@@ -2,12 +2,18 @@
 
 import linecache
 import random
+import re
+import textwrap
 import traceback
 import weakref
 
 import pytest
 from support.flow_attempts import Attempt, define, fresh
 from support.generated_loops import RESULT, START, generate
+from support.long_form import LONG
+
+from lakeshore.functions.body import run_generator
+from lakeshore.functions.yields import Yields
 
 
 @pytest.fixture(autouse=True)
@@ -35,6 +41,34 @@ def check(seed):
         attempt.restore(*saved)
         attempt.run(cell)
     assert eval(RESULT, attempt.names) == expected, f"{definitions}\n{cell}"
+
+
+@pytest.mark.parametrize("seed", range(200 if LONG else 4))
+def test_a_generator_that_the_cell_calls_resumes_anywhere(seed):
+    definitions, cell = generate(seed, effects=["'{name}', {value}  # yields"])
+    cell = re.sub("('.*)  # yields", r"yield \1", cell)
+    definitions += f"def main():\n    global total\n{textwrap.indent(cell, '    ')}\n    return 'done'\n"
+    plain = fresh(START, definitions, "values = list(main())")
+    expected = eval(RESULT, plain), plain["values"]
+
+    def run(attempt):
+        def consume(generator):
+            return run_generator(generator, attempt.names["values"].append, Yields())
+
+        attempt.flow.consume = consume
+        return attempt.run("result = main()")
+
+    choices = random.Random(seed)
+    longest = len(run(Attempt(fresh(START, definitions, "values = []"))).lines) // 3 + 1
+    attempt = run(Attempt(fresh(START, definitions, "values = []"), choices.randint(1, longest)))
+    assert attempt.saved
+    while attempt.saved:
+        saved = attempt.saved
+        attempt = Attempt(fresh(), choices.randint(1, longest))
+        attempt.restore(*saved)
+        run(attempt)
+    assert (eval(RESULT, attempt.names), attempt.names["values"]) == expected, definitions
+    assert attempt.names["result"] == "done"
 
 
 @pytest.mark.variants(first=10)
