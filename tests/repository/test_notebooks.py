@@ -29,6 +29,7 @@ GUIDE = [
     "13_daily_loop",
     "14_durable_kernel",
     "15_ranks",
+    "16_project",
 ]
 _THIS_MACHINE = re.compile(r"/(?:tmp|home|root|Users|private|var/folders|workspace)/\w|\blsk_\w")
 _LINK = re.compile(r"\]\(([^)#:]+)\)")
@@ -115,6 +116,22 @@ class TestNotebook:
         following = GUIDE[GUIDE.index(path.stem) + 1 :]
         if following:
             assert re.search(rf"Next: \[.+\]\({following[0]}\.ipynb\)", source(cells(path)[-1]))
+
+
+def test_the_first_tutorial_starts_with_the_example_of_the_readme():
+    readme = (FOLDER.parent / "README.md").read_text("utf-8")
+    blocks = re.findall(r"```ipython\n(.*?)(?:  # → [^\n]*)?\n```", readme, re.DOTALL)
+    code = [source(cell) for cell in cells(FOLDER / "00_start.ipynb") if cell["cell_type"] == "code"]
+    assert code[:3] == blocks[:3]
+    assert "display(q.stream(inv))" in code[2]
+
+
+def test_the_index_links_to_every_page_of_its_sidebar():
+    """GitHub shows the directives of Sphinx as plain text."""
+    links, _, sidebar = (FOLDER.parent / "docs/index.md").read_text("utf-8").partition("```{toctree}")
+    pages = re.findall(r"^[\w-]+$", sidebar, re.MULTILINE)
+    assert "tutorials" in pages
+    assert re.findall(r"^- \[.*\]\(([\w-]+)\.md\)$", links, re.MULTILINE) == pages
 
 
 def test_the_guide_lists_them_in_order():
