@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from lakeshore.cells.ending import keeping
     from lakeshore.cells.generators import kept
     from lakeshore.cells.load import variables
+    from lakeshore.cells.resume.calls.running import ResumingCall
     from lakeshore.functions.pickler import loads
     from lakeshore.joblib import Backend
     from lakeshore.kernel.client.magic import run_in_shell
@@ -49,6 +50,7 @@ if TYPE_CHECKING:
     hooks.load_pickled = loads
     hooks.load_variables = variables
     hooks.pruning_files = pruning
+    hooks.resuming_call = ResumingCall
     hooks.save_notebook = save_notebook
     hooks.show_queue = show_queue
     hooks.show_stream = show_stream

@@ -68,7 +68,7 @@ DESCRIPTIONS: Final = {
         f"{_LARGE_VARIABLE_BYTES // 2**20} MiB."
     ),
     "LAKESHORE_SNAPSHOT_EVERY": (
-        "The time between the snapshots of a cell, such as `5min`. With `0`, the outermost loop is saved at "
+        "The time between the snapshots of a job, such as `5min`. With `0`, the outermost loop is saved at "
         "every iteration. A kernel's value takes precedence over its worker's."
     ),
     "LAKESHORE_HISTORY_SIZE": (
@@ -218,7 +218,8 @@ def snapshot_every() -> float | None:
     try:
         return _parsed("LAKESHORE_SNAPSHOT_EVERY", parse_duration, None)
     except ValueError as exc:
-        raise ValueError(f"{str(exc).rstrip('.')}. To take no snapshots, pass --no-resume") from None
+        advice = "To take no snapshots, pass --no-resume to run, or omit --resume from submit"
+        raise ValueError(f"{str(exc).rstrip('.')}. {advice}") from None
 
 
 def history_bytes() -> int:

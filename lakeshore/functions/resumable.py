@@ -15,9 +15,7 @@ from lakeshore import settings
 from lakeshore.analysis.excerpts import excerpt
 from lakeshore.analysis.parsing import without_warnings
 from lakeshore.analysis.syntax import parsed
-from lakeshore.cells.resume.process.user_code import UserCode
-from lakeshore.functions.body import BodyWrapper
-from lakeshore.functions.source import label_of, traveling_file
+from lakeshore.functions.source import Block, known_blocks, label_of, traveling_file
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.wire.resumable import Resume, resuming
@@ -28,15 +26,14 @@ _IPYTHON_LINE: Final = re.compile(r"^([ \t]*)([\w, ]+=[ \t]*)?(%+[a-z]|!(?!=)).*
 def with_resume(
     described: Mapping[str, Any],
     fn: Callable[..., Any],
-    arguments: list[Any],
     plane: Plane | None,
     batch: dict[Any, Any],
 ) -> dict[str, Any]:
     """Return the `fn` of an envelope whose call resumes, given the result of `transport.describe`."""
-    pickled = frozenset((file, line) for file, line, _ in described.get("sources", ()))
-    key = (Resume, id(fn), pickled)
+    pickled = frozenset(Block(*fields) for fields in described.get("sources", ()))
+    key = (Resume, pickled)
     if key not in batch:
-        batch[key] = _sources(fn, arguments, pickled) if pickled else {}
+        batch[key] = _sources(label_of(fn), pickled) if pickled else {}
     store = None if plane is None else capabilities(plane).path
     resume = Resume(
         kind=described["kind"],
@@ -47,21 +44,15 @@ def with_resume(
     return resuming(described, resume)
 
 
-def _sources(
-    fn: Callable[..., Any], arguments: list[Any], pickled: frozenset[tuple[str, int]]
-) -> dict[str, str]:
-    """Return `Resume.sources`, given the file and the first line of each pickled function.
+def _sources(label: str, pickled: frozenset[Block]) -> dict[str, str]:
+    """Return `Resume.sources`, given the lines of the pickled functions.
 
-    The pickle comes with the lines of each function, but a worker needs its class and its module's imports
-    too, to compile it with save points.
+    To compile a function with save points, a worker also needs its class and the imports of its module.
     """
-    body = fn.fn if isinstance(fn, BodyWrapper) else fn
-    label = label_of(fn)
     by_file = defaultdict[str, set[CodeType]](set)
-    for each in UserCode.of_value([body, *arguments]).codes:
-        code = each.code
-        if (traveling_file(code.co_filename, label), code.co_firstlineno) in pickled:
-            by_file[code.co_filename].add(code)
+    for code, block in known_blocks():
+        if block._replace(file=traveling_file(block.file, label)) in pickled:
+            by_file[block.file].add(code)
     return {traveling_file(file, label): _definitions(file, codes) for file, codes in by_file.items()}
 
 

@@ -548,7 +548,7 @@ class Thunk:
         if self.options.resume:
             from lakeshore.functions.resumable import with_resume  # few jobs resume
 
-            described = with_resume(described, fn, self._arguments(), plane, batch)
+            described = with_resume(described, fn, plane, batch)
         if self.args and (signature := _signature(fn)) is not None:
             cfg["params"] = signature.names[: len(self.args)]
         if code is not None:

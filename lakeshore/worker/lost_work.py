@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from lakeshore.base.text import duration
-from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.operations.frames import frame_in, frames_so_far
+from lakeshore.planes.contract import PROGRESS_SUFFIX, Claimed, Plane
 from lakeshore.wire import Envelope
 from lakeshore.worker.outcome import PROCESS_DIED
 from lakeshore.worker.reporting import checkpoints
@@ -13,6 +15,7 @@ from lakeshore.worker.reporting import checkpoints
 LEAST_SECONDS: Final = 60
 """The first snapshot would not have come earlier."""
 _CANNOT_RESUME: Final = ("ranks", "pooled", "resume")
+_ASYNC: Final = re.compile(r"(\s*@.*\n)*\s*async ")
 
 
 def advice(plane: Plane, claimed: Claimed, envelope: Envelope) -> str:
@@ -24,7 +27,7 @@ def advice(plane: Plane, claimed: Claimed, envelope: Envelope) -> str:
     usage = previous_usage(plane, claimed.id)
     if usage is None or (usage.seconds or 0) < LEAST_SECONDS or checkpoints.last_attempt(plane, claimed.id):
         return ""
-    if _has_raised(plane, claimed):
+    if _has_raised(plane, claimed) or _was_requeued(plane, claimed):
         return ""
     return (
         f"this job starts again, and has lost at least {duration(usage.seconds or 0)} of work. To continue "
@@ -34,7 +37,16 @@ def advice(plane: Plane, claimed: Claimed, envelope: Envelope) -> str:
 
 def _could_resume(envelope: Envelope) -> bool:
     is_cell = "process" in envelope.cfg or "keep" in envelope.cfg
-    return not is_cell and not any(name in envelope.fn for name in _CANNOT_RESUME)
+    is_notebook = str(envelope.fn.get("qualname")).endswith(".ipynb")
+    is_async = _ASYNC.match(str(envelope.fn.get("source"))) is not None
+    return not (is_cell or is_notebook or is_async or any(name in envelope.fn for name in _CANNOT_RESUME))
+
+
+def _was_requeued(plane: Plane, claimed: Claimed) -> bool:
+    """Return whether the user has asked for this attempt to start afresh."""
+    for _, frame in frames_so_far(plane, claimed.id + PROGRESS_SUFFIX):
+        return not (frame_in(frame).meta or {}).get("continues", True)
+    return False
 
 
 def _has_raised(plane: Plane, claimed: Claimed) -> bool:

@@ -106,7 +106,9 @@ def magics() -> dict[str, list[str]]:
     shell = InteractiveShell.instance()
     shell.run_line_magic("load_ext", "lakeshore")
     overview = _output(shell.run_line_magic, "lakeshore", "help")
-    found, left = {}, re.findall(r"^    ([a-z]+) ", overview, re.MULTILINE)
+    # Before 0.5.0, the overview had no examples, and indented the commands by four spaces.
+    indent = " " * (2 if "%%lakeshore run\n" in overview else 4)
+    found, left = {}, re.findall(f"^{indent}([a-z]+) ", overview, re.MULTILINE)
     while left:
         command = left.pop()
         if command in CELL_MAGICS:

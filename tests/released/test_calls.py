@@ -34,5 +34,7 @@ def test_a_released_worker_runs_calls_that_have_a_project(tmp_path, tmp_path_fac
                     "joblib.Parallel(2, backend=lakeshore.joblib.Backend(q))([joblib.delayed(train)(net)])"
                 )
                 assert nb.kernel.literal(tasks) == [("0.4.0", 2, 4, 1)]
+                nb.submit("train(net)", flags="-q --resume")
+                assert "Upgrade lakeshore on the worker" in nb.kernel.run("q.result(job, timeout=60)").text
             finally:
                 worker.kill()

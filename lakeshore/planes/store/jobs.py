@@ -28,6 +28,7 @@ from lakeshore.errors import (
 from lakeshore.inventory import Inventory
 from lakeshore.planes import notifier
 from lakeshore.planes.contract import (
+    PROGRESS_SUFFIX,
     VARIABLES_SUFFIX,
     Claimed,
     ClaimSpec,
@@ -486,7 +487,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerS
             for journal in tx.rows("written_journals", self._journal_ids(id)):
                 if journal.id in resumed:
                     continue
-                if journal.id == id + VARIABLES_SUFFIX:
+                if journal.id in (id + VARIABLES_SUFFIX, id + PROGRESS_SUFFIX):
                     # Only a requeue that does not resume leaves a journal without any current frame.
                     continues = journal.attempt_seq < journal.next_seq
                     self._begin_attempt(tx, journal, row.attempt, continues=continues)

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 from lakeshore import wire
+from lakeshore.base import hooks
 from lakeshore.base.locks import Lock
 from lakeshore.context import current
 from lakeshore.errors import ClaimLost, DispatchError
@@ -27,9 +28,7 @@ def run_resuming(
     """Act like `run_body` for a call with the option ``resume``. If it can take no snapshots, say why."""
     obstacle = _obstacle_of(state)
     if obstacle is None:
-        from lakeshore.cells.resume.calls.running import ResumingCall  # it loads the engine of cells
-
-        call = ResumingCall(state, results, fn, args, kwargs)
+        call = hooks.resuming_call(state, results, fn, args, kwargs)
         return run_body(call, (), {}, yields=call.yields, **options)
     from lakeshore.operations.stored import SavingReport, saving_frames  # few workers have such an obstacle
 

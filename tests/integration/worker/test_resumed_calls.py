@@ -113,8 +113,9 @@ def test_options_survive_a_pickle(options):
         (30, None, {}, False),
         (75, "ValueError: bad", {}, False),
         (75, None, {"resume": True}, False),
+        (75, "requeue", {}, False),
     ],
-    ids=["lost", "short", "raised", "resumes"],
+    ids=["lost", "short", "raised", "resumes", "requeued"],
 )
 def test_a_job_that_has_lost_over_a_minute_names_the_option(q, seconds, error, options, is_named):
     id = q.submit(thunk(pow, 2, 3).with_options(**options))
@@ -123,6 +124,9 @@ def test_a_job_that_has_lost_over_a_minute_names_the_option(q, seconds, error, o
     q.plane.journal_extend(f"{id}.progress", wire.value_frames(status) * 2)
     if error is None:
         job.release()
+    elif error == "requeue":
+        q.cancel(id)
+        q.requeue(id)
     else:
         job.nack(error)
     run_worker(q, once=True)

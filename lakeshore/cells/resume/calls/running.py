@@ -37,6 +37,7 @@ from lakeshore.tracking.accesses import Access
 from lakeshore.tracking.patches import reporting_entropy, reporting_looks
 from lakeshore.tracking.reads import Reads
 from lakeshore.wire.resumable import Resume
+from lakeshore.worker import os_process
 from lakeshore.worker.running.results import Results
 from lakeshore.worker.running.state import RunState
 
@@ -80,9 +81,8 @@ class ResumingCall:
         finally:
             for name in (FUNCTION, ARGS, KWARGS, ADVANCE, RESULT, YIELDED):
                 namespace.pop(name, None)
-        if not self._state.is_forked():
-            environment.discard(job)
-            backups.discard(job)
+        environment.discard(job)
+        backups.discard(job)
         return result
 
     @contextlib.contextmanager
@@ -119,7 +119,10 @@ class ResumingCall:
             if obstacle is not None:
                 session.name_obstacle(obstacle)
             tree = ast.fix_missing_locations(session.flow.transform(ast.parse(CODE)))
-            exec(compile(tree, _FILE, "exec", dont_inherit=True), namespace)  # noqa: S102 - our own code
+            try:
+                exec(compile(tree, _FILE, "exec", dont_inherit=True), namespace)  # noqa: S102 - our own code
+            finally:  # the session belongs to the job's own process
+                os_process.exit_if_forked(sink.process, sys.exception())
         self.yields.continue_from(stream.yielded.keys)
         return namespace[RESULT]
 
