@@ -76,8 +76,6 @@ COMMANDS: Final = {"subprocess.Popen": 1, "os.system": 0, "os.exec": 1, "os.posi
 """The events that start a program, each with the index of the command among its arguments."""
 COMMAND_ENDED: Final = "lakeshore.command_ended"
 """The event for the end of a program, from `lakeshore.tracking.native`. It has no arguments."""
-WRITTEN: Final = "lakeshore.written"
-"""The event after native code has completed a file, also from there. Its argument is the path."""
 GLOBS: Final = frozenset({"glob.glob", "pathlib.Path.glob"})
 """The events that precede the listings for a pattern. Their arguments are understood by `glob_of`."""
 _READS: Final = frozenset({"os.listdir", "os.scandir", "sqlite3.connect"})
@@ -91,7 +89,7 @@ _CHANGES: Final[dict[str, tuple[Access, ...]]] = {
 """For each event, what happens to the paths with which its arguments begin."""
 _OTHER_CHANGES: Final = ("os.link", "os.symlink", "os.utime", "os.chmod", "shutil.rmtree")
 _UNREPORTED: Final = frozenset(
-    {*_OTHER_CHANGES, "socket.getaddrinfo", "http.client.send", COMMAND_ENDED, WRITTEN, *GLOBS}
+    {*_OTHER_CHANGES, "socket.getaddrinfo", "http.client.send", COMMAND_ENDED, *GLOBS}
 )
 """The events that only an `EventListener` receives."""
 _ALL_EVENTS: Final = frozenset(

@@ -40,30 +40,6 @@ def add_opener(target: str, opens: Callable[..., tuple[Any, int]]) -> None:
     _OPENERS.add(module_name, patch, Needs("record all files that a cell opens", [target]))
 
 
-def add_finisher(target: str, finishes: Callable[..., Any]) -> None:
-    """Declare a library's ``"module:function"`` or ``"module:Class.method"`` that completes such a file.
-
-    `finishes` has the same parameters, and returns the path.
-    """
-    module_name, _, qualname = target.partition(":")
-    *owners, name = qualname.split(".")
-
-    def replace(original: Any) -> Any:
-        @functools.wraps(original)
-        def replacement(*args: Any, **kwargs: Any) -> Any:
-            result = original(*args, **kwargs)
-            with contextlib.suppress(Exception):  # it was given a buffer
-                accesses.audit(accesses.WRITTEN, (os.fspath(finishes(*args, **kwargs)),))
-            return result
-
-        return replacement
-
-    def patch(patches: Patches, module: ModuleType) -> None:
-        patches.add(lambda: functools.reduce(getattr, owners, module), name, replace)
-
-    _OPENERS.add(module_name, patch, Needs("undo the files that a submitted call has written", [target]))
-
-
 def _spawn(child: Any, command: str, args: Any = (), *_: Any, **__: Any) -> _Event:
     return "os.system", ([command, *args],)
 

@@ -58,7 +58,6 @@ class Observer:
             "os.truncate": self._truncate,
             "sqlite3.connect": self._connect,
             accesses.COMMAND_ENDED: self._end_command,
-            accesses.WRITTEN: self._end_writing,
         }
 
     def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
@@ -345,10 +344,12 @@ class Observer:
                 self.log.resume_counting(path)
                 self.log.note_written(path, path)
 
-    def _end_writing(self, given: Any) -> None:
-        if self.log is not None:
-            path = paths.target_of(given)
-            self.log.note_written(path, path)
+    def on_completion(self, given: str) -> None:
+        """Record the version in which native code has left a file."""
+        with self.handling():
+            if self.log is not None:
+                path = paths.target_of(given)
+                self.log.note_written(path, path)
 
     def _before_write(self, file: io.FileIO, data: Any) -> LoggedFile | None:
         # A snapshot is not observed, but the data that it flushes is the cell's.
