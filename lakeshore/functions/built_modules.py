@@ -6,18 +6,19 @@ import functools
 import importlib.util
 import operator
 import sys
-import tempfile
 from collections.abc import Callable
 from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from types import ModuleType
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import location_of, namespace_of
 from lakeshore.base.integrations.features import Feature
 from lakeshore.base.locks import RLock
 from lakeshore.errors import TransportError
-from lakeshore.functions.project.module_origins import recorded_origins
+
+if TYPE_CHECKING:
+    from tempfile import TemporaryDirectory
 
 FUNCTION_TYPES: Final = ("builtin_function_or_method", "cython_function_or_method", "fused_cython_function")
 """The names of the classes of compiled functions. Each version of a compiler has classes of its own."""
@@ -60,6 +61,8 @@ def build_of(name: object) -> Build | None:
 
 def changed_globals(build: Build) -> list[str]:
     """Return the Python variables of a module that are known to differ from those of a new import."""
+    from lakeshore.functions.project.module_origins import recorded_origins  # it would delay a child's start
+
     origin = recorded_origins().get(build.name)
     if origin is None:
         return []
@@ -129,5 +132,7 @@ def _has_content(file: Path, content: bytes) -> bool:
 
 
 @functools.cache
-def _folder() -> tempfile.TemporaryDirectory[str]:
+def _folder() -> TemporaryDirectory[str]:
+    import tempfile  # as above
+
     return tempfile.TemporaryDirectory(prefix="lakeshore-built-")

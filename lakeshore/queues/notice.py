@@ -27,12 +27,11 @@ from lakeshore.planes.limits import name_in
 from lakeshore.planes.schedules import NOTICE, NOTICE_PRIORITY
 from lakeshore.states import State
 from lakeshore.wire.job_config import JobConfig
+from lakeshore.wire.notice import KIND
 
 Notify = bool | str | Sequence[str]
 """The notification target: False for none, True for LAKESHORE_NOTIFY, a webhook URL, or a command."""
 
-KIND: Final = "notice"
-"""The `fn` kind of a notification job. Other jobs have "ref" or "pickle"."""
 RETRIES: Final = 3
 BACKOFF: Final = 10.0
 _NAME_SHOWN: Final = 100
