@@ -40,7 +40,9 @@ def definition_of(code: CodeType, names: dict[str, Any], *, may_yield: bool = Fa
     if "__class__" in code.co_freevars and not set(code.co_varnames[:1]).isdisjoint(code.co_cellvars):
         return None
     text = "".join(linecache.getlines(code.co_filename, names))
-    return _find(code, text)
+    found = _find(code, text)
+    # The cache may return the definition of an equal code object with another file name.
+    return None if found is None else found._replace(code=code)
 
 
 def _only_yields(code: CodeType) -> bool:

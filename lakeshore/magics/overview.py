@@ -10,6 +10,7 @@ _INTRODUCTION: Final = """\
 Run cells and functions as durable jobs, which survive a restart or a crash.
 
 1. Submit a function, and keep working. The cell shows a live panel.
+   With --resume, the function continues after a crash.
 
     %lakeshore worker start gpu
 

@@ -162,6 +162,34 @@ def test_a_package_keeps_its_state(notebook, package):
     assert times_run(notebook, 2) == 1
 
 
+def test_two_functions_that_share_a_module_resume_in_one_process(notebook):
+    fit = "def fit(reached, crash_at):\n for step in range(4):\n  reached(step, crash_at)\n return step"
+    notebook.enter({"fitting.py": fit}, CRASH, "from fitting import fit")
+    notebook.ok("def trial():\n    return fit(reached, None)", "def real():\n    return fit(reached, 2)")
+    assert notebook.call("trial()", flags="-q --resume") == 3
+    same_as_direct(notebook, "real()")
+    assert [times_run(notebook, step) for step in range(4)] == [1, 1, 2, 1]
+
+
+def test_the_files_of_numpy_return_to_their_versions_at_the_snapshot(notebook):
+    function = """
+import numpy
+def train():
+    numpy.save("sum.npy", numpy.zeros(2))
+    numpy.savez("sum.npz", total=numpy.zeros(2))
+    for step in range(4):
+        numpy.save("sum.npy", numpy.load("sum.npy") + 1)
+        numpy.save("sum.npy", numpy.load("sum.npy") + 1)
+        numpy.savez("sum.npz", total=numpy.load("sum.npz")["total"] + 1)
+        numpy.savez("sum.npz", total=numpy.load("sum.npz")["total"] + 1)
+        reached(step, 2)
+    return numpy.load("sum.npy").tolist(), numpy.load("sum.npz")["total"].tolist()
+"""
+    notebook.enter({})
+    assert "may have" not in same_as_direct(notebook, "train()", set_up=function)
+    assert times_run(notebook, 1) == 1
+
+
 def test_a_retry_after_an_exception_starts_from_the_beginning(notebook):
     notebook.enter({}, CRASH, DIRECTLY)
     notebook.ok(

@@ -258,6 +258,8 @@ class FileContents(Aspect):
             rollback.check(outputs)
         self._kept = rollback.exposed
         self._settled = {path for path, output in outputs.items() if modified_ns(path) == output.modified_ns}
+        if self.session.shares_files:  # `rollback.notes` names them
+            self._settled |= rollback.shared
         spoiled = self._remains.spoiled.intersection(saved["mapped"])
         if spoiled:
             raise CannotResume(f"it had mapped {paths.shown(spoiled)}, which has changed since")

@@ -213,7 +213,8 @@ class UndoLog:
         if file is None:
             return
         may_empty = False
-        if self.shares_files and file.recorded and not _has_stamp(path, file):
+        is_open = way == "modify" and file.stamp.value == WRITING  # as when a ZIP archive gets its sizes
+        if self.shares_files and file.recorded and not is_open and not _has_stamp(path, file):
             file.limit.value = SHARED
         if is_folder(path):
             self.record_if_first("removed folder", path)

@@ -109,15 +109,18 @@ class Writers:
         return io.FileIO.write(file, data)
 
     def _adopt(self, file: io.FileIO) -> None:
+        before_seek: LoggedFile | None = None  # NumPy ends a file with a seek
+
         def seek(position: int, whence: int = os.SEEK_SET, /) -> int:
+            nonlocal before_seek
             if position or whence != os.SEEK_CUR:
-                self.counted.pop(file.name, None)
+                before_seek = self.counted.pop(file.name, None) or before_seek
             return io.FileIO.seek(file, position, whence)
 
         def close() -> None:
             # This takes no lock, because the garbage collector may close a file at any time.
             with contextlib.suppress(OSError, ValueError, AttributeError):  # it is not open
-                if record := self.counted.get(file.name):
+                if record := self.counted.get(file.name) or before_seek:
                     record.stamp.value = os.fstat(descriptor_of(file)).st_mtime_ns
             _close(file)
 
