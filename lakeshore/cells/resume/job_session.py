@@ -17,7 +17,7 @@ from lakeshore.cells.resume import position, snapshots, variables
 from lakeshore.cells.resume.files import set_aside
 from lakeshore.cells.resume.flow import Point, line_in_cell
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
-from lakeshore.cells.resume.pace import Pace
+from lakeshore.cells.resume.pace import SHARE, Pace
 from lakeshore.cells.resume.position import Position
 from lakeshore.cells.resume.process.sources import SourceReader, Sources
 from lakeshore.cells.resume.report import Report
@@ -44,6 +44,7 @@ class JobSession(Session):
     """Stores the changes to a cell's inputs as the checkpoint of its job."""
 
     sink: Sink
+    share_of_time = SHARE
 
     def __init__(
         self, cell: Cell, job_variables: variables.Saved, sink: Sink, reads: Reads, earlier: Snapshot | None
@@ -84,7 +85,7 @@ class JobSession(Session):
         every = self.cell["snapshots"]["every"]
         if every is None:
             every = settings.snapshot_every()
-        return Pace(every, lambda: run.stopping)
+        return Pace(every, lambda: run.stopping, share=self.share_of_time)
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:

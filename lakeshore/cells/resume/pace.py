@@ -33,6 +33,8 @@ class Pace:
         The user's interval in seconds, which replaces the limit on the cost.
     is_stopping : callable
         Returns whether the worker is shutting down, which makes every point due.
+    share : float
+        The largest part of the run time that snapshots take.
     """
 
     def __init__(
@@ -40,7 +42,10 @@ class Pace:
         every: float | None,
         is_stopping: Callable[[], bool],
         clock: Callable[[], float] = time.monotonic,
+        *,
+        share: float = SHARE,
     ) -> None:
+        self._share = share
         self.interval = INTERVAL_SECONDS if every is None else every
         self._is_limited = every is None
         self.is_worker_stopping = is_stopping
@@ -55,7 +60,7 @@ class Pace:
         self._plan(self._started_at + self.interval)
 
     def _plan(self, first: float) -> None:
-        inner = self._started_at + (self._spent_inside - _INNER_SECONDS) / SHARE
+        inner = self._started_at + (self._spent_inside - _INNER_SECONDS) / self._share
         for depth in DEPTHS:
             self._due_at[depth] = first
             if depth > 1:
@@ -69,7 +74,7 @@ class Pace:
         """Return when the cell will have run long enough for another snapshot that takes this long."""
         if not self._is_limited:
             return -math.inf
-        return self._started_at + (self._spent + seconds) / SHARE
+        return self._started_at + (self._spent + seconds) / self._share
 
     def is_affordable(self) -> bool:
         """Return whether the snapshots so far have left time for another one."""
@@ -114,7 +119,7 @@ class Pace:
         now = self._clock()
         again = max(now + self.interval, self._affordable_at(seconds))
         if depth > 1:
-            again = max(again, now + 2 ** min(self._failures[depth], 10) * seconds / SHARE)
+            again = max(again, now + 2 ** min(self._failures[depth], 10) * seconds / self._share)
             self._not_before[depth] = now + seconds
         self._failures[depth] += 1
         # Whatever prevents saving a loop also prevents saving the loops within it.

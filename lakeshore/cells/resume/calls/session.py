@@ -54,6 +54,7 @@ class CallSession(JobSession):
     """Stores all variables of a call, and the end of its stream, as the checkpoint of its job."""
 
     shares_files = True
+    share_of_time = 0.025  # with the job's slower start, the option then adds less than 3 %
 
     def __init__(
         self,
