@@ -293,11 +293,13 @@ def train():
         reached(step, 1)
 """,
     )
-    notebook.write({"other.sh": "printf other > best.txt; printf 'other ' >> all.txt", "all.txt": "old "})
+    other = "printf other > best.txt; printf 'other ' >> all.txt; printf other > its-own.txt"
+    notebook.write({"other.sh": other, "all.txt": "old "})
     notebook.call("train()", flags="-q --resume")
     assert (notebook.folder / "best.txt").read_text() == "other"
     assert (notebook.folder / "all.txt").read_text() == "old lost other "
     assert re.search("another process may have written to .*all.txt.*best.txt", notes_of(notebook))
+    assert re.search("its-own.txt.*Files that only other jobs write are not affected", notes_of(notebook))
 
 
 def test_a_function_with_its_own_checkpoints_keeps_them(notebook):

@@ -687,7 +687,7 @@ class GroupFeed:
     @property
     def backlog(self) -> bool:
         """Whether the last poll left data for the next poll."""
-        return self._sweep.is_behind or self._lacks_extremes
+        return self._sweep.is_behind or self._lacks_extremes or self._snapshot_notes.is_behind
 
     def require(self) -> None:
         """Raise `UnknownInvocation` if any of the jobs does not exist."""
@@ -701,9 +701,11 @@ class GroupFeed:
         self.panel.jobs = [job for job in self._sweep.jobs.values() if job.row is not None]
         changed = changed or self._lacks_extremes
         self._read_extremes(EXTREMES_SECONDS)
-        self.ended = not self._sweep.unfinished and not self._lacks_extremes
+        has_finished = not self._sweep.unfinished and not self._lacks_extremes
+        snapshot_notes = self._snapshot_notes.notes(self.panel.jobs, has_ended=has_finished)
+        self.ended = has_finished and not self._snapshot_notes.is_behind
         notes = self._notes() + self._shared_paths.notes(self.panel.jobs, has_ended=self.ended)
-        notes += self._snapshot_notes.notes(self.panel.jobs, has_ended=self.ended)
+        notes += snapshot_notes
         changed = changed or notes != self.panel.notes
         self.panel.notes = notes
         self.news = hash(tuple((job.state, job.cursor, job.seconds(time.time())) for job in self.panel.jobs))

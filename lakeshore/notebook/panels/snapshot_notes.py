@@ -18,14 +18,21 @@ from lakeshore.states import TERMINAL
 
 _READ_SECONDS: Final = 2.0
 _MOST_READS: Final = 8
-"""How many jobs one poll reads while the sweep runs. The next poll continues with the others."""
+"""How many jobs one poll reads. The next poll continues with the others."""
 _MOST_NOTES: Final = 3
 
 
 class SnapshotNotes:
-    """The warnings and obstacles of the calls that were submitted with ``--resume``."""
+    """The warnings and obstacles of the calls that were submitted with ``--resume``.
+
+    Attributes
+    ----------
+    is_behind : bool
+        Whether the sweep has ended, and the notes of some jobs are still unread.
+    """
 
     def __init__(self, plane: Plane, ids: Sequence[str]) -> None:
+        self.is_behind = False
         self._plane = plane
         self._ids = ids
         self._facts: dict[str, StoredFacts] = {}
@@ -45,6 +52,7 @@ class SnapshotNotes:
         due.sort(key=lambda job: self._read_at.get(job.id, -math.inf))
         for job in due[:_MOST_READS]:
             self._read(job, now)
+        self.is_behind = has_ended and any(job.state in TERMINAL for job in due[_MOST_READS:])
         first_jobs: dict[str, str] = {}
         for id, warnings in self._warnings.items():
             for text in warnings:

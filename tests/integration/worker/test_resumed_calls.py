@@ -10,7 +10,10 @@ from support.job_logs import joined
 
 from lakeshore import Dispatch, SyncQueue, TransportError, run_worker, thunk, udf, wire
 from lakeshore.functions.thunk import Options
+from lakeshore.notebook.panels.job_feeds import GroupFeed
 from lakeshore.operations.saving import saving_of
+from lakeshore.operations.stored import SavingReport, saving_frames
+from lakeshore.planes.contract import VARIABLES_SUFFIX
 from lakeshore.worker import lost_work
 
 pytestmark = pytest.mark.slow
@@ -151,3 +154,19 @@ def test_a_worker_records_how_long_an_attempt_has_run(tmp_path, monkeypatch):
         with q.worker(isolation="process"):
             q.result(id, timeout=120)
         assert "submit it with --resume" in "".join(item.get("text", "") for item in q.logs(id))
+
+
+def test_the_panel_of_a_finished_sweep_reads_the_notes_of_all_jobs(q):
+    ids = [q.submit(thunk(pow, 2, n).with_options(resume=True)) for n in range(20)]
+    for job in [q.claim() for _ in ids]:
+        job.release()
+    for job in [q.claim() for _ in ids]:
+        notes = ["a file was kept"] if job.id == ids[-1] else []
+        report = SavingReport(saved_at=None, line=None, obstacle=None, notes=notes, remarks=[])
+        q.plane.journal_extend(job.id + VARIABLES_SUFFIX, saving_frames(report))
+        job.ack(1)
+    feed = GroupFeed(q.plane, ids)
+    while not feed.ended:
+        feed.poll()
+        assert feed.ended or feed.backlog
+    assert f"job {ids[-1][-8:]}: a file was kept" in feed.panel.notes

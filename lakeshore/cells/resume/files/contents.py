@@ -154,10 +154,13 @@ class FileContents(Aspect):
         session = self.session
         unrecorded = changed_since(since, session.cell, session.namespace) - self._settled - self._kept
         if unrecorded or self._kept:
-            session.note(
+            note = (
                 f"the interrupted attempt may have changed {paths.shown(unrecorded | self._kept)}. That was "
                 "not undone, so the lines, rows and other changes that the cell repeats may be there twice"
             )
+            if session.shares_files and not self._kept:
+                note += ". Files that only other jobs write are not affected"
+            session.note(note)
         elif not self._tag and may_write_database(UserCode.of_cell(session)):  # it may be on a server
             session.note("rows that the interrupted attempt has committed to a database may be there twice")
         return unrecorded
