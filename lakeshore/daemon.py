@@ -136,8 +136,8 @@ def parser() -> _Parser:
     add(
         "--no-job-folders",
         action="store_true",
-        help="run jobs that come from a notebook in the worker's working directory (by default, they run in "
-        "the notebook's directory)",
+        help="run jobs in the worker's working directory (by default, a job runs in the directory of its "
+        "notebook or its owner)",
     )
     add(
         "--runtime-policy",

@@ -58,8 +58,10 @@ DESCRIPTIONS: Final = {
         "Set to `1` to allow a SQLite file on a network file system, for "
         "[one machine at a time](jupyterhub.md#network-homes)."
     ),
-    "LAKESHORE_QUEUE": "The queue of a worker, a command or a `%%lakeshore run` cell that names none.",
-    "LAKESHORE_ROOT": "The default of --root, the directory for the files that jobs write.",
+    "LAKESHORE_QUEUE": "The default queue of a worker, and of the commands and magics that submit jobs.",
+    "LAKESHORE_ROOT": (
+        "The default of --root, the directory for the files that jobs write. A worker on a thread ignores it."
+    ),
     "LAKESHORE_RUNTIME_POLICY": "The default of a worker's --runtime-policy: `minor`, `strict` or `off`.",
     "LAKESHORE_SSH": "The command that logs in to a host. It must accept the options of OpenSSH's `ssh`.",
     "LAKESHORE_AGENT_PORT": "The port at which compute nodes reach the agent. The default is any free port.",
@@ -69,7 +71,7 @@ DESCRIPTIONS: Final = {
     ),
     "LAKESHORE_SNAPSHOT_EVERY": (
         "The time between the snapshots of a job, such as `5min`. With `0`, the outermost loop is saved at "
-        "every iteration. A kernel's value takes precedence over its worker's."
+        "every iteration. The submitter's value takes precedence over the worker's."
     ),
     "LAKESHORE_HISTORY_SIZE": (
         "The disk space in which a durable kernel keeps earlier states for `%lakeshore undo`. The default is "

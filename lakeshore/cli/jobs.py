@@ -408,7 +408,7 @@ def requeue(
         bool, Option("--all", help="Requeue all failed and cancelled jobs in the queue given by --queue.")
     ] = False,
     resume: Annotated[
-        bool, Option("--resume", help="Resume from the job's checkpoint, if it saved one.")
+        bool, Option("--resume", help="Resume from the job's snapshot or checkpoint, if it saved one.")
     ] = False,
     owner: Owner = None,
     yes: Yes = False,

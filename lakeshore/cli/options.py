@@ -78,7 +78,8 @@ class PlaneOptions:
             "--store",
             metavar="PATH|URL",
             help="A SQLite file, the directory that contains it, a PostgreSQL URL (postgresql://…), "
-            "ssh://HOST, or a control plane's URL. Default: the SQLite file in LAKESHORE_HOME.",
+            "ssh://HOST, or a control plane's URL. Default: LAKESHORE_URL if it is set, otherwise the SQLite "
+            "file in LAKESHORE_HOME.",
         ),
     ] = None
     store_file: StoreFile = None

@@ -124,7 +124,8 @@ def prune(
         bool,
         Option(
             "--files",
-            help="Delete the files that deleted jobs wrote with run.write, after showing their size.",
+            help="Delete the files that deleted jobs wrote with run.write or in their owners' directories on "
+            "a worker, after showing their size.",
         ),
     ] = False,
     dry_run: DryRun = False,

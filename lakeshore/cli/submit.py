@@ -182,9 +182,9 @@ def submit(
         str | None,
         Option(
             metavar="once|skip|all",
-            help="With --cron: what to do if scheduled times pass while no worker is running. 'once' (the "
-            "default) submits a single job to catch up, 'skip' submits none, and 'all' submits one job for "
-            "each missed time.",
+            help="With --cron: what to do if scheduled times pass while no worker or server is running. "
+            "'once' (the default) submits a single job to catch up, 'skip' submits none, and 'all' submits "
+            "one job for each missed time.",
             autocompletion=lambda: list(MISSED),
         ),
     ] = None,

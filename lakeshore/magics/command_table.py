@@ -200,7 +200,9 @@ def _cancel(p: Parser) -> None:
 def _requeue(p: Parser) -> None:
     _jobs_or_queue(p, "requeue", "failed and cancelled")
     p.add_argument(
-        "--resume", action="store_true", help="resume from the job's checkpoint instead of starting over"
+        "--resume",
+        action="store_true",
+        help="resume from the job's snapshot or checkpoint instead of starting over",
     )
 
 
@@ -367,7 +369,8 @@ def _prune(p: Parser) -> None:
     p.add_argument(
         "--files",
         action="store_true",
-        help="delete the files that deleted jobs wrote with run.write, and no jobs without --older-than",
+        help="delete the files that deleted jobs wrote with run.write or in their owners' directories on a "
+        "worker, and no jobs without --older-than",
     )
     p.add_argument("--plane", metavar="PATH|URL", help="store or control plane to prune")
     _deleting(p)
