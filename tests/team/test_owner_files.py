@@ -8,6 +8,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -265,6 +266,20 @@ def test_owners_with_the_same_commit_do_not_share_its_directory(shared, tmp_path
         job = shared.queue(name).submit(call)
         assert shared.queue(name).result(job, timeout=120) == "x"
     assert "wrote runs/last.txt in " in str(list(shared.queue("d").logs(job)))
+
+
+def test_the_upload_of_a_repository_omits_excluded_files_and_credentials(shared, tmp_path, monkeypatch):
+    for name in ("train.py", "patients/rows.csv"):
+        write(tmp_path / name, "")
+    commit(tmp_path)
+    write(tmp_path / ".lakeshoreinclude", "!patients/")
+    write(tmp_path / "credentials.json", "{}")
+    monkeypatch.chdir(tmp_path)
+    with pytest.warns(UserWarning, match="credentials.json"):
+        stamp = shared.plane("c").push_code()
+    archive = get(shared.plane("d"), stamp["storageName"], stamp["archiveKey"])
+    with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+        assert files.getnames() == ["train.py"]
 
 
 def test_a_shell_says_that_a_job_has_stored_no_files(shared):

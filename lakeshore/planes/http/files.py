@@ -45,6 +45,7 @@ from lakeshore.planes.protocol import (
     digest_header,
     read_digest,
 )
+from lakeshore.shipping import standby
 from lakeshore.shipping.git_trees.git import PackedTree, Repository, shipped
 
 JSON: Final = "application/json"
@@ -130,7 +131,8 @@ class FileTransfers:
         repository = Repository.find(folder)
         if repository is None:
             return None
-        if host_of(cast(Plane, self)).placement() is not None:
+        plane = cast(Plane, self)
+        if host_of(plane).placement() is not None or standby.is_needed(plane):
             repository.apply_exclusions(Path.cwd())
         if self._pushed.pid != os.getpid():  # a lock may have been held during the fork
             self._pushed = _PushedTrees()
@@ -143,7 +145,7 @@ class FileTransfers:
             with shipped(repository) as shipment:
                 stored = before is not None and before[1].stamp["digest"] == shipment.stamp["digest"]
                 if not stored:
-                    if repository.is_for_host:
+                    if repository.has_exclusions:
                         _announce(repository.top, shipment)
                     self._store(shipment)
                 pushed = Pushed(repository.top, shipment.stamp, shipment.paths, shipment.notes)

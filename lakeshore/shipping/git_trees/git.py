@@ -72,8 +72,8 @@ class Repository:
         self._excluding = sorted({self.top, folder})
 
     @property
-    def is_for_host(self) -> bool:
-        """Whether exclusions apply. The files that a job on a host names are sent separately."""
+    def has_exclusions(self) -> bool:
+        """Whether exclusions apply. The files that such a job names are sent separately."""
         return bool(self._excluding)
 
     def excluded_among(self, names: list[bytes]) -> set[bytes]:
@@ -212,7 +212,7 @@ class _StagedTree:
         new = self._without_hidden([name for name in new if not name.endswith(b"/")])
         modified = _split(self._git("ls-files", "-z", "-m").stdout)
         excluded = self._repository.excluded_among([*new, *(row[2:] for row in indexed)])
-        if self._repository.is_for_host:
+        if self._repository.has_exclusions:
             credentials = [name for name in new if is_credential(os.fsdecode(name))]
             self._note(credentials, "named like a credential, and not tracked by git")
             excluded.update(credentials)
