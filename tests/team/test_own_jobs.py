@@ -4,11 +4,12 @@ import ast
 import os
 import subprocess
 import sys
+from dataclasses import replace
 
 import pytest
 from released.releases import RELEASES, unpacked
 
-from lakeshore import HttpDispatch, SyncQueue, thunk
+from lakeshore import DispatchError, HttpDispatch, SyncQueue, thunk
 from lakeshore.planes.contract import SIBLINGS
 
 SECRET = "hf_s3cret"
@@ -76,6 +77,22 @@ def test_members_see_each_others_jobs_without_the_variables(lab):
     alice.ok("%lakeshore release")
     bob.ok("del n", run)
     assert states_of(lab, "bob") == ["succeeded"]
+
+
+def test_members_cannot_read_each_others_notification_addresses(lab):
+    queue = lab.queue("alice")
+    address = f"https://hooks.invalid/{SECRET}"
+    job = queue.submit(thunk(pow, 2, 3), notify=address)
+    (notice,) = (row["id"] for row in queue.invocations() if row["id"] != job)
+    queue.schedule(thunk(pow, 2, 3), cron="@yearly", name="nightly", notify=address)
+    for member in ("alice", "bob"):
+        plane = lab.plane(member)
+        (schedule,) = plane.schedules()
+        for envelope in (plane.envelope(notice), schedule.envelope):
+            assert (SECRET.encode() in envelope) == (member == "alice")
+    assert "hidden from other users" in lab.shell("bob", "show", notice).stdout
+    with pytest.raises(DispatchError, match="a copy of another user's job"):
+        plane.set_schedule(replace(schedule, name="copy"))
 
 
 def test_the_children_of_a_job_inherit_its_owner(lab):
