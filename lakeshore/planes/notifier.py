@@ -302,9 +302,9 @@ class FifoNotifier(Notifier):
                     with contextlib.suppress(OSError):
                         path.unlink()
 
-    def _close_pipes(self) -> None:
-        while self._open:
-            os.close(self._open.popitem()[1])
+    def _close_pipes(self, close: Callable[[int], None] = os.close) -> None:
+        while self._open:  # at exit, `__del__` may run after the globals of this module are gone
+            close(self._open.popitem()[1])
 
     def close(self) -> None:
         """Close the pipes that are open for writing."""
