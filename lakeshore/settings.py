@@ -47,7 +47,10 @@ NO_INTERNALS: Final = "LAKESHORE_NO_INTERNALS"
 DESCRIPTIONS: Final = {
     "LAKESHORE_HOME": "The directory for `dispatch.sqlite`, code and files. The default is `~/.lakeshore`.",
     _URL: "Where jobs are kept: the URL of a control plane, a `postgresql://…` URL, or `ssh://HOST`.",
-    _TOKEN: "The token for the control plane. If LAKESHORE_URL is set, it is sent only to that host.",
+    _TOKEN: (
+        "The token for the control plane. If LAKESHORE_URL is set, it is sent only to that host, or to one "
+        "that you name on the command line."
+    ),
     "LAKESHORE_NAMESPACE": "The namespace. The default is `default`.",
     "LAKESHORE_INSECURE": "Set to `1`, `true`, `yes` or `on` to allow plain HTTP to another machine.",
     CA_FILE: (

@@ -63,8 +63,8 @@ class SyncQueue:
     dispatch : Plane, optional
         The plane that stores the queue. The default is the control plane at LAKESHORE_URL if that variable
         is set, and otherwise the local file in LAKESHORE_HOME.
-    kind : {"fifo", "priority", "filo", "boltzmann"}
-        The order in which workers claim jobs, default ``"fifo"``.
+    kind : {"fifo", "priority", "filo", "boltzmann", "fair"}
+        The order in which this object and its workers claim jobs, default ``"fifo"``.
     temperature : float
         The temperature of the ``"boltzmann"`` order, default 1.
 

@@ -135,8 +135,9 @@ def submit(
     if (options.arg or options.grid) and plan.shape != "def":
         flag = "-a/--arg" if options.arg else "--grid"
         raise UsageError(
-            f"{flag} passes arguments to a function, so the cell must end with a function definition (def). "
-            f"Instead of a function, this cell would submit: {plan.label}"
+            f"{flag} passes arguments to a function, so the cell must end with a function definition (def), "
+            "and otherwise contain only definitions, imports and assignments. You can also name the function "
+            f"with --fn. Instead of a function, this cell would submit: {plan.label}"
         )
     if plan.shape == "ipython":
         hooks.submit_ipython_cell(shell, plan, options, header, body, plane=plane, number=number)
