@@ -71,7 +71,7 @@ class Appends:
         if offset == 0 or self._mark_of_merge(name).exists():
             return offset
         # An earlier attempt has written the beginning. If it did not append, the end is useless by itself.
-        if _have_same_start(self._own / name, self._root / name, offset):
+        if have_same_start(self._own / name, self._root / name, offset):
             return offset
         return 0 if name.endswith(_TABLES) else None
 
@@ -82,22 +82,28 @@ class Appends:
     def merge(self, name: str) -> None:
         """Append the job's new data to the shared file, without repeating the header of a table."""
         offset = self._offset_of(name) or 0
-        (self._root / name).parent.mkdir(parents=True, exist_ok=True)
-        with (self._own / name).open("rb") as own, (self._root / name).open("a+b") as shared:
-            if offset == 0 and name.endswith(_TABLES):
-                shared.seek(0)
-                first = shared.readline(_HEADER_BYTES)
-                if own.readline(_HEADER_BYTES) == first and not _NUMBER.search(first):
-                    offset = len(first)
-            own.seek(offset)
-            shared.seek(0, os.SEEK_END)
-            shutil.copyfileobj(own, shared)
-            end = own.tell()
+        end = append_rows(self._own / name, self._root / name, offset)
         self._mark_of_merge(name).touch()
         self._set(name, end)
 
 
-def _have_same_start(first: Path, second: Path, n_bytes: int) -> bool:
+def append_rows(source: Path, target: Path, offset: int) -> int:
+    """Append a file from `offset` on, without repeating the header of a table. Return the file's size."""
+    target.parent.mkdir(parents=True, exist_ok=True)
+    with source.open("rb") as own, target.open("a+b") as shared:
+        if offset == 0 and target.name.endswith(_TABLES):
+            shared.seek(0)
+            first = shared.readline(_HEADER_BYTES)
+            if own.readline(_HEADER_BYTES) == first and not _NUMBER.search(first):
+                offset = len(first)
+        own.seek(offset)
+        shared.seek(0, os.SEEK_END)
+        shutil.copyfileobj(own, shared)
+        return own.tell()
+
+
+def have_same_start(first: Path, second: Path, n_bytes: int) -> bool:
+    """Return whether two files exist, and begin with the same `n_bytes`."""
     with contextlib.suppress(FileNotFoundError), first.open("rb") as one, second.open("rb") as other:
         sizes = (min(_PIECE_BYTES, n_bytes - start) for start in range(0, n_bytes, _PIECE_BYTES))
         return all(one.read(size) == other.read(size) for size in sizes)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore.base import copying
-from lakeshore.outputs import publishing
+from lakeshore.outputs import displaced, publishing
 from lakeshore.outputs.attempts import Attempt, Place
 from lakeshore.outputs.entries import Entry, checksum_of, parents_of, scan
 from lakeshore.outputs.layout import Ledger, name_of
@@ -29,7 +29,7 @@ def end_dead_attempts(ledger: Ledger) -> None:
 def end(
     ledger: Ledger, attempt: Attempt, *, has_succeeded: bool = False, is_uploaded: bool = False
 ) -> set[str]:
-    """Write an attempt's record, and release its keys. Return the result of `publish_pending`."""
+    """Write an attempt's record, and release its keys. Return the keys that now combine several jobs."""
     job = attempt.author.job
     earlier = ledger.record_of(job)
     if earlier is not None and attempt.author.precedes(earlier.author):  # its worker has lost the claim
@@ -56,12 +56,13 @@ def end(
     if has_succeeded and own:
         publishing.postpone(ledger, job, own)
     attempt.remove()
+    merged = displaced.give_back(ledger, job) if record.is_pinned else set()
     if not has_succeeded:
-        return publishing.publish_pending(ledger)
+        return merged | publishing.publish_pending(ledger)
     if own and all(place.is_own for place in attempt.places.values()):
-        return publishing.publish_pending(ledger, only=job)
+        return merged | publishing.publish_pending(ledger, only=job)
     newer = {entry.name for entry in entries if entry.is_made and not attempt.is_own(entry.name)}
-    return publishing.publish_pending(ledger, newer=newer)
+    return merged | publishing.publish_pending(ledger, newer=newer)
 
 
 def is_new(ledger: Ledger, attempt: Attempt, entry: Entry, base: Path) -> bool:

@@ -7,6 +7,7 @@
 ``former/``             The records of deleted or uploaded files, which only ``prune --files`` reads.
 ``jobs/JOB/own/``       The job's own paths.
 ``jobs/JOB/appended/``  Where the job has begun to append to each of those files.
+``jobs/JOB/displaced``  What other jobs had appended to the files that the job has taken back.
 ``jobs/JOB/fetched/``   The kept versions under their names, as `fetch` returns them.
 ``pending/JOB``         The keys that the job has yet to publish.
 ``untidy``              Exists if records were deleted, but not yet their copies.

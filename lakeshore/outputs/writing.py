@@ -14,7 +14,7 @@ from typing import BinaryIO, Final
 from lakeshore.base import copying
 from lakeshore.base.text import some
 from lakeshore.errors import DispatchError
-from lakeshore.outputs import ending, links, locks, publishing
+from lakeshore.outputs import displaced, ending, links, locks, publishing
 from lakeshore.outputs.appends import Appends
 from lakeshore.outputs.attempts import Attempt, Place
 from lakeshore.outputs.entries import Entry, covering, scan
@@ -212,6 +212,7 @@ class Writer:
             return Place(key, True, found, is_confirmed, of_user=ledger.versions.of_user(left.values()))
         ledger.versions.keep(ledger.root, foreign)
         if is_displaced:
+            displaced.set_aside(ledger, job, left.values())
             ledger.restore(job, left.values(), ledger.root)
         found = [entry.id for entry in (*foreign, *left.values()) if not entry.is_made]
         return Place(
