@@ -134,7 +134,8 @@ def _path_of(plane: Plane, id: str, key: str, full: str) -> Path:
     row = plane.get(id)
     if row is None:
         raise job_not_found(id, "fetch")
-    if path := finding.find(Ledger(root), id, row["fence"], full):
+    is_first_attempt = row["fence"] <= 1  # otherwise this root may have the files of an earlier one
+    if is_first_attempt and (path := finding.find(Ledger(root), id, row["fence"], full)):
         return path
     stored = StoredFacts.of(plane, id)
     if stored.root is not None and stored.ledger is not None:
@@ -143,6 +144,8 @@ def _path_of(plane: Plane, id: str, key: str, full: str) -> Path:
             ledger = Ledger(root, ledger.folder)
         if path := finding.find(ledger, id, row["fence"], full):
             return path
+    if not is_first_attempt and (path := finding.find(Ledger(root), id, row["fence"], full)):
+        return path
     if stored.area is not None:
         from lakeshore.shipping.own_folders.fetching import kept_version  # only the cells of a sweep need it
 
