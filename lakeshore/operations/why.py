@@ -23,9 +23,10 @@ from lakeshore.operations.holders import holders
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import job_mismatch
 from lakeshore.operations.position import IN_LINE, Position, ahead_text
+from lakeshore.operations.saving import saving_of
 from lakeshore.operations.served_queues import advice_for_member
 from lakeshore.operations.status import open_needs, origin_of, queue_limits
-from lakeshore.operations.summary import listed_envelope, run_time
+from lakeshore.operations.summary import is_resumable_call, listed_envelope, run_time
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.holders import Holder, Wish
@@ -63,7 +64,9 @@ class Suggestion:
         """Return the options and the target as shell-quoted words."""
         words = []
         for name, value in self.options:
-            words += [f"--{name.replace('_', '-')}", f"{value:g}" if isinstance(value, float) else str(value)]
+            words.append(f"--{name.replace('_', '-')}")
+            if value is not True:
+                words.append(f"{value:g}" if isinstance(value, float) else str(value))
         return shlex.join([*words, self.target])
 
     def for_shell(self) -> str:
@@ -73,10 +76,11 @@ class Suggestion:
 
     def for_python(self) -> str:
         """Return the equivalent method call on a queue named ``q``."""
+        arguments = [f"{name}={value!r}" for name, value in self.options]
         if self.action in ("requeue", "why"):
-            return f"q.{self.action}({self.target!r})"
+            arguments.insert(0, repr(self.target))
         method = "worker" if self.action == "worker start" else self.action
-        return f"q.{method}({', '.join(f'{name}={value!r}' for name, value in self.options)})"
+        return f"q.{method}({', '.join(arguments)})"
 
 
 Render = Callable[[Suggestion], str]
@@ -219,7 +223,16 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
         outcome += f" by {one_line(user, 120)}"
     if not may_change(plane, row.get("owner")):
         return Why(str(state), f"{subject} {outcome}")
-    return _suggesting(str(state), f"{subject} {outcome}", Suggestion("requeue", origin))
+    options = (("resume", True),) if is_cancelled and _is_saved_call(plane, row) else ()
+    return _suggesting(str(state), f"{subject} {outcome}", Suggestion("requeue", origin, options))
+
+
+def _is_saved_call(plane: Plane, row: Mapping[str, Any]) -> bool:
+    """Return whether a job is a call with a snapshot, which a plain requeue would discard."""
+    if not is_resumable_call(plane, row["id"]):
+        return False
+    report = saving_of(plane, row, is_resumable_call=True).report
+    return report is not None and report["saved_at"] is not None
 
 
 def _of_kernel(plane: Plane, row: Mapping[str, Any]) -> Why | None:

@@ -205,7 +205,8 @@ class Session(abc.ABC):
         line = where(point.body, point.place.statement.lineno)
         return (
             f"the statement at {line} cannot be saved while it runs. Split its work into the iterations of "
-            "a loop, in the cell or in a function without decorators that the cell calls"
+            "a loop, in the cell or in a function without decorators. Call that function in a statement of "
+            "its own, such as `loss = fit(model)`"
         )
 
     def _on_point(self, point: Point) -> None:

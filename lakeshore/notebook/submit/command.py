@@ -145,8 +145,8 @@ def submit(
     if plan.shape == "cell" and options.resume:
         raise UsageError(
             f"--resume continues a function, but this cell would be submitted as a whole ({plan.label}). End "
-            "the cell with a call of one of your own functions, or use `%%lakeshore run --background`, which "
-            "resumes a whole cell"
+            "the cell with a call of one of your own functions, which may call a method such as "
+            "trainer.fit(). Alternatively, use `%%lakeshore run --background`, which resumes a whole cell"
         )
     _register_source(plan, code)
     if plan.shape == "call":
