@@ -10,7 +10,7 @@ import shutil
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Final, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
 
 from lakeshore.base import posix
 from lakeshore.base.patching import Patches, Wrapper
@@ -28,13 +28,14 @@ from lakeshore.cells.resume.files.recent import changed_since, may_write_databas
 from lakeshore.cells.resume.files.remains import Remains, StoredRemains
 from lakeshore.cells.resume.files.restart import Restart
 from lakeshore.cells.resume.files.rollback import Output, Rollback
+from lakeshore.cells.resume.files.samples import sample_of
 from lakeshore.cells.resume.files.set_aside import SetAside
 from lakeshore.cells.resume.files.undo_log import Change, UndoLog
 from lakeshore.cells.resume.obstacles import CannotResume
 from lakeshore.cells.resume.process.user_code import UserCode
 from lakeshore.context import run
 from lakeshore.shipping import traces
-from lakeshore.tracking import accesses, finishers
+from lakeshore.tracking import accesses, finishers, stamps
 from lakeshore.worker.os_process import process_token
 
 _FIRST_LOG: Final = "first log of files"
@@ -54,12 +55,15 @@ class _Facts(TypedDict):
         The fields of each `Output`, by path.
     mapped : list of str
         The files that are mapped for writing.
+    samples : dict
+        The `sample_of` each file that the job has authored, if other jobs may write to the same paths.
     """
 
     tag: str
     outputs: dict[str, tuple[Any, ...]]
     mapped: list[str]
     remains: StoredRemains
+    samples: NotRequired[dict[str, str]]
 
 
 class _Remembered(TypedDict, total=False):
@@ -81,6 +85,7 @@ class FileContents(Aspect):
         self._n_tags = 0
         self._tag = ""
         self._synced: dict[str, Output] = {}
+        self._samples: dict[str, str] = {}
         self._maps = MemoryMaps(self._started_ns)
         self._mapped: list[str] = []
         self._undecided: set[str] = set()
@@ -193,11 +198,25 @@ class FileContents(Aspect):
         self._observer.writers.flush()
         self._add_named()
         outputs = self._outputs()
+        if self.session.shares_files:
+            self._take_samples(outputs)
         self._sync(outputs)
         self._n_tags += 1
         self._tag = f"files-{self._attempt}-{self._n_tags}"
         remains = self._remains.to_stored()
-        return json.dumps(_Facts(tag=self._tag, outputs=dict(outputs), mapped=self._mapped, remains=remains))
+        facts = _Facts(
+            tag=self._tag, outputs=dict(outputs), mapped=self._mapped, remains=remains, samples=self._samples
+        )
+        return json.dumps(facts)
+
+    def _take_samples(self, outputs: dict[str, Output]) -> None:
+        earlier = self._samples
+        self._samples = {}
+        for path in self._observer.authored.intersection(outputs):
+            output = outputs[path]
+            sample = earlier.get(path) if output == self._synced.get(path) else None
+            if output.size_bytes and (sample := sample or sample_of(path, output.size_bytes)):
+                self._samples[path] = sample
 
     def _add_named(self) -> None:
         """Add the files that the cell names and that have changed, since C code writes without an event."""
@@ -216,6 +235,7 @@ class FileContents(Aspect):
                 version = paths.version_of(path)
                 if version is None:
                     del written[path]
+                    self._observer.authored.discard(path)
                 elif path not in databases:
                     outputs[path] = Output(version.size_bytes, version.modified_ns, is_appended)
         return outputs
@@ -253,28 +273,31 @@ class FileContents(Aspect):
         saved: _Facts = json.loads(facts)
         self._tag = saved["tag"]
         outputs = {path: Output(*fields) for path, fields in saved["outputs"].items()}
+        samples = saved.get("samples", {})
         self._remains.inherit(saved["remains"])
         changes = self._lost_changes()
         with accesses.unobserved(), SetAside(self.session) as aside:
             rollback = Rollback(self._remains, aside, shares_files=self.session.shares_files)
             rollback.undo(changes)
+            rollback.find_replaced(outputs, samples)
             rollback.check(outputs)
         self._kept = rollback.exposed
         self._settled = {path for path, output in outputs.items() if modified_ns(path) == output.modified_ns}
         if self.session.shares_files:  # `rollback.notes` names them
-            self._settled |= rollback.shared
+            self._settled |= rollback.shared | rollback.replaced
         spoiled = self._remains.spoiled.intersection(saved["mapped"])
         if spoiled:
             raise CannotResume(f"it had mapped {paths.shown(spoiled)}, which has changed since")
         # The cell repeats what the lost part did, so its writers go on with what is left of that.
         repeated = {change.path for change in changes} | self._remains.leftovers | self._remains.spoiled
         (passes.current() or passes.Pass()).accepted |= versions_at(
-            repeated - rollback.shared, hashed_bytes=-1
+            repeated - rollback.shared - rollback.replaced, hashed_bytes=-1
         )
         for note in rollback.notes():
             self.session.note(note)
         self.session.sink.remember({self._tag: json.dumps(_Remembered(undone=self._remains.to_stored()))})
         self._observer.written |= {path: output.is_appended for path, output in outputs.items()}
+        self._observer.authored.update(samples)
         tracer = traces.current.get()
         if tracer is not None:
             tracer.add_written(self._remains.leftovers)
@@ -301,6 +324,10 @@ class FileContents(Aspect):
         self.stored()
         self._settled |= open_databases() | self._remains.leftovers
         observer.writers.search()
+        if self._remains.replaced:
+            for descriptor in stamps.open_files().values():
+                with contextlib.suppress(OSError):  # it is not a file
+                    self._remains.continue_in(paths.path_of(descriptor))
         if self._remains:
             self._exits.enter_context(accesses.watching(observer.on_access))
         self._allow_leftovers()

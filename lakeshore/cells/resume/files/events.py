@@ -28,6 +28,8 @@ class Observer:
     ----------
     written : dict
         For each file and directory that the job has written, whether it was appended to.
+    authored : set of str
+        Those files that it has written from their start, or appended to. That excludes a shared database.
     log : UndoLog or None
         None while a snapshot is being restored, and if no later attempt could undo the changes.
     before_change : callable
@@ -36,6 +38,7 @@ class Observer:
 
     def __init__(self, remains: Remains) -> None:
         self.written: dict[str, bool] = {}
+        self.authored: set[str] = set()
         self.log: UndoLog | None = None
         self.before_change: Callable[[str], object] = lambda path: None
         self.writers = Writers(self._before_write, self._before_escape)
@@ -118,7 +121,8 @@ class Observer:
                 if log is not None and flags & os.O_CREAT and path not in self._remains.first_lines:
                     self.writers.counted[given] = log.files.get(path)
         else:
-            self._add_written(path, is_appended=bool(flags & os.O_APPEND))
+            is_in_place = not flags & (os.O_APPEND | os.O_TRUNC)
+            self._add_written(path, is_appended=bool(flags & os.O_APPEND), is_in_place=is_in_place)
         if not flags & os.O_APPEND:
             accesses.shortcuts.clear()
         elif was_appended and mode is not None:
@@ -221,7 +225,7 @@ class Observer:
             self.log.before_replace(path, "truncate")
 
     def _modify(self, path: str) -> None:
-        self._add_written(path, is_appended=False)
+        self._add_written(path, is_appended=False, is_in_place=True)
         if self.log is not None:
             self.log.before_replace(path, "modify")
 
@@ -235,10 +239,12 @@ class Observer:
         if self.log is not None:
             self.log.stop_counting(path)
 
-    def _add_written(self, path: str, *, is_appended: bool) -> None:
+    def _add_written(self, path: str, *, is_appended: bool, is_in_place: bool = False) -> None:
         self.before_change(path)
         if len(self.written) < MOST_FILES or path in self.written:
             self.written[path] = is_appended
+            if not is_in_place:
+                self.authored.add(path)
 
     def _remove(self, given: Any, folder_descriptor: int, *, is_of_folder: bool = False) -> None:
         path = paths.entry_of(given, folder_descriptor)
@@ -259,8 +265,9 @@ class Observer:
     def _rename(self, old: Any, new: Any, old_descriptor: int, new_descriptor: int) -> None:
         source = paths.entry_of(old, old_descriptor)
         target = paths.entry_of(new, new_descriptor)
-        if source in self._remains.spoiled or source in self._remains.absent:
-            self._remains.before_read(source)
+        remains = self._remains
+        if source in remains.spoiled or source in remains.absent or source in remains.replaced:
+            remains.before_read(source)
         if source == target or paths.version_of(source) is None:
             return
         moved = [source]
@@ -311,6 +318,7 @@ class Observer:
             return
         if paths.version_of(path) is None:
             self._create(path)
+            self.authored.discard(path)
         else:  # other jobs may have committed too, so a database is never restored
             self._expose(path)
 

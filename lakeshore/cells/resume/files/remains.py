@@ -8,12 +8,12 @@ import traceback
 from collections.abc import Iterator
 from pathlib import Path
 from types import FrameType
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from lakeshore.analysis.bytecode import identifiers
 from lakeshore.analysis.modules import is_fixed_path, is_standard_or_ours
 from lakeshore.cells.resume.aspects import Session
-from lakeshore.cells.resume.files.paths import entries_under, is_folder, shown, size_of, version_of
+from lakeshore.cells.resume.files.paths import Version, entries_under, is_folder, shown, size_of, version_of
 from lakeshore.cells.resume.files.set_aside import SetAside
 
 
@@ -24,6 +24,7 @@ class StoredRemains(TypedDict):
     first_lines: dict[str, list[str]]
     spoiled: list[str]
     absent: list[str]
+    replaced: NotRequired[list[str]]
 
 
 class Remains:
@@ -39,6 +40,9 @@ class Remains:
         The files that have been overwritten or removed, and had no backup.
     absent : set of str
         The temporary files that this machine lacks. Most are caches of libraries.
+    replaced : dict
+        The files of a call that another job may have replaced, with their present versions. None stands for
+        any version, once the call has added to the file.
     """
 
     def __init__(self, session: Session) -> None:
@@ -47,11 +51,12 @@ class Remains:
         self.first_lines: dict[str, list[str]] = {}
         self.spoiled: set[str] = set()
         self.absent: set[str] = set()
+        self.replaced: dict[str, Version | None] = {}
         self._noticed: set[str] = set()
         self._has_warned = False
 
     def __bool__(self) -> bool:
-        return bool(self.leftovers or self.spoiled or self.absent)
+        return bool(self.leftovers or self.spoiled or self.absent or self.replaced)
 
     def to_stored(self) -> StoredRemains:
         """Return the stored form."""
@@ -60,6 +65,7 @@ class Remains:
             first_lines=dict(self.first_lines),
             spoiled=list(self.spoiled),
             absent=list(self.absent),
+            replaced=list(filter(self._is_replaced, self.replaced)),
         )
 
     def inherit(self, stored: StoredRemains) -> None:
@@ -68,15 +74,19 @@ class Remains:
         self.first_lines.update(stored["first_lines"])
         self.spoiled.update(stored["spoiled"])
         self.absent.update(stored["absent"])
+        self.replaced.update((path, version_of(path)) for path in stored.get("replaced", ()))
 
     def forget(self, path: str) -> None:
         """Learn that the old content of a file no longer matters."""
         for paths in (self.leftovers, self.spoiled, self.absent):
             paths.discard(path)
+        self.replaced.pop(path, None)
 
     def before_read(self, path: str) -> None:
         """React to a use of a file's content, or of the names in a directory."""
         self._need(path)
+        if self._is_replaced(path):
+            self._session.start_again(f"it reads {shown([path])}, which was replaced after its snapshot")
         if not is_folder(path):
             if path in self.leftovers:
                 self._warn_of(path)
@@ -99,6 +109,12 @@ class Remains:
         self.absent.discard(path)
         self._need(path)
         self.leftovers.discard(path)
+        self.continue_in(path)
+
+    def continue_in(self, path: str) -> None:
+        """Learn that the cell adds to a file. A replaced log is worth a new start only if it is read."""
+        if self._is_replaced(path):
+            self.replaced[path] = None
 
     def before_removal(self, path: str, *, is_of_folder: bool) -> None:
         """Let the cell remove what is already gone."""
@@ -153,6 +169,10 @@ class Remains:
                 f"{shown(self.spoiled)} changed after the cell's snapshot, and could not be restored when it "
                 "resumed"
             )
+
+    def _is_replaced(self, path: str) -> bool:
+        """Return False for a later version, which a library may have written without an event."""
+        return path in self.replaced and self.replaced[path] in (None, version_of(path))
 
     def _need(self, path: str) -> None:
         if path in self.spoiled or path in self.absent:

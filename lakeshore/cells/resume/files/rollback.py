@@ -12,12 +12,14 @@ from typing import Final, NamedTuple
 
 from lakeshore.cells.resume.files.paths import Version, shown, version_of
 from lakeshore.cells.resume.files.remains import Remains
+from lakeshore.cells.resume.files.samples import sample_of
 from lakeshore.cells.resume.files.set_aside import SetAside
 from lakeshore.cells.resume.files.undo_log import (
     ANY_SIZE,
     MOST_FILES,
     Change,
     is_as_left,
+    is_half_replaced,
     lift_limit,
     read_limit,
 )
@@ -45,6 +47,8 @@ class Rollback:
         self.exposed: set[str] = set()  # what a program or a database has changed
         self._changed: set[str] = set()
         self.shared: set[str] = set()
+        self.replaced: set[str] = set()
+        self._half_replaced: set[str] = set()
         self._is_incomplete = False
 
     def undo(self, changes: Iterable[Change]) -> None:
@@ -70,6 +74,8 @@ class Rollback:
         if self._shares_files and is_written and not is_as_left(changes):
             if now != version_before(first):
                 self.shared.add(path)
+            if is_half_replaced(changes):
+                self._half_replaced.add(path)
             return
         if first.kind == "created":
             if now is None:
@@ -119,6 +125,19 @@ class Rollback:
         if not is_new:
             os.utime(path, ns=(change.modified_ns, change.modified_ns))
 
+    def find_replaced(self, outputs: Mapping[str, Output], samples: Mapping[str, str]) -> None:
+        """Find the files that no longer begin with what a call had written. `samples` is from `sample_of`."""
+        for path, sample in samples.items():
+            output = outputs[path]
+            now = version_of(path)
+            is_own_change = path in self._half_replaced or path in self.exposed
+            if now is None or now.modified_ns <= output.modified_ns or is_own_change:
+                continue
+            if sample_of(path, output.size_bytes) != sample:
+                self.replaced.add(path)
+                self.shared.discard(path)
+                self._remains.replaced[path] = now
+
     def check(self, outputs: Mapping[str, Output]) -> None:
         """Compare the files that the job had written with their versions at the snapshot.
 
@@ -128,10 +147,11 @@ class Rollback:
             If one is missing or has lost data, as on another machine or after a crash of this one.
         """
         remains = self._remains
+        explained = (remains.spoiled, self.exposed, self.shared, self.replaced)
         lost = []
         for path, output in outputs.items():
             now = version_of(path)
-            is_explained = path in remains.spoiled or path in self.exposed or path in self.shared
+            is_explained = any(path in each for each in explained)
             if is_explained or now == Version(output.size_bytes, output.modified_ns):
                 continue
             if now is None and _is_scratch(path):
@@ -139,7 +159,7 @@ class Rollback:
             elif now is None or _has_lost_data(now, output):
                 lost.append(path)
             elif self._shares_files and path not in self._changed:
-                continue  # another job has written to it, as it may have done without the crash
+                continue  # another job has added to it, or written the same data, as without the crash
             elif not output.is_appended:
                 remains.spoiled.add(path)
             elif now.size_bytes > output.size_bytes and path not in self._changed:
@@ -154,6 +174,11 @@ class Rollback:
             notes.append(
                 f"another process may have written to {shown(self.shared)}, so what the cell wrote there "
                 "after its snapshot was kept, and may appear twice"
+            )
+        if self.replaced:
+            notes.append(
+                f"{shown(self.replaced)} was replaced after the cell's snapshot, possibly by another job, so "
+                "what the cell had written there may be gone. Give each job its own path, or use run.write"
             )
         if self._is_incomplete:
             notes.append(

@@ -96,6 +96,12 @@ def is_as_left(changes: list[Change]) -> bool:
     return stamp == WRITING and now.size_bytes == limit and all(each.kind != "replaced" for each in changes)
 
 
+def is_half_replaced(changes: list[Change]) -> bool:
+    """Return whether the job itself may have been rewriting a file when it was lost."""
+    stamp = read_number(Path(changes[0].folder, STAMPS), changes[0].number)
+    return stamp == WRITING and any(each.kind == "replaced" for each in changes)
+
+
 def _new_table(path: Path) -> mmap.mmap | bytearray:
     """Map a file with a number for each changed file, so that a write needs no further system call.
 

@@ -1,0 +1,153 @@
+"""A call with ``--resume`` resumes after another job has used its files, or in another root."""
+
+import contextlib
+
+import pytest
+from support.resumed_calls import notes_of
+from support.resuming import ALWAYS, CRASH, times_run
+from support.submitting import Submitter
+from support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+SET_UP = """
+from pathlib import Path
+from lakeshore import run
+def step(name, number):
+    reached(f"{name}{number}")
+    if (name, number) == ("A", 2):
+        wait_for("go")
+"""
+
+
+@pytest.fixture(scope="module")
+def notebook(tmp_path_factory):
+    with contextlib.closing(Submitter(tmp_path_factory.mktemp("files"), "thread", **ALWAYS)) as started:
+        yield started
+
+
+def interrupt(notebook, function):
+    """Cancel ``train("A")`` in its step 2."""
+    notebook.enter({}, CRASH, SET_UP, function)
+    notebook.submit("train('A')", flags="-q --resume")
+    wait_until(lambda: times_run(notebook, "A2"))
+    notebook.ok("q.cancel(job)")
+
+
+def resume(notebook):
+    (notebook.folder / "go").touch()
+    notebook.ok("q.requeue(job, resume=True)")
+    return notebook.result()
+
+
+def with_another_job_in_between(notebook, function):
+    interrupt(notebook, function)
+    notebook.submit("train('B')", "other", flags="-q --resume")
+    notebook.result("other")
+    return resume(notebook)
+
+
+def test_a_shared_key_keeps_the_rows_of_both_jobs(notebook):
+    function = """
+def train(name):
+    for number in range(4):
+        with run.write("rows.csv").open("a") as file:
+            print(f"{name}{number}", file=file)
+        step(name, number)
+    return "rows.csv"
+"""
+    with_another_job_in_between(notebook, function)
+    assert notebook.kernel.value("q.fetch(job, 'rows.csv').read_text()") == "A0\nA1\nA2\nA3\n"
+    assert notebook.kernel.value("q.fetch(other, 'rows.csv').read_text()").endswith("B0\nB1\nB2\nB3\n")
+    assert (notebook.root / "rows.csv").read_text() == "A0\nA1\nA2\nA3\nB0\nB1\nB2\nB3\n"
+
+
+BEST = """
+def train(name):
+    Path("best.txt").write_text({})
+    for number in range(4):
+        step(name, number)
+    return Path("best.txt").read_text()
+"""
+
+
+def test_a_job_does_not_load_the_file_of_another_job(notebook):
+    assert with_another_job_in_between(notebook, BEST.format("name")) == "A"
+    assert "started again from its first line, because it reads `best.txt`" in notes_of(notebook)
+
+
+def test_a_job_continues_with_a_file_that_has_the_same_data(notebook):
+    assert with_another_job_in_between(notebook, BEST.format("'vocabulary'")) == "vocabulary"
+    assert times_run(notebook, "A0") == 1
+    assert "replaced" not in notes_of(notebook)
+
+
+@pytest.mark.parametrize("reads", [False, True], ids=["only writes", "reads"])
+def test_a_replaced_log_is_named_and_costs_a_new_start_only_if_it_is_read(notebook, reads):
+    function = f"""
+def train(name):
+    Path("log.csv").write_text("step\\n")
+    for number in range(4):
+        with open("log.csv", "a") as file:
+            print(f"{{name}}{{number}}", file=file)
+        step(name, number)
+    return {reads} and Path("log.csv").read_text().split()
+"""
+    assert with_another_job_in_between(notebook, function) == (reads and ["step", "A0", "A1", "A2", "A3"])
+    assert times_run(notebook, "A0") == 1 + reads
+    assert "`log.csv`" in notes_of(notebook) and "was replaced after" in notes_of(notebook)
+
+
+def test_a_job_does_not_read_a_replaced_file_that_it_had_open(notebook):
+    function = """
+def train(name):
+    with open("log.csv", "w") as file:
+        for number in range(4):
+            print(f"{name}{number}", file=file, flush=True)
+            step(name, number)
+    return Path("log.csv").read_text().split()
+"""
+    assert with_another_job_in_between(notebook, function) == ["A0", "A1", "A2", "A3"]
+
+
+def test_jobs_can_share_a_database(notebook):
+    function = """
+import contextlib, sqlite3
+def query(sql):
+    with contextlib.closing(sqlite3.connect("study.db", isolation_level=None)) as db:
+        return db.execute(sql).fetchall()
+def train(name):
+    query("create table if not exists trials (name)")
+    for number in range(4):
+        step(name, number)
+        query(f"insert into trials values ('{name}{number}')")
+    return len(query("select * from trials"))
+"""
+    assert with_another_job_in_between(notebook, function) == 8, notes_of(notebook)
+    assert "replaced" not in notes_of(notebook)
+
+
+def test_why_suggests_resuming_a_cancelled_job(notebook):
+    interrupt(notebook, BEST.format("name"))
+    assert "%lakeshore requeue --resume" in notebook.kernel.run("%lakeshore why job").text
+    assert notebook.kernel.value("q.why(job).suggestion.for_python()").endswith(", resume=True)")
+
+
+def test_a_key_is_not_split_between_two_roots(tmp_path):
+    function = """
+def train(name):
+    path = run.write("rows.csv")
+    for number in range(4):
+        with path.open("a") as file:
+            print(number, file=file)
+        step(name, number)
+    return "rows.csv"
+"""
+    with contextlib.closing(Submitter(tmp_path, "thread", **ALWAYS)) as notebook:
+        interrupt(notebook, function)
+        (tmp_path / "second").mkdir()
+        notebook.ok("%lakeshore worker stop", f"%lakeshore worker start q --root {tmp_path / 'second'}")
+        resume(notebook)
+        assert "has another root directory" in notes_of(notebook)
+        notebook.ok(f"os.chdir({str(tmp_path)!r})")  # the first root has the file of the first attempt
+        assert notebook.kernel.value("q.fetch(job, 'rows.csv').read_text()") == "0\n1\n2\n3\n"
