@@ -3,7 +3,8 @@
 import contextlib
 
 import pytest
-from support.resumed_calls import notes_of
+from support.long_form import LONG
+from support.resumed_calls import assert_same_despite_kills, notes_of
 from support.resuming import ALWAYS, CRASH, times_run
 from support.submitting import Submitter
 from support.waiting import wait_until
@@ -151,3 +152,29 @@ def train(name):
         assert "has another root directory" in notes_of(notebook)
         notebook.ok(f"os.chdir({str(tmp_path)!r})")  # the first root has the file of the first attempt
         assert notebook.kernel.value("q.fetch(job, 'rows.csv').read_text()") == "0\n1\n2\n3\n"
+
+
+APPENDING = """
+import time
+from lakeshore import run
+
+def train(name):
+    for number in range(15):
+        with run.write("rows.csv").open("a") as file:
+            print(f"{name}{number}", file=file)
+        time.sleep(0.05)
+        yield number
+    return "rows.csv"
+"""
+
+
+@pytest.mark.parametrize("seed", range(8 if LONG else 1))
+def test_a_sweep_that_is_killed_at_random_appends_each_row_once(tmp_path, seed):
+    with contextlib.closing(Submitter(tmp_path, "own", LAKESHORE_SNAPSHOT_EVERY="0.2")) as notebook:
+        notebook.enter({})
+        notebook.ok(f"%%lakeshore submit q --resume -q{APPENDING}jobs = [train(name) for name in 'ABCD']")
+        expected = [(list(range(15)), "rows.csv")] * 4
+        assert_same_despite_kills(notebook, notebook.kernel.value("jobs"), expected, seed)
+        rows = (notebook.folder / "rows.csv").read_text().split()
+        notes = [notes_of(notebook, job) for job in notebook.kernel.value("jobs")]
+        assert sorted(rows) == sorted(f"{name}{n}" for name in "ABCD" for n in range(15)), (rows, notes)
