@@ -554,7 +554,7 @@ def test_completion(nb: Notebook) -> None:
     assert "cancel" in complete(nb, "%lakeshore ")
     assert complete(nb, "%%lakeshore su") == ["submit"]
     assert complete(nb, "%%lakeshore submit g") == ["gpu"]
-    assert complete(nb, "%%lakeshore submit gpu --re") == ["--result", "--retries"]
+    assert complete(nb, "%%lakeshore submit gpu --re") == ["--result", "--resume", "--retries"]
     assert complete(nb, "rows = %lakeshore ls g") == ["gpu"]
     assert complete(nb, "x = 1\n%lakeshore worker start g") == ["gpu"]
     assert complete(nb, "%lakeshore help wo") == ["worker", "workers"]

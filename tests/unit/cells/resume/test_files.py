@@ -38,6 +38,8 @@ class StartedAgain(BaseException):
 class Job:
     """The session of all attempts, with a list as its journal."""
 
+    shares_files = False
+
     def __init__(self):
         self.job = "job"
         self.cell = {"texts": [], "may_retry": False}
