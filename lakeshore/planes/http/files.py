@@ -32,6 +32,7 @@ from lakeshore.planes.http.connection import (
     media_type,
     run,
 )
+from lakeshore.planes.owners import user_of
 from lakeshore.planes.protocol import (
     FILE,
     FOLDER,
@@ -45,7 +46,6 @@ from lakeshore.planes.protocol import (
     digest_header,
     read_digest,
 )
-from lakeshore.shipping import standby
 from lakeshore.shipping.git_trees.git import PackedTree, Repository, shipped
 
 JSON: Final = "application/json"
@@ -132,7 +132,7 @@ class FileTransfers:
         if repository is None:
             return None
         plane = cast(Plane, self)
-        if host_of(plane).placement() is not None or standby.is_needed(plane):
+        if host_of(plane).placement() is not None or user_of(plane) is not None:
             repository.apply_exclusions(Path.cwd())
         if self._pushed.pid != os.getpid():  # a lock may have been held during the fork
             self._pushed = _PushedTrees()
