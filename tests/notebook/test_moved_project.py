@@ -108,7 +108,9 @@ def test_a_job_that_has_kept_running_can_be_followed(p):
     p.interrupt(stops_worker=False)
     p.old.rename(p.new)
     kernel = p.kernel(p.new)
-    assert "add --attach" in kernel.run(CELL, answer="n").text
+    refusal = kernel.run(CELL, answer="n").text
+    assert "add --attach" in refusal
+    assert f"move the directory back to {p.old}" in refusal
     (p.root / "go").touch()
     assert kernel.ok(CELL.replace("run", f"run --attach {p.id}", 1), "n") == "5"
     assert p.rows() == {p.new: "012345"}

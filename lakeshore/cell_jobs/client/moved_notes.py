@@ -24,7 +24,12 @@ def how_to_continue(moved: Moved) -> str:
     """Return the error of a cell whose user wants to keep the interrupted job."""
     id = moved.row["id"]
     if moved.row["state"] == State.RUNNING:
-        return f"the cell was not run. To follow its job from {moved.folder.path}, add --attach {id}"
+        # A worker that has claimed the job only since the move is about to refuse it.
+        return (
+            f"the cell was not run. To follow its job from {moved.folder.path}, add --attach {id}. If the "
+            f"job fails, move the directory back to {moved.folder.path}, run %lakeshore requeue {id} "
+            "--resume, and run the cell there"
+        )
     return (
         f"the cell was not run. To resume its job, move the directory back to {moved.folder.path}, and run "
         f"the cell there. If the job has failed by then, first run %lakeshore requeue {id} --resume"
