@@ -8,6 +8,7 @@ import contextlib
 import functools
 import keyword
 import re
+import symtable
 import warnings
 from collections.abc import Iterator
 from types import CodeType
@@ -69,6 +70,16 @@ def try_to_compile(tree: ast.Module, flags: int = 0) -> CodeType | None:
             return compile_tree(tree, flags)
     except SyntaxError:
         return None
+
+
+def imported_names(source: str) -> list[str]:
+    """Return the global names that the imports of a source bind. An invalid source has none."""
+    try:
+        with without_warnings():
+            table = symtable.symtable(source, "<source>", "exec")
+    except _INVALID:
+        return []
+    return [symbol.get_name() for symbol in table.get_symbols() if symbol.is_imported()]
 
 
 def is_future_import(statement: ast.stmt) -> TypeGuard[ast.ImportFrom]:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import linecache
 import re
-import symtable
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from types import CodeType
@@ -13,7 +11,7 @@ from typing import Any, Final
 
 from lakeshore import settings
 from lakeshore.analysis.excerpts import excerpt
-from lakeshore.analysis.parsing import without_warnings
+from lakeshore.analysis.parsing import imported_names
 from lakeshore.analysis.syntax import parsed
 from lakeshore.functions.source import Block, known_blocks, label_of, traveling_file
 from lakeshore.planes.base import capabilities
@@ -60,9 +58,6 @@ def _definitions(file: str, codes: set[CodeType]) -> str:
     text = "".join(linecache.getlines(file))
     if not parsed(text):  # a cell as it was typed
         text = _IPYTHON_LINE.sub(r"\1pass", text)
-    definitions = excerpt(text, frozenset(codes))
     # Python compiles a method call differently if the name is imported, even in a block that is left out.
-    with contextlib.suppress(SyntaxError, ValueError), without_warnings():
-        symbols = symtable.symtable(text, file, "exec").get_symbols()
-        definitions += "".join(f"\nimport {each.get_name()}" for each in symbols if each.is_imported())
-    return definitions
+    imports = "".join(f"\nimport {name}" for name in imported_names(text))
+    return excerpt(text, frozenset(codes)) + imports
