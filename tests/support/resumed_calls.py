@@ -66,12 +66,18 @@ def assert_same_despite_kills(notebook, ids, expected, seed):
         for value in q.stream(id, timeout=300):
             values.append(value)
 
+    def n_claims():
+        return sum(q.status(id)["fence"] for id in ids)
+
     with contextlib.closing(q.plane), ThreadPoolExecutor(len(ids)) as pool:
         readers = [pool.submit(read, id, values) for id, values in zip(ids, seen, strict=True)]
         try:
             for count in sorted(generator.sample(range(1, n_values // 2), 2)):
-                least = max(count, sum(map(len, seen)) + 1)
+                n_earlier_claims = n_claims()
                 with _worker(notebook, concurrency=min(2, len(ids))):
+                    # The readers may still be receiving the values of the previous worker.
+                    wait_until(lambda earlier=n_earlier_claims: n_claims() > earlier, 200)
+                    least = max(count, sum(map(len, seen)) + 1)
                     wait_until(lambda least=least: sum(map(len, seen)) >= least, 200)
                     time.sleep(generator.uniform(0, 0.03))
             with _worker(notebook, concurrency=min(2, len(ids))):
@@ -84,7 +90,7 @@ def assert_same_despite_kills(notebook, ids, expected, seed):
         found = list(zip(seen, results, strict=True))
         assert found == expected, (found, expected)
         assert [list(q.stream(id)) for id in ids] == seen
-        assert sum(q.status(id)["fence"] - 1 for id in ids) >= 2, "the kills have missed the jobs"
+        assert n_claims() >= len(ids) + 2, "the kills have missed the jobs"
 
 
 @contextlib.contextmanager
