@@ -23,6 +23,7 @@ FOURTH = FIRST / "fa3eebf8"
 FIFTH = FIRST / "43802ecd"
 SIXTH = FIRST / "cba276ff"
 SEVENTH = FIRST / "29303f6c"
+EIGHTH = FIRST / "6808327e"
 _COPY = re.compile(r"^(COPY [^\n]* FROM stdin;)\n(.*?)^\\\.\n", re.MULTILINE | re.DOTALL)
 
 runs_stored_functions = pytest.mark.skipif(
