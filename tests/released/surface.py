@@ -1,6 +1,6 @@
 """All that users can name: Python names and arguments, commands, magics and their flags, HTTP routes.
 
-``python tests/released/surface.py`` prints it as JSON. `surface.json` is what release 29303f6c printed.
+``python tests/released/surface.py`` prints it as JSON. `surface.json` is what release 6808327e printed.
 """
 
 from __future__ import annotations

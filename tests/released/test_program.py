@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from released.stores import (
+    EIGHTH,
     FIFTH,
     FIRST,
     FOURTH,
@@ -25,8 +26,14 @@ from released.stores import (
 
 MAY_GROW = ("row", "errors", "names")
 """The lines that list names: a later release may add to them."""
+DIRECTORIES = {
+    FIFTH: ["/opt/released/t"],
+    SEVENTH: ["/opt/released/t"],
+    EIGHTH: ["/opt/released/t/tmpq_c69n8j", "/opt/released/t/tmpmjojnucn/project"],
+}
+"""Where the jobs were submitted. A queued notebook needs its directory, and since 0.5.0 so does a cell."""
 each_release = pytest.mark.parametrize(
-    "release", [SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH], ids=lambda folder: folder.name
+    "release", [SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH], ids=lambda folder: folder.name
 )
 
 
@@ -69,48 +76,57 @@ def test_it_prints_the_same_of_a_released_store(release, restore, tmp_path):
 
 
 @pytest.fixture
-def notebook_folder(release):
-    """A queued notebook needs the directory from which it was submitted. The other releases used /tmp."""
-    folder = Path("/opt/released/t" if release in (FIFTH, SEVENTH) else "/tmp")
+def directories(release):
+    """Create the directories that the release's unfinished jobs need, and remove them afterwards."""
     with contextlib.ExitStack() as stack:
-        for each in (*reversed(folder.parents), folder):
-            if not each.exists():
-                if not os.access(each.parent, os.W_OK):
-                    pytest.skip(f"needs the directory {folder}")
-                each.mkdir()
-                stack.callback(each.rmdir)
+        for folder in map(Path, DIRECTORIES.get(release, ())):
+            for each in (*reversed(folder.parents), folder):
+                if not each.exists():
+                    if not os.access(each.parent, os.W_OK):
+                        pytest.skip(f"needs the directory {folder}")
+                    each.mkdir()
+                    stack.callback(each.rmdir)
         yield
 
 
-@pytest.mark.variants("6d95d64-sqlite", "49769ae-postgres", "29303f6c-sqlite")
+@pytest.mark.variants("6d95d64-sqlite", "49769ae-postgres", "6808327e-sqlite")
 @pytest.mark.slow
 @runs_stored_functions
 @pytest.mark.parametrize("restore", KINDS)
 @each_release
-def test_released_workflows_are_finished(release, restore, tmp_path, notebook_folder):
+def test_released_workflows_are_finished(release, restore, tmp_path, directories):
     today = printed(tmp_path, "workflows.py", "read", restore(release, tmp_path))
     assert [line for line in today if line.startswith("> ")] == recorded(release / "workflows.txt")
 
 
-@pytest.mark.variants("49769ae-postgres", "fa3eebf8-sqlite", "43802ecd-sqlite", "29303f6c-sqlite")
+@pytest.mark.variants("49769ae-postgres", "fa3eebf8-sqlite", "43802ecd-sqlite", "6808327e-sqlite")
 @pytest.mark.slow
 @runs_stored_functions
 @pytest.mark.parametrize("restore", KINDS)
-@pytest.mark.parametrize("release", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH], ids=lambda folder: folder.name)
-def test_released_cells_are_loaded_and_finished(release, restore, tmp_path):
+@pytest.mark.parametrize(
+    "release", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH], ids=lambda folder: folder.name
+)
+def test_released_cells_are_loaded_and_finished(release, restore, tmp_path, directories):
     today = printed(tmp_path, "cells.py", restore(release, tmp_path))
     assert [line for line in today if line.startswith("> ")] == recorded(release / "cells.txt")
 
 
-@pytest.mark.variants("fa3eebf8", "29303f6c")
+@pytest.mark.variants("fa3eebf8", "6808327e")
 @pytest.mark.slow
 @runs_stored_functions
-@pytest.mark.parametrize("release", [FOURTH, FIFTH, SIXTH, SEVENTH], ids=lambda folder: folder.name)
-def test_released_held_variables_and_snapshots_are_loaded_and_resumed(release, tmp_path):
+@pytest.mark.parametrize("release", [FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH], ids=lambda folder: folder.name)
+def test_released_held_variables_and_snapshots_are_loaded_and_resumed(release, tmp_path, directories):
     (tmp_path / "home").mkdir(mode=0o700)
     sqlite(release, tmp_path / "home")
     today = printed(tmp_path, "held.py")
     assert [line for line in today if line.startswith("> ")] == recorded(release / "held.txt")
+
+
+@pytest.mark.slow
+@runs_stored_functions
+def test_released_owners_versions_of_files_and_snapshots_of_calls_are_used(tmp_path):
+    today = printed(tmp_path, "members.py", EIGHTH)
+    assert [line for line in today if line.startswith("> ")] == recorded(EIGHTH / "members.txt")
 
 
 def test_lists_of_names_may_only_grow():

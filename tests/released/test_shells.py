@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from released.stores import SEVENTH, runs_stored_functions
+from released.stores import EIGHTH, SEVENTH, runs_stored_functions
 from support.notebook import notebooks
 
 from lakeshore import Dispatch, SyncQueue, run_worker
@@ -24,11 +24,11 @@ pytestmark = [pytest.mark.slow, runs_stored_functions]
 
 
 @pytest.fixture
-def project(home):
+def project(release, home):
     """A kernel belongs to the path of its notebook, so the archive is unpacked where it was made."""
     folder = Path("/tmp/lakeshore-released-shells")
     folder.mkdir(exist_ok=True)
-    unpack = ["tar", "-xmf", SEVENTH / "shells.tar.gz", "--no-same-owner"]
+    unpack = ["tar", "-xmf", release / "shells.tar.gz", "--no-same-owner"]
     subprocess.run([*unpack, "-C", folder, "project", "ranks.sqlite"], check=True)
     subprocess.run([*unpack, "-C", home, "--strip-components=1", "home"], check=True)
     with notebooks(folder / "project", home):  # its exit ends the kernel and the worker
@@ -44,11 +44,13 @@ def run_in_kernel(project, code):
     return f"> {code} {done.returncode} {reply['status']} {reply['result']} {error}"
 
 
-def test_released_ranks_run_and_a_shell_continues_the_kernel(project):
+@pytest.mark.variants("6808327e")
+@pytest.mark.parametrize("release", [SEVENTH, EIGHTH], ids=lambda folder: folder.name)
+def test_released_ranks_run_and_a_shell_continues_the_kernel(release, project):
     with Dispatch(str(project.parent / "ranks.sqlite")) as plane:
         q = SyncQueue("gpu", dispatch=plane)
         run_worker(q, once=True)
         result = q.result((project / "job.txt").read_text("utf-8"))
     today = [f"> ranks: {list(result)}"]
     today += [run_in_kernel(project, code) for code in ("sum(rows)", "rows[9]")]
-    assert today == (SEVENTH / "shells.txt").read_text("utf-8").splitlines()
+    assert today == (release / "shells.txt").read_text("utf-8").splitlines()
