@@ -34,6 +34,7 @@ _STATEMENTS: Final = (
     *("server", "settings_off", "locks", "transactions", "prepared", "slots", "replicas", "missing_standbys"),
     *("connections", "wraparound", "tables", "indexes", "oldest_finished"),
 )
+_TABLE: Final = re.compile(r"CREATE (?:UNLOGGED )?TABLE (?:IF NOT EXISTS )?(?:lakeshore\.)?(\w+)")
 _NOT_VISIBLE: Final = (
     *(errors.InsufficientPrivilege, errors.LockNotAvailable, errors.QueryCanceled),
     *(errors.UndefinedTable, errors.UndefinedColumn, errors.UndefinedFunction, errors.UndefinedObject),
@@ -89,6 +90,7 @@ def read_server_report(plane: PostgresStore) -> ServerReport:
         assert isinstance(tx, Connection)
         report = ServerReport()
         _run_statements(tx, report)
+        _omit_foreign_tables(report)
         if "indexes" in report.rows:
             present = {index.name for index in report.of("indexes")}
             report.rows["missing_indexes"] = [each for each in schema_indexes() if each.name not in present]
@@ -112,6 +114,16 @@ def _run_statements(tx: Connection, report: ServerReport) -> None:
             report.not_visible[name] = str(error)
         if name == "server" and report.of(name):
             report.rows["clock"] = [Clock(report.one(name).clock - (started + time.time()) / 2)]
+
+
+def _omit_foreign_tables(report: ServerReport) -> None:
+    """Leave out the tables that another program has added to the schema, and their indexes."""
+    scripts = [engine.load("postgres_schema.sql")["schema"], *(step.sql for step in engine.known("postgres"))]
+    ours = {name for script in scripts for name in _TABLE.findall(script)}
+    if "tables" in report.rows:
+        report.rows["tables"] = [table for table in report.of("tables") if table.name in ours]
+    if "indexes" in report.rows:
+        report.rows["indexes"] = [index for index in report.of("indexes") if index.root in ours]
 
 
 def _run(tx: Transaction, statement: bytes, params: dict[str, Any] | None = None) -> list[engine.Row]:

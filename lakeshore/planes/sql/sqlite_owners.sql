@@ -17,7 +17,7 @@ CREATE TABLE owner_turn (
 ) STRICT, WITHOUT ROWID;
 
 -- name: has_owners
-SELECT 1 FROM sqlite_schema WHERE name = 'owner_turn';
+SELECT 1 FROM sqlite_schema WHERE name = 'ready_by_owner' AND tbl_name = 'invocation';
 
 -- name: turns
 SELECT NULL WHERE FALSE;

@@ -102,7 +102,8 @@ INSERT INTO {table} ({columns}) VALUES ({values});
 DELETE FROM {table} WHERE ({key}) = ({key_values});
 
 -- name: has_note
-SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = 'moving';
+-- In a file that is not closed, a table of this name is another program's.
+SELECT 1 FROM sqlite_schema, pragma_user_version WHERE type = 'table' AND name = 'moving' AND user_version = 2147483647;
 
 -- name: read_note
 SELECT kind, other, ns, at FROM moving;
@@ -114,23 +115,26 @@ SELECT said FROM moving;
 -- A plane that opens the file later finds an unknown version. A plane that already has it open is rejected by a trigger
 -- at its next write. The connection of the transfer has triggers disabled.
 CREATE TABLE moving (kind TEXT NOT NULL, other TEXT NOT NULL, ns TEXT, at REAL NOT NULL, said TEXT NOT NULL) STRICT;
-CREATE TRIGGER moving_1 BEFORE INSERT ON invocation BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_2 BEFORE UPDATE ON invocation BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_3 BEFORE DELETE ON invocation BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_4 BEFORE INSERT ON journal BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_5 BEFORE UPDATE ON journal BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_6 BEFORE DELETE ON journal BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_7 BEFORE INSERT ON frame BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_8 BEFORE DELETE ON frame BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_9 BEFORE INSERT ON worker BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_10 BEFORE UPDATE ON worker BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_11 BEFORE INSERT ON content BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_12 BEFORE UPDATE ON content BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_13 BEFORE DELETE ON content BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_14 BEFORE INSERT ON content_use BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_15 BEFORE UPDATE ON content_use BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
-CREATE TRIGGER moving_16 BEFORE DELETE ON content_use BEGIN SELECT RAISE(ABORT, (SELECT said FROM moving)); END;
 PRAGMA user_version = 2147483647;
+
+-- name: add_triggers
+-- The message is a literal. With an expression, SQLite before 3.47 could not even read another program's tables.
+CREATE TRIGGER moving_1 BEFORE INSERT ON invocation BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_2 BEFORE UPDATE ON invocation BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_3 BEFORE DELETE ON invocation BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_4 BEFORE INSERT ON journal BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_5 BEFORE UPDATE ON journal BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_6 BEFORE DELETE ON journal BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_7 BEFORE INSERT ON frame BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_8 BEFORE DELETE ON frame BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_9 BEFORE INSERT ON worker BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_10 BEFORE UPDATE ON worker BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_11 BEFORE INSERT ON content BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_12 BEFORE UPDATE ON content BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_13 BEFORE DELETE ON content BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_14 BEFORE INSERT ON content_use BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_15 BEFORE UPDATE ON content_use BEGIN SELECT RAISE(ABORT, {said}); END;
+CREATE TRIGGER moving_16 BEFORE DELETE ON content_use BEGIN SELECT RAISE(ABORT, {said}); END;
 
 -- name: write_note
 INSERT INTO moving (kind, other, ns, at, said) VALUES (:kind, :other, :ns, :at, :said);
@@ -138,23 +142,25 @@ INSERT INTO moving (kind, other, ns, at, said) VALUES (:kind, :other, :ns, :at, 
 -- name: delete_note
 DELETE FROM moving;
 
+-- name: drop_triggers
+DROP TRIGGER IF EXISTS moving_1;
+DROP TRIGGER IF EXISTS moving_2;
+DROP TRIGGER IF EXISTS moving_3;
+DROP TRIGGER IF EXISTS moving_4;
+DROP TRIGGER IF EXISTS moving_5;
+DROP TRIGGER IF EXISTS moving_6;
+DROP TRIGGER IF EXISTS moving_7;
+DROP TRIGGER IF EXISTS moving_8;
+DROP TRIGGER IF EXISTS moving_9;
+DROP TRIGGER IF EXISTS moving_10;
+DROP TRIGGER IF EXISTS moving_11;
+DROP TRIGGER IF EXISTS moving_12;
+DROP TRIGGER IF EXISTS moving_13;
+DROP TRIGGER IF EXISTS moving_14;
+DROP TRIGGER IF EXISTS moving_15;
+DROP TRIGGER IF EXISTS moving_16;
+
 -- name: open
-DROP TRIGGER moving_1;
-DROP TRIGGER moving_2;
-DROP TRIGGER moving_3;
-DROP TRIGGER moving_4;
-DROP TRIGGER moving_5;
-DROP TRIGGER moving_6;
-DROP TRIGGER moving_7;
-DROP TRIGGER moving_8;
-DROP TRIGGER moving_9;
-DROP TRIGGER moving_10;
-DROP TRIGGER moving_11;
-DROP TRIGGER moving_12;
-DROP TRIGGER moving_13;
-DROP TRIGGER moving_14;
-DROP TRIGGER moving_15;
-DROP TRIGGER moving_16;
 DROP TABLE moving;
 
 -- name: commit

@@ -24,6 +24,7 @@ from lakeshore.errors import LakeshoreError, PlaneUnavailable
 from lakeshore.planes.blobs import file_bytes, sync
 from lakeshore.planes.health import Finding, Measure
 from lakeshore.planes.notifier import is_own_folder, open_subscription
+from lakeshore.planes.sqlite import owner_schema, schema
 from lakeshore.planes.sqlite.backup_content import BackupContent, Outdated, SqliteStore
 from lakeshore.planes.sqlite.connection import WAL_LIMIT_BYTES, Connection, sync_fully
 from lakeshore.planes.sqlite.drafts import draft_of
@@ -167,13 +168,23 @@ def _copy(
 def _verify(part: Path) -> None:
     with contextlib.closing(apsw.Connection(str(part), flags=apsw.SQLITE_OPEN_READONLY)) as made:
         made.set_progress_handler(lambda: False, _VM_STEPS)
-        found = [str(problem) for (problem,) in made.execute("PRAGMA integrity_check(3)")]
-    if found != ["ok"]:
+        try:
+            found = _problems(made, "3")
+        except apsw.SQLError:  # another program's index needs a collation or function that only it has
+            expected = schema.tables_of_schema(has_owners=owner_schema.is_applied(made))
+            tables = ["sqlite_schema", *sorted(name for kind, name, _ in expected if kind == "table")]
+            found = [problem for table in tables for problem in _problems(made, table)][:3]
+    if found:
         raise PlaneUnavailable(
             f"backup: the new backup is damaged ({'; '.join(found)}), so it was deleted. Either the "
             "original database file or the disk is damaged. Keep the original file for recovery, and "
             "restore an older backup."
         )
+
+
+def _problems(raw: apsw.Connection, scope: str) -> list[str]:
+    """Check the integrity of the table `scope`, or of the file until that number of problems is found."""
+    return [str(problem) for (problem,) in raw.execute(f"PRAGMA integrity_check({scope})") if problem != "ok"]
 
 
 def _name(part: Path, target: Path) -> None:

@@ -6,7 +6,10 @@ Opening the file as a plane also migrates it, in one transaction, but does not k
 from __future__ import annotations
 
 import time
+from contextlib import closing
 from pathlib import Path
+
+import apsw
 
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.sqlite import schema
@@ -71,8 +74,11 @@ def _copy(path: Path, target: Path) -> None:
     """Copy a consistent snapshot of the file. Other processes may write to it meanwhile."""
     make_private(target)
     try:
-        with schema.reading(path) as raw:
-            raw.execute("VACUUM INTO ?", (str(target),))
+        # VACUUM INTO would rebuild other programs' indexes, which may need their collations or functions.
+        with schema.reading(path) as raw, closing(apsw.Connection(str(target))) as copy:
+            with copy.backup("main", raw, "main") as copying:
+                copying.step()
+            copy.pragma("journal_mode", "delete")  # a single file; a plane turns WAL on again
     except PlaneUnavailable:
         target.unlink(missing_ok=True)
         raise

@@ -219,7 +219,8 @@ class Dispatch(Store, HostedPlane):
                 if unused >= max(COMPACT_BYTES, used / 3) and used <= MOST_COMPACTED:
                     self._reserve.release()
                     if used < free_bytes(self._path.parent):
-                        with tx.impatient():
+                        # Another program's index may need a collation or function that only it has.
+                        with tx.impatient(), contextlib.suppress(apsw.SQLError):
                             tx.execute("VACUUM")
                         # The file shrinks here, or at the next call if a reader still needs the old pages.
                         self._empty_wal(tx)

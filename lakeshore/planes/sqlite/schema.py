@@ -1,14 +1,16 @@
 """Recognize, create and migrate the schema of a SQLite plane.
 
-A database that belongs to another program is never written to. An older schema is migrated in one
-transaction when the plane is opened.
+A database that belongs to another program is never written to. Another program may add its own objects to a
+plane's file, as dreamlake-lakeshore does. An older schema is migrated in one transaction when the plane is
+opened.
 """
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+import json
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +26,13 @@ from lakeshore.planes.store.engine import CLOSED, Migration, Version, closed_err
 APPLICATION_ID = 0x6C6B7368
 """The bytes ``"lksh"``, which identify a plane in the file header."""
 _ENGINE = "sqlite"
+_OBJECTS_ON_TABLES = """
+SELECT type, name, sql FROM sqlite_schema
+WHERE lower(tbl_name) IN (SELECT value FROM json_each(:tables))
+    AND (name IN (SELECT value FROM json_each(:names)) OR sql NOT GLOB 'CREATE INDEX *')
+"""
+_LEGACY_TABLES = "SELECT count(*) FROM sqlite_schema WHERE name IN ('invocations', 'frames')"
+"""dreamlake-lakeshore creates these two tables, and its default file has the same path as lakeshore's."""
 
 
 @functools.cache
@@ -33,7 +42,7 @@ def tables_of_schema(*, has_owners: bool = False) -> frozenset[tuple[Any, ...]]:
         _create(raw)
         if has_owners:
             owner_schema.apply(raw)
-        return _tables(raw)
+        return _normalized(raw.execute(engine.load("sqlite.sql")["tables"]))
 
 
 def _create(raw: apsw.Connection) -> None:
@@ -42,12 +51,23 @@ def _create(raw: apsw.Connection) -> None:
         raw.execute(step.sql)
 
 
-def _tables(raw: apsw.Connection) -> frozenset[tuple[Any, ...]]:
+def _normalized(rows: Iterable[tuple[Any, ...]]) -> frozenset[tuple[Any, ...]]:
     """Return the type, name and SQL of each object, without the quotes that SQLite adds on a rename."""
-    rows = raw.execute(engine.load("sqlite.sql")["tables"])
     return frozenset(
         (kind, name, text and " ".join(text.replace('"', "").split())) for kind, name, text in rows
     )
+
+
+def _has_schema(raw: apsw.Connection, expected: frozenset[tuple[Any, ...]]) -> bool:
+    """Return whether a file has the expected objects, and no other object that changes their behavior.
+
+    A trigger or a unique index on a plane's table changes what a write does. An ordinary index does not,
+    and neither do another program's tables and views.
+    """
+    tables = [name for kind, name, _ in expected if kind == "table"]
+    names = [name for _, name, _ in expected]
+    rows = raw.execute(_OBJECTS_ON_TABLES, {"tables": json.dumps(tables), "names": json.dumps(names)})
+    return _normalized(rows) == expected
 
 
 def is_plane(raw: apsw.Connection, path: Path | None) -> bool:
@@ -70,18 +90,36 @@ def is_plane(raw: apsw.Connection, path: Path | None) -> bool:
                 f"{install_command(upgrade=True)}"
             )
         expected = tables_of_schema(has_owners=True) if version > newest else tables_of_schema()
-        if version >= newest and _tables(raw) != expected:
+        if version >= newest and not _has_schema(raw, expected):
             raise PlaneUnavailable(
-                f"the tables, columns or triggers in {str(path)!r} do not match schema {version}. Either "
-                "the file was altered, or it was created by a development version of lakeshore before the "
-                "first release. Restore a backup, or rename the file so that lakeshore creates a new one."
+                f"lakeshore's tables in {str(path)!r} do not match schema {version}. Either their columns, "
+                "indexes or triggers were altered, or the file was created by a development version before "
+                "the first release. Restore a backup, or rename the file so that lakeshore creates a new one."
             )
         return True
     if raw.pragma("application_id") != 0 or raw.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall():
-        raise PlaneUnavailable(
-            f"{str(path)!r} is another program's database. It was left unchanged. Choose another file."
-        )
+        _keep_wal(raw)
+        raise _foreign(raw, path)
     return False
+
+
+def _keep_wal(raw: apsw.Connection) -> None:
+    """Keep a connection from copying another program's WAL into the file when it closes."""
+    with suppress(OSError):
+        if Path(raw.filename_wal).stat().st_size:  # this connection has created an empty one, and removes it
+            raw.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
+
+
+def _foreign(raw: apsw.Connection, path: Path | None) -> PlaneUnavailable:
+    if raw.execute(_LEGACY_TABLES).get == 2:
+        return PlaneUnavailable(
+            f"{str(path)!r} was created by another program, dreamlake-lakeshore, whose jobs lakeshore cannot "
+            "read. The file was left unchanged. Set LAKESHORE_HOME to another directory for lakeshore, or "
+            "rename the file if you no longer use dreamlake-lakeshore."
+        )
+    return PlaneUnavailable(
+        f"{str(path)!r} is another program's database. It was left unchanged. Choose another file."
+    )
 
 
 def make(raw: apsw.Connection, path: Path | None) -> None:
@@ -107,14 +145,16 @@ def make(raw: apsw.Connection, path: Path | None) -> None:
             raw.pragma("user_version", step.version)
     except (apsw.SQLError, apsw.ConstraintError) as error:
         raise _cannot(path, version, str(error)) from error
-    if _tables(raw) != tables_of_schema():
+    if not _has_schema(raw, tables_of_schema()):
         raise _cannot(path, version, "the migrated tables do not match the newest schema")
 
 
 def _cannot(path: Path | None, version: int, why: str) -> PlaneUnavailable:
     return PlaneUnavailable(
-        f"{str(path)!r} cannot be migrated from schema {version} because it was altered ({why}). "
-        "Nothing was changed. Restore a backup, or move the file away so that a new one is created."
+        f"{str(path)!r} cannot be migrated from schema {version} ({why}). Nothing was changed. If another "
+        "program has added a table or an index with a name that lakeshore needs, rename that object. "
+        "Otherwise, the file was altered. Restore a backup, or move the file away so that a new one is "
+        "created."
     )
 
 

@@ -198,6 +198,12 @@ class SqliteEndpoint(Endpoint):
             super().close_for(note)
         self._is_filled = note.kind == "from"
 
+    def _write_note(self, note: ClosedNote) -> None:
+        super()._write_note(note)
+        self._query("drop_triggers")
+        said = apsw.format_sql_value(note.message)
+        self._connection().execute(self._sql["add_triggers"].format(said=said))
+
     def _prepare(self, found: ClosedNote | None) -> None:
         if found is None:
             schema.make(self._connection().raw, self._path)
@@ -209,6 +215,7 @@ class SqliteEndpoint(Endpoint):
         with self._transaction() as tx:
             self._query("forget_high")
             self._query("set_high", seq=high.seq, jid=high.jid)
+            self._query("drop_triggers")
             self._query("open")
             has_owners = owner_schema.is_applied(tx.raw)
             tx.raw.pragma("user_version", owner_schema.VERSION if has_owners else engine.newest("sqlite"))

@@ -91,7 +91,7 @@ def test_an_older_file_is_migrated_when_it_is_opened(old: Path, next_version: li
 
 
 @pytest.mark.parametrize(
-    "bad", ["DROP TABLE nothing", "INSERT INTO worker VALUES (1)", "CREATE TABLE more (x)"]
+    "bad", ["DROP TABLE nothing", "INSERT INTO worker VALUES (1)", "ALTER TABLE frame ADD COLUMN more TEXT"]
 )
 def test_a_step_that_fails_changes_nothing(old: Path, next_version: list[Migration], bad: str) -> None:
     before = content(old)
