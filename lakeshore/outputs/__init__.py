@@ -8,5 +8,6 @@
 4. A recorded version is *kept*, as a copy, only when another job gets its path.
 
 `layout` describes the directory with this state. `writing` follows the rules for one attempt, `ending` makes
-records and publishes files, `finding` serves `fetch`, and `freeing` serves `prune`.
+records and publishes files, `finding` serves `fetch`, and `freeing` serves `prune`. `rows` and
+`recorded_changes` merge what several jobs append to one file, also for the jobs of a sweep.
 """

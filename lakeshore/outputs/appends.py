@@ -4,19 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
-import shutil
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Literal
 
+from lakeshore.base import posix
+from lakeshore.outputs import recorded_changes, rows
 from lakeshore.outputs.layout import Ledger
 from lakeshore.outputs.location import hashed
 from lakeshore.tracking import accesses
-
-_TABLES: Final = (".csv", ".tsv")
-_NUMBER: Final = re.compile(rb"(?:^|[,;\t])\s*[-+.]?\d")
-_HEADER_BYTES: Final = 1 << 20
-_PIECE_BYTES: Final = 1 << 20
 
 
 class Appends:
@@ -24,6 +19,7 @@ class Appends:
 
     def __init__(self, ledger: Ledger, job: str) -> None:
         self._root = ledger.root
+        self._folder = ledger.folder
         self._own = ledger.base_of(job, is_own=True)
         self._offsets = ledger.folder_of(job) / "appended"
         self._overwritten: set[str] = set()
@@ -48,63 +44,56 @@ class Appends:
             elif flags & os.O_APPEND and not (self._offsets / hashed(name)).exists():
                 if name not in self._overwritten:
                     self._set(name, path.stat().st_size if path.exists() else 0)
-                elif name.endswith(_TABLES):  # a job that finds no table begins one with a header
+                elif rows.has_suffix(name, rows.TABLES):  # a job that finds no table begins one with a header
                     self._set(name, 0)
+                    self._mark(name, "created").touch()
 
     def _set(self, name: str, offset: int) -> None:
         self._offsets.mkdir(exist_ok=True)
-        (self._offsets / hashed(name)).write_text(str(offset))
+        suffix = f".{os.urandom(4).hex()}"  # the threads and ranks of a job may open the file at once
+        posix.write_atomically(self._offsets / hashed(name), str(offset).encode(), suffix=suffix)
 
     def forget(self, name: str) -> None:
         """Record that the job's file replaces the shared one."""
         (self._offsets / hashed(name)).unlink(missing_ok=True)
-        self._mark_of_merge(name).unlink(missing_ok=True)
+        self._mark(name, "merged").unlink(missing_ok=True)
 
-    def _mark_of_merge(self, name: str) -> Path:
-        return self._offsets / f"{hashed(name)}-merged"
+    def _mark(self, name: str, event: Literal["created", "merged"]) -> Path:
+        return self._offsets / f"{hashed(name)}-{event}"
 
     def _offset_of(self, name: str) -> int | None:
         """Return where the data that the shared file lacks begins, or None if the job replaces that file."""
         if not (self._offsets / hashed(name)).exists():
             return None
         offset = int((self._offsets / hashed(name)).read_text() or 0)
-        if offset == 0 or self._mark_of_merge(name).exists():
+        if offset == 0 or self._mark(name, "merged").exists():
             return offset
         # An earlier attempt has written the beginning. If it did not append, the end is useless by itself.
-        if have_same_start(self._own / name, self._root / name, offset):
+        if rows.have_same_start(self._own / name, self._root / name, offset):
             return offset
-        return 0 if name.endswith(_TABLES) else None
+        return 0 if rows.has_suffix(name, rows.TABLES) else None
 
     def has(self, name: str) -> bool:
         """Return whether the job has appended to a file instead of replacing it."""
         return self._offset_of(name) is not None
 
     def merge(self, name: str) -> None:
-        """Append the job's new data to the shared file, without repeating the header of a table."""
+        """Append the job's new data to the shared file. The caller holds the ledger's lock."""
+        own, shared = self._own / name, self._root / name
         offset = self._offset_of(name) or 0
-        end = append_rows(self._own / name, self._root / name, offset)
-        self._mark_of_merge(name).touch()
-        self._set(name, end)
-
-
-def append_rows(source: Path, target: Path, offset: int) -> int:
-    """Append a file from `offset` on, without repeating the header of a table. Return the file's size."""
-    target.parent.mkdir(parents=True, exist_ok=True)
-    with source.open("rb") as own, target.open("a+b") as shared:
-        if offset == 0 and target.name.endswith(_TABLES):
-            shared.seek(0)
-            first = shared.readline(_HEADER_BYTES)
-            if own.readline(_HEADER_BYTES) == first and not _NUMBER.search(first):
-                offset = len(first)
-        own.seek(offset)
-        shared.seek(0, os.SEEK_END)
-        shutil.copyfileobj(own, shared)
-        return own.tell()
-
-
-def have_same_start(first: Path, second: Path, n_bytes: int) -> bool:
-    """Return whether two files exist, and begin with the same `n_bytes`."""
-    with contextlib.suppress(FileNotFoundError), first.open("rb") as one, second.open("rb") as other:
-        sizes = (min(_PIECE_BYTES, n_bytes - start) for start in range(0, n_bytes, _PIECE_BYTES))
-        return all(one.read(size) == other.read(size) for size in sizes)
-    return False
+        self._set(name, offset)  # the mark makes the stored offset final
+        self._mark(name, "merged").touch()
+        shared.parent.mkdir(parents=True, exist_ok=True)
+        n_skipped = 0
+        if offset == 0:
+            is_conditional = self._mark(name, "created").exists()
+            n_skipped = rows.preamble_bytes(rows.start_of(own), shared, is_conditional=is_conditional)
+        offset += n_skipped
+        with own.open("rb") as file:
+            file.seek(max(offset - 1, 0))
+            continues_line = offset > n_skipped and file.read(1) != b"\n"
+            file.seek(offset)
+            if not continues_line:
+                rows.end_last_line(shared, file.read(2), follows_preamble=n_skipped > 0)
+        record, end = self._offsets / hashed(name), str(own.stat().st_size).encode()
+        recorded_changes.append_end(self._folder, shared, own, offset, record=record, merged=end)

@@ -9,15 +9,14 @@ from __future__ import annotations
 import logging
 import shutil
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Final
 
-from lakeshore.outputs.appends import append_rows, have_same_start
+from lakeshore.outputs import recorded_changes, rows
 from lakeshore.outputs.entries import Entry, scan
 from lakeshore.outputs.layout import Ledger
 
 _log = logging.getLogger("lakeshore.files")
-_LOGS: Final = (".csv", ".tsv", ".jsonl", ".ndjson", ".log", ".txt")
-"""Two versions of any other file, such as a model, may have the same start by chance."""
 _FOLDER: Final = "displaced"
 
 
@@ -25,11 +24,11 @@ def set_aside(ledger: Ledger, job: str, left: Iterable[Entry]) -> None:
     """Copy what others have appended to the shared files that a job has left."""
     for entry in left:
         shared = ledger.root / entry.name
-        is_log = entry.kind == "file" and entry.name.endswith(_LOGS) and shared.is_file()
+        is_log = entry.kind == "file" and rows.has_suffix(entry.name, rows.LOGS) and shared.is_file()
         if not is_log or shared.stat().st_size <= entry.size_bytes:
             continue
         own = ledger.source_of(job, entry)
-        if own is None or not have_same_start(own, shared, entry.size_bytes):
+        if own is None or not rows.have_same_start(own, shared, entry.size_bytes):
             continue
         waiting = ledger.folder_of(job) / _FOLDER / entry.name
         waiting.parent.mkdir(parents=True, exist_ok=True)
@@ -43,16 +42,25 @@ def give_back(ledger: Ledger, job: str) -> set[str]:
     folder = ledger.folder_of(job)
     names = set()
     for entry in scan(folder, _FOLDER):
-        if entry.kind != "file":
+        if entry.kind != "file" or entry.size_bytes == 0:  # the rows were appended before a kill
             continue
         name = entry.name.removeprefix(f"{_FOLDER}/")
         waiting = folder / entry.name
         try:
             ledger.versions.keep(ledger.root, scan(ledger.root, name))
-            append_rows(waiting, ledger.root / name, 0)
+            _append(ledger, waiting, ledger.root / name)
         except OSError as exc:  # this may be another job's process, which must not fail
             _log.warning("the rows in %s were not appended to %s: %s", waiting, ledger.root / name, exc)
             continue
         waiting.unlink()
         names.add(name)
     return names
+
+
+def _append(ledger: Ledger, waiting: Path, shared: Path) -> None:
+    """Append the waiting rows, and empty their file in the same step."""
+    shared.parent.mkdir(parents=True, exist_ok=True)
+    start = rows.start_of(waiting)
+    offset = rows.preamble_bytes(start, shared, is_conditional=False)
+    rows.end_last_line(shared, start[offset:], follows_preamble=offset > 0)
+    recorded_changes.append_end(ledger.folder, shared, waiting, offset, record=waiting, merged=b"")

@@ -9,6 +9,7 @@
 ``jobs/JOB/appended/``  Where the job has begun to append to each of those files.
 ``jobs/JOB/displaced``  What other jobs had appended to the files that the job has taken back.
 ``jobs/JOB/fetched/``   The kept versions under their names, as `fetch` returns them.
+``merging``             The append to a shared file that is in progress, or was interrupted.
 ``pending/JOB``         The keys that the job has yet to publish.
 ``untidy``              Exists if records were deleted, but not yet their copies.
 ``needed/``, ``kept/``  The `Versions`, with ``created/``.
@@ -24,7 +25,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from lakeshore.base import copying
-from lakeshore.outputs import cluster, location, locks
+from lakeshore.outputs import cluster, location, locks, recorded_changes
 from lakeshore.outputs.attempts import Attempt
 from lakeshore.outputs.entries import Entry
 from lakeshore.outputs.location import hashed
@@ -60,6 +61,8 @@ class Ledger:
     def locked(self) -> Iterator[None]:
         """Hold the lock. The files that the block uses do not count as those of a cell."""
         with unobserved(), locks.locked(self.folder / "lock"), cluster.excluding_others(self.folder):
+            with contextlib.suppress(OSError):  # one file must not block the root
+                recorded_changes.recover(self.folder)
             yield
 
     def attempts(self) -> list[Attempt]:

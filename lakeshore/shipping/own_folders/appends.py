@@ -5,20 +5,20 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-from collections import Counter, defaultdict
+from collections import defaultdict
 from pathlib import Path, PurePosixPath
 from typing import Final, Literal
 
 from lakeshore.base import copying
+from lakeshore.outputs import recorded_changes, rows
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.own_folders import merged_rows
 from lakeshore.shipping.own_folders.layout import JobFolder, discard
 
 MOST_BYTES: Final = 256 * 1024 * 1024
 """If a job appends more to one file, that file is its own, like one that it has replaced."""
-TABLES: Final = (".csv", ".tsv", ".jsonl")
 RESULTS: Final = (
-    *TABLES,
+    *rows.ROWS,
     ".json",
     ".pkl",
     ".pickle",
@@ -32,8 +32,6 @@ RESULTS: Final = (
     ".npy",
     ".pt",
 )
-_NUMBER: Final = re.compile(rb"(^|[\s,;:=|])[-+]?\.?\d[\d.e+-]*($|[\s,;:|}])")
-_PIECE_BYTES: Final = 1 << 20
 
 Use = Literal["append", "write", "remove", "look", "read", "share", "see"]
 """A path of which the job uses the project's version has ``share``, and another job's run has ``see``."""
@@ -91,8 +89,8 @@ class Appends:
         is_added = "append" in uses and ("write" not in uses or "look" in uses or "read" in uses)
         if original is None:
             return is_added
-        is_extended_table = name.endswith(TABLES) and ("write" not in uses or "read" in uses)
-        return (is_added or is_extended_table) and _starts_with(own, original, first_bytes)
+        is_extended_table = rows.has_suffix(name, rows.ROWS) and ("write" not in uses or "read" in uses)
+        return (is_added or is_extended_table) and rows.have_same_start(own, original, first_bytes)
 
     def may_collect_results(self, name: str) -> bool:
         """Return whether a file that the job has written is a database, or results that it has updated."""
@@ -102,10 +100,13 @@ class Appends:
             return re.match(rb"SQLite format 3\0|.{8}DUCK", file.read(16), re.DOTALL) is not None
         return False
 
-    def merge(self, name: str, added: bytes, *, is_new: bool) -> None:
-        """Make `added` the job's part of the project's file. A resumed job may have taken back some rows."""
+    def merge(self, name: str, added: bytes, *, is_new: bool, is_last: bool = False) -> None:
+        """Make `added` the job's part of the project's file. A resumed job may have taken back some rows.
+
+        `is_new` says that the job has begun the file, and `is_last` that its own version is now discarded.
+        """
         area = self._job.area
-        merged_rows.recover(area)
+        recorded_changes.recover(area.path)
         shared = self._job.project / name
         record = self._job.merged / short_id(name)
         merged = record.read_bytes() if record.exists() else b""
@@ -115,50 +116,25 @@ class Appends:
         shared.parent.mkdir(parents=True, exist_ok=True)
         if shared.exists() and shared.stat().st_nlink > 1:  # the baseline has it too
             copying.put(shared, shared)
+        is_conditional = "look" in self.uses_of(name)
         if not added.startswith(merged):
             # Other jobs may rely on the header.
-            first = merged.splitlines(keepends=True)[0]
-            kept = first if is_new and self._is_header(name, first) else b""
-            unwanted = merged.removeprefix(kept)
+            n_kept = rows.preamble_bytes(merged, shared, is_conditional=is_conditional) if is_new else 0
+            kept, unwanted = merged[:n_kept], merged[n_kept:]
             merged = kept if added.startswith(kept) else b""
             if unwanted and shared.exists():
-                content = _without_rows(shared.read_bytes(), unwanted)
-                merged_rows.replace(area, shared, content, record=record, merged=merged)
-        rows = added.removeprefix(merged)
-        with shared.open("a+b") as file:
-            file.seek(0)
-            first = file.readline(_PIECE_BYTES)
-        if is_new and not merged and self._is_header(name, first):
-            rows = rows.removeprefix(first)
-        merged_rows.append(area, shared, rows, record=record, merged=added)
+                merged_rows.remove(area, shared, unwanted, record=record, merged=merged)
+        offset = len(merged)
+        if is_new and not merged:
+            may_continue = not is_last and self._job.record.state != "succeeded"
+            if may_continue and rows.may_be_only_preamble(added, shared, is_conditional=is_conditional):
+                return
+            offset = rows.preamble_bytes(added, shared, is_conditional=is_conditional)
+        if not merged or merged.endswith(b"\n"):  # otherwise the job continues its own line
+            rows.end_last_line(shared, added[offset:], follows_preamble=is_new and offset > 0)
+        recorded_changes.append(area.path, shared, added[offset:], record=record, merged=added)
 
     def has_merged(self, name: str) -> bool:
         """Return whether the project's file has rows of this job."""
-        merged_rows.recover(self._job.area)
+        recorded_changes.recover(self._job.area.path)
         return (self._job.merged / short_id(name)).exists()
-
-    def _is_header(self, name: str, line: bytes) -> bool:
-        may_have_one = name.endswith((".csv", ".tsv")) or "look" in self._uses.get(name, ())
-        return may_have_one and line.endswith(b"\n") and line[:1] != b"{" and not _NUMBER.search(line)
-
-
-def _starts_with(path: Path, start: Path, size_bytes: int) -> bool:
-    with path.open("rb") as whole, start.open("rb") as part:
-        while piece := part.read(min(_PIECE_BYTES, size_bytes - part.tell())):
-            if whole.read(len(piece)) != piece:
-                return False
-    return True
-
-
-def _without_rows(content: bytes, rows: bytes) -> bytes:
-    """Return a file's content without the last occurrence of each row."""
-    before, found, after = content.rpartition(rows)
-    if found and (before[-1:] in (b"", b"\n") or not rows.endswith(b"\n")):
-        return before + after
-    unwanted = Counter(rows.splitlines(keepends=True))
-    kept = []
-    for line in reversed(content.splitlines(keepends=True)):
-        unwanted[line] -= 1
-        if unwanted[line] < 0:
-            kept.append(line)
-    return b"".join(reversed(kept))

@@ -275,6 +275,6 @@ class Tree:
                 self._put_outside(entry, real / entry.name)
         elif not own.is_symlink() and self.appends.is_append_only(name, None, 0):
             with self.job.area.placing():
-                self.appends.merge(name, own.read_bytes(), is_new=True)
+                self.appends.merge(name, own.read_bytes(), is_new=True, is_last=True)
         else:
             copying.put(own, real, may_link=True)

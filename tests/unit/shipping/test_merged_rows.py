@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import re
 import sys
 from types import SimpleNamespace
 
@@ -16,7 +17,9 @@ class Stopped(BaseException):
 
 
 def merge(root, job, rows):
-    folder = JobFolder(Area(root / "area"), job, SimpleNamespace(project=str(root / "project")))
+    folder = JobFolder(
+        Area(root / "area"), job, SimpleNamespace(project=str(root / "project"), state="running")
+    )
     folder.path.mkdir(parents=True, exist_ok=True)
     Appends(folder).merge("rows", rows, is_new=True)
 
@@ -27,7 +30,7 @@ def stopping_before(n_calls):
     calls = itertools.count()
 
     def profile(frame, event, _):
-        is_ours = event == "call" and "own_folders" in frame.f_back.f_code.co_filename
+        is_ours = event == "call" and re.search("own_folders|outputs", frame.f_back.f_code.co_filename)
         if is_ours and "pathlib" in frame.f_code.co_filename and next(calls) == n_calls:
             raise Stopped
 
