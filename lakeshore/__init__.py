@@ -11,9 +11,11 @@ from importlib import import_module
 from typing import Any
 
 from lakeshore import errors
-from lakeshore.base import hooks
+from lakeshore.base import hooks, own_code
 from lakeshore.errors import *  # noqa: F403 - every error is public here, too
 from lakeshore.version import __version__
+
+own_code.keep()
 
 _MODULE_OF = {
     "Claimed": "planes.contract",

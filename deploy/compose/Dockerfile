@@ -8,7 +8,7 @@ ARG PYTHON=3.12
 FROM python:${PYTHON}-slim AS build
 ARG PACKAGES=""
 WORKDIR /src
-COPY pyproject.toml README.md LICENSE ./
+COPY pyproject.toml hatch_build.py README.md LICENSE ./
 COPY lakeshore lakeshore
 COPY widgets widgets
 # hadolint ignore=SC2086

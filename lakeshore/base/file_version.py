@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import time
-from pathlib import Path
-from typing import Final, NamedTuple, Self
+from typing import TYPE_CHECKING, Final, NamedTuple, Self
+
+if TYPE_CHECKING:
+    from pathlib import Path  # `import lakeshore` loads this module
 
 _SECOND_NS: Final = 10**9
 _SETTLED_NS: Final = 2 * _SECOND_NS

@@ -13,6 +13,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from lakeshore.base.own_copy import module_command
 from lakeshore.cells import generators
 from lakeshore.tracking.accesses import unobserved
 
@@ -22,7 +23,7 @@ def repeat_draws(earlier: list[str], code: str, states: dict[str, Any]) -> bool:
     with unobserved(), tempfile.TemporaryDirectory() as folder:
         file = Path(folder, "states")
         file.write_bytes(pickle.dumps((sys.path, earlier, code, states)))
-        done = subprocess.run([sys.executable, "-P", "-m", __name__, file], check=False)  # noqa: S603 - this module
+        done = subprocess.run([*module_command(__name__), file], check=False)  # noqa: S603 - this module
         if done.returncode == 0:
             generators.restore(pickle.loads(file.read_bytes()))  # noqa: S301 - from `_serve`
     return done.returncode == 0

@@ -12,10 +12,10 @@ import math
 from collections.abc import Sequence
 from functools import cache
 from html import escape
-from importlib.resources import files
 from itertools import pairwise
 from typing import Final
 
+from lakeshore.base.own_code import read_text
 from lakeshore.charts.lines import Line, Point, finite
 from lakeshore.charts.picture import LEFTS, Plot
 
@@ -28,7 +28,7 @@ _DIGITS, _MOST_DIGITS = 4, 12
 @cache
 def script() -> str:
     """Return the script without its comments and indentation."""
-    lines = map(str.strip, files(__package__).joinpath("controls.js").read_text("utf-8").splitlines())
+    lines = map(str.strip, read_text(__file__, "controls.js").splitlines())
     return "".join(line for line in lines if not line.startswith("//"))
 
 

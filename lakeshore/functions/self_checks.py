@@ -32,6 +32,7 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore import settings
+from lakeshore.base import own_code, own_copy
 from lakeshore.base.file_version import FileVersion
 from lakeshore.base.patching import report_once
 
@@ -100,13 +101,16 @@ def expect(found: object, expected: object) -> None:
 def _answer_of(trial: Callable[[], None]) -> str:
     if not sys.executable:
         return "the path of this Python is unknown"
-    file = Path(trial.__code__.co_filename)
+    try:
+        file = own_copy.path_of(trial.__code__.co_filename)
+        folders = [file.parents[trial.__module__.count(".")], own_copy.path_of(own_code.ROOT)]
+    except OSError as error:
+        return f"its code could not be copied ({error})"
     record = None
     with contextlib.suppress(OSError, RuntimeError):  # such as a user without a home directory
         record = settings.home() / "self-checks" / f"{file.stem}.{trial.__name__}-{_build_of(file)}"
         if record.exists():
             return _PASSED
-    folders = [file.parents[trial.__module__.count(".")], Path(settings.__file__).parents[1]]
     try:
         answer = _run([trial.__module__, trial.__name__, *map(str, folders)])
     except (OSError, ValueError) as error:

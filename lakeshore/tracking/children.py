@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from lakeshore.base import posix
+from lakeshore.base import own_copy, posix
 from lakeshore.base.processes.identity import exists
 from lakeshore.tracking import accesses
 from lakeshore.tracking.startup import sitecustomize
 
-_STARTUP: Final = str(Path(sitecustomize.__file__).parent)
+_STARTUP: Final = Path(sitecustomize.__file__).parent
 _PIECE_BYTES: Final = 1 << 20
 
 
@@ -48,7 +48,8 @@ class Children:
 
     def prepare_environment(self) -> None:
         """Make Python programs report. The cell does not see this in `os.environ`, and may undo it there."""
-        os.putenv("PYTHONPATH", os.pathsep.join(filter(None, [_STARTUP, os.environ.get("PYTHONPATH")])))
+        startup = str(own_copy.path_of(_STARTUP))
+        os.putenv("PYTHONPATH", os.pathsep.join(filter(None, [startup, os.environ.get("PYTHONPATH")])))
         os.putenv(sitecustomize.VARIABLE, str(self._path))
 
     def reports(self) -> Iterator[tuple[str, str]]:

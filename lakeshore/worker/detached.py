@@ -11,6 +11,7 @@ import time
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from lakeshore.base import own_code
 from lakeshore.base.locks import Lock
 from lakeshore.base.text import duration
 from lakeshore.errors import PlaneUnavailable
@@ -94,9 +95,15 @@ class Detached:
         record.unlock(self._descriptor)
 
     def end_if_idle(self, worker: Worker) -> None:
-        """Drain the worker if it has been idle for long enough, and keeps no notebook's process."""
+        """Drain an automatic worker that has been idle for long enough, and keeps no notebook's process.
+
+        After an upgrade of lakeshore it does not wait, so that the next cell gets a worker with the new code.
+        """
         idle = self._record.idle
-        if idle is None or worker.holders or time.monotonic() - self._busy_at < idle:
+        if idle is None or worker.holders:
+            return
+        is_outdated = own_code.is_replaced()
+        if not is_outdated and time.monotonic() - self._busy_at < idle:
             return
         # A kernel submits a job and then tries the lock. Unlocking before checking for jobs guarantees that
         # either the kernel gets the lock or this worker sees the job.
@@ -107,7 +114,8 @@ class Detached:
         if is_needed and not worker.drain_requested and record.lock(self._descriptor):
             self._busy_at = time.monotonic()
         else:
-            _log.info("exiting after %s without a job", duration(idle))
+            reason = "an upgrade of lakeshore" if is_outdated else f"{duration(idle)} without a job"
+            _log.info("exiting after %s", reason)
             worker.drain()
 
     def _write(self) -> None:

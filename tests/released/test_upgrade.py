@@ -1,15 +1,18 @@
-"""``pip install -U`` replaces the previous release, also under its running workers, agents and kernels."""
+"""``pip install -U`` replaces the previous release or this one, under running workers, agents and kernels."""
 
 import contextlib
 import json
+import shutil
 import subprocess
 import sys
 
+import psutil
 import pytest
 from released.releases import RELEASES, ROOT, unpacked
 from support.cells import GATE
 from support.lab_machine import LabMachine, install, needs_sshd
 from support.notebook import notebooks
+from support.processes import processes_of
 from support.projects import kernel_with_extension
 from support.waiting import wait_until
 
@@ -45,6 +48,26 @@ running, queued
 RESULTS = "[namespace(text='waited'), 'was queued']"
 
 
+LATER = "99.0.0"
+USE_EVERYTHING = """
+import numpy, subprocess, sys
+masked = numpy.ma.masked_less([1.0, 2.0, 3.0], 2)
+def train(steps):
+    for step in range(steps):
+        yield {"step": step, "loss": 1 / (step + 1)}
+    return float(masked.sum()), __import__('lakeshore').__version__
+"""
+SLEEP_IN_A_PROGRAM = """%%lakeshore submit guarded
+import subprocess
+def sleep():
+    subprocess.run("echo $$ > pid; mv pid program; exec sleep 1200", shell=True, start_new_session=True)
+sleep()
+"""
+READ_IN_A_PROGRAM = """%%lakeshore run detached
+text = subprocess.check_output([sys.executable, '-c', 'print(open("da" + "ta").read())'], text=True).strip()
+"""
+
+
 def uv(*arguments):
     from uv import find_uv_bin
 
@@ -57,19 +80,47 @@ def previous(tmp_path_factory):
     return unpacked(PREVIOUS.commit, tmp_path_factory.mktemp("previous"))
 
 
+def wheel_of(source, folder):
+    build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", folder]
+    subprocess.run(build, cwd=source, check=True, capture_output=True)
+    (wheel,) = folder.glob("*.whl")
+    return wheel
+
+
 @pytest.fixture(scope="module")
-def wheels(previous, tmp_path_factory):
+def this_wheel(tmp_path_factory):
+    return wheel_of(ROOT, tmp_path_factory.mktemp("wheel"))
+
+
+@pytest.fixture(scope="module")
+def from_previous(previous, this_wheel, tmp_path_factory):
     """The wheels of the previous release and of this tree."""
-    built = []
-    for source in (previous, ROOT):
-        folder = tmp_path_factory.mktemp("wheel")
-        uv("build", "--wheel", "--python", sys.executable, "--out-dir", folder, source)
-        built += folder.glob("*.whl")
-    return built
+    return wheel_of(previous, tmp_path_factory.mktemp("wheel")), this_wheel
+
+
+@pytest.fixture(scope="module")
+def to_later(this_wheel, tmp_path_factory):
+    """The wheels of this tree and of a later version, in which every package is in another directory."""
+    tree = tmp_path_factory.mktemp("later")
+    for name in ("README.md", "LICENSE", "hatch_build.py"):
+        shutil.copy(ROOT / name, tree)
+    for name in ("lakeshore", "widgets/lakeshore_widgets"):
+        shutil.copytree(ROOT / name, tree / name, ignore=shutil.ignore_patterns("__pycache__"))
+    moved = "lakeshore/moved/lakeshore"
+    for package in list(tree.glob("lakeshore/*/__init__.py")):
+        shutil.move(package.parent, tree / moved / package.parent.name)
+    project = (ROOT / "pyproject.toml").read_text("utf-8")
+    (tree / "pyproject.toml").write_text(project.replace("lakeshore/kernel/", f"{moved}/kernel/"), "utf-8")
+    # The modules keep their names, as those in stored pickles must. Only the new processes can find them.
+    top = (ROOT / "lakeshore/__init__.py").read_text("utf-8")
+    finding = f"import sys\n__path__.append(__path__[0] + '/../{moved}')\n"
+    (tree / "lakeshore/__init__.py").write_text(top.replace("import sys\n", finding), "utf-8")
+    (tree / "lakeshore/version.py").write_text(f"__version__ = {LATER!r}\n")
+    return this_wheel, wheel_of(tree, tmp_path_factory.mktemp("wheel"))
 
 
 class Laptop:
-    """An environment that has the previous release until `upgrade` is called."""
+    """An environment that has the first of two wheels until `upgrade` is called."""
 
     def __init__(self, folder, wheels):
         self.python = folder / "bin" / "python"
@@ -84,13 +135,12 @@ class Laptop:
 
     def upgrade(self):
         self.run("pip", "install", "-U", "--no-compile", self._new)
-        assert self.run("lakeshore", "--version").split() == ["lakeshore", __version__]
+        assert self.run("lakeshore", "--version").split() == ["lakeshore", self._new.name.split("-")[1]]
 
 
 @pytest.fixture
-def laptop(wheels, tmp_path, home, monkeypatch):
-    if sys.version_info >= (3, 14):
-        pytest.skip("the kernel of the previous release does not start on this Python")
+def laptop(request, tmp_path, home, monkeypatch):
+    wheels = request.getfixturevalue(getattr(request, "param", "from_previous"))
     laptop = Laptop(tmp_path / "venv", wheels)
     for name in ("JUPYTER_DATA_DIR", "JUPYTER_PATH"):
         monkeypatch.setenv(name, str(tmp_path / "jupyter"))
@@ -191,6 +241,56 @@ def test_running_workers_finish_their_jobs_and_run_new_ones(laptop, kernel, fold
     (folder / "go").touch()
     assert new.ok(f"[lakeshore.SyncQueue('busy').result(id) for id in {ids}]") == RESULTS
     assert (folder / "attempts").read_text() == "."
+
+
+@pytest.mark.parametrize("laptop", ["to_later"], indirect=True)
+def test_running_processes_keep_their_code_although_every_package_moves(
+    laptop, notebook, kernel, folder, home
+):
+    laptop.run("lakeshore", "kernel", "add")
+    durable = notebook()
+    assert durable.ok(VERSION) == NEW
+    old = kernel()
+    old.ok("%lakeshore worker start detached --detach", "%lakeshore worker start process --process")
+    old.ok("import lakeshore")
+    ids = old.ok(f"q, folder = lakeshore.SyncQueue('detached'), {str(folder)!r}", SUBMIT)
+    wait_until((folder / "attempts").exists)
+    first = kernel()
+    first.ok("%%lakeshore run automatic\nx = 1")
+    first.ok("%lakeshore worker start guarded", SLEEP_IN_A_PROGRAM)
+    wait_until((folder / "program").exists)
+    program = psutil.Process(int((folder / "program").read_text()))
+    (automatic,) = (each for each in processes_of(home) if "--queue=automatic" in each.cmdline())
+
+    laptop.upgrade()
+
+    (folder / "go").touch()
+    assert old.ok(f"[q.result(id) for id in {ids}]") == RESULTS
+    assert (folder / "attempts").read_text() == "."
+    # The kernel uses most of these features for the first time, and the worker starts new child processes.
+    old.ok(USE_EVERYTHING, "%lakeshore worker start thread")
+    for flags in ("thread", "process", "detached", "detached --resume"):
+        seen = old.run(f"%%lakeshore submit {flags} --wait --result result\ntrain(3)")
+        assert (seen.status, old.ok("result")) == ("ok", f"(5.0, {NEW})"), seen.text
+    cell = f"%%lakeshore run detached\nfound = float(masked.sum()), {VERSION}"
+    assert old.ok(cell, "found") == f"(5.0, {NEW})"
+    for text in ("first", "second"):  # the job is not reused, since its program has reported the file
+        (folder / "data").write_text(text)
+        assert old.ok(READ_IN_A_PROGRAM, "text") == repr(text)
+
+    seen = durable.run(
+        f"{VARIABLES}import numpy\nweights = numpy.arange(4)"
+    )  # the generator needs a self-check
+    durable.wait_until_saved()
+    assert (seen.text, durable.survey().missing) == ("", {})
+    durable.kill()
+    assert (durable.ok(CHECK), durable.ok("int(weights.sum())")) == (CHECKED, "6")
+
+    first.process().kill()  # a shell, which waits for this, then ends the programs of the kernel's jobs
+    wait_until(lambda: not program.is_running() or program.status() == psutil.STATUS_ZOMBIE)
+    wait_until(lambda: automatic not in processes_of(home))
+    new = kernel()
+    assert new.ok(f"%%lakeshore run automatic\nversion = {VERSION}", "version") == repr(LATER)
 
 
 @pytest.mark.long

@@ -249,7 +249,7 @@ def is_allowed_in_init(node: ast.stmt, *, is_top: bool) -> bool:
             return name in ("__getattr__", "__dir__", *entry_points)
         case ast.If():
             return all(is_allowed_in_init(each, is_top=is_top) for each in (*node.body, *node.orelse))
-        case ast.Expr(ast.Call(ast.Attribute(attr="register_parallel_backend"))):
+        case ast.Expr(ast.Call(ast.Attribute(attr="register_parallel_backend" | "keep"))):
             return is_top
     return False
 
@@ -323,10 +323,11 @@ def test_only_integrations_name_the_libraries_of_users() -> None:
 
 
 def test_there_is_one_import_hook() -> None:
-    """The finders in `shipping` and `functions.project` load the user's code, and patch nothing."""
+    """The finders in `shipping` and `functions.project` load the user's code, and that of `own_code` ours."""
     finders = [name(path) for path in LIBRARY if "def find_spec(" in path.read_text("utf-8")]
     assert [file for file in finders if "/shipping/" not in file and "/project/" not in file] == [
-        "lakeshore/base/integrations/imports.py"
+        "lakeshore/base/integrations/imports.py",
+        "lakeshore/base/own_code.py",
     ]
 
 

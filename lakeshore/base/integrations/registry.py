@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base import own_code
 from lakeshore.base.integrations.facts import Integration, Role, Trait
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.base.patching import report_once, tolerating
@@ -102,10 +103,7 @@ def load(package: str, topic: str) -> None:
 
 @functools.cache
 def _topics_of(integration: str) -> set[str]:
-    try:
-        return {path.stem for path in (Path(__file__).parents[2] / "integrations" / integration).iterdir()}
-    except FileNotFoundError:  # it is a module, which has only facts
-        return set()
+    return own_code.submodules(f"lakeshore.integrations.{integration}")
 
 
 @functools.cache

@@ -14,6 +14,8 @@ from typing import Final
 
 from jupyter_core.paths import jupyter_data_dir
 
+from lakeshore.base import own_code, own_copy
+
 LOCAL: Final = "lakeshore"
 _OPTIONS: Final = "lakeshore.json"
 """Jupyter Server sends ``kernel.json`` to browsers, and ``--setup`` may export a token."""
@@ -59,7 +61,7 @@ class Spec:
         """Write the kernelspec for this user and this Python environment."""
         from lakeshore.agent.layout import save_json
 
-        document = json.loads((Path(__file__).parents[1] / "spec" / "kernel.json").read_bytes())
+        document = json.loads(own_code.read_text(__file__, "..", "spec", "kernel.json"))
         document["argv"] = [sys.executable, *document["argv"][1:], f"--spec={self.folder}"]
         document["display_name"] = self.display_name
         self.folder.mkdir(parents=True, exist_ok=True)
@@ -69,10 +71,10 @@ class Spec:
 
 def install_extension() -> None:
     """Copy the JupyterLab extension to where a Jupyter in any environment finds it."""
-    source = files("lakeshore_widgets") / "labextension"
+    source = own_copy.path_of(str(files("lakeshore_widgets") / "labextension"))
     target = Path(jupyter_data_dir(), "labextensions", "jupyter-lakeshore")
     # The copies must not inherit the times, by which browsers validate their cache.
-    shutil.copytree(str(source), target, copy_function=shutil.copyfile, dirs_exist_ok=True)
+    shutil.copytree(source, target, copy_function=shutil.copyfile, dirs_exist_ok=True)
 
 
 def name_for(label: str) -> str:

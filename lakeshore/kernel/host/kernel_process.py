@@ -19,6 +19,7 @@ import psutil
 import zmq
 import zmq.asyncio
 
+from lakeshore.base import own_code, own_copy
 from lakeshore.base.processes import tree
 from lakeshore.kernel.host.environment import activate
 from lakeshore.kernel.host.last_output import LastOutput
@@ -29,11 +30,7 @@ from lakeshore.metrics.memory import MemoryKills
 
 _CHANNELS: Final = ("iopub", "shell", "stdin", "control")
 _POLL_SECONDS: Final = 0.05
-_RUN_MODULE: Final = (
-    "import sys; sys.path[:] = filter(None, sys.path); "
-    "import runpy; runpy.run_module(sys.argv.pop(1), run_name='__main__')"
-)
-"""Like ``-P -m``, except that IPython then lets cells import from the working directory."""
+_MODULE: Final = "lakeshore.kernel"
 
 
 class KernelProcess:
@@ -76,7 +73,7 @@ class KernelProcess:
         self.last_output = LastOutput(variables) if is_watched else None
         output = None if self.last_output is None else self.last_output.descriptor
         self._process = subprocess.Popen(  # noqa: S603 - our own module
-            [python, "-Xfrozen_modules=off", "-c", _RUN_MODULE, "lakeshore.kernel", "process", *arguments],
+            [python, "-Xfrozen_modules=off", "-c", _program(), _MODULE, "process", *arguments],
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
@@ -195,3 +192,17 @@ class KernelProcess:
             for listener in self._listeners:
                 listener.cancel()
             self._files.close()
+
+
+def _program() -> str:
+    """Return a program like ``-P -m``, except that IPython then lets cells import from the working directory.
+
+    Like a plain kernel, a new process gets the installed version of lakeshore. It gets the keeper's version
+    only if an installer has removed the module.
+    """
+    is_installed = Path(own_code.ROOT, *_MODULE.split("."), "__main__.py").exists()
+    first = [] if is_installed else own_copy.import_path()
+    return (
+        f"import sys; sys.path[:] = filter(None, {first!a} + sys.path); "
+        "import runpy; runpy.run_module(sys.argv.pop(1), run_name='__main__')"
+    )

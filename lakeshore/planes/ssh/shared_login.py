@@ -11,13 +11,13 @@ import contextlib
 import math
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.own_copy import module_command
 from lakeshore.base.retry import poll_until
 
 LASTING: Final = ("lasting-1", "lasting-2", "lasting-3")
@@ -70,7 +70,7 @@ class SharedLogin:
             wait_until(lambda: self.lock(held, "hub-start"))
             if self.is_open() and not _accepts(path):
                 subprocess.run(  # noqa: S603 - our own module, which detaches itself once it listens
-                    [sys.executable, "-P", "-m", "lakeshore.planes.ssh.hub", self.host, path],
+                    [*module_command("lakeshore.planes.ssh.hub"), self.host, path],
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.DEVNULL,
                     stderr=subprocess.DEVNULL,

@@ -8,9 +8,9 @@ from collections import namedtuple
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
-from importlib import resources
 from typing import Any, NamedTuple, TypeAlias
 
+from lakeshore.base.own_code import read_text
 from lakeshore.errors import PlaneUnavailable, store_closed
 
 RESERVED = "\x01lakeshore"
@@ -104,7 +104,7 @@ def load(*files: str) -> dict[str, str]:
     """
     statements: dict[str, str] = {}
     for file in files:
-        text = (resources.files("lakeshore.planes") / "sql" / file).read_text("utf-8")
+        text = read_text(__file__, "..", "sql", file)
         parts = _NAME.split(text)
         for name, body in zip(parts[1::2], parts[2::2], strict=True):
             statements[name] = _INCLUDE.sub(lambda match: statements[match[1]], body.strip())

@@ -11,7 +11,6 @@ from __future__ import annotations
 import hashlib
 from dataclasses import replace
 from functools import cache, partial
-from importlib.resources import files
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
@@ -19,6 +18,7 @@ import jinja2
 from starlette.requests import Request
 from starlette.responses import Response
 
+from lakeshore.base.own_code import read_text
 from lakeshore.base.text import (
     first_line,
     iso_timestamp,
@@ -283,13 +283,13 @@ def _read(name: str) -> bytes:
         return STYLE.encode()
     if name == "charts.js":
         return script().encode()
-    return files(__package__).joinpath("static", name).read_bytes()
+    return read_text(__file__, "static", name).encode()
 
 
 @cache
 def _templates() -> jinja2.Environment:
     def load(name: str) -> str:
-        return files(__package__).joinpath("templates", name).read_text("utf-8")
+        return read_text(__file__, "templates", name)
 
     environment = jinja2.Environment(
         loader=jinja2.FunctionLoader(load),

@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from lakeshore import settings
+from lakeshore.base import own_copy
 from lakeshore.worker.cores import thread_limits
 
 _SOCKET_BYTES: Final = 4 * 1024 * 1024
@@ -58,6 +59,7 @@ class Spawned:
         if hash_seed is not None:
             environment["PYTHONHASHSEED"] = hash_seed
         self.hash_seed = environment["PYTHONHASHSEED"]
+        import_path = [*own_copy.import_path(), *sys.path]  # after an upgrade, the child still has our code
         self.socket, theirs = socket.socketpair()
         # Only this end has a large buffer: jobs may be large, but the child's frames must not pile up.
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKET_BYTES)
@@ -73,7 +75,7 @@ class Spawned:
                         "-c",
                         _START,
                         f"{theirs.fileno()} {self.grants[0]} {os.getpid()} {hang_up}",
-                        json.dumps(sys.path),
+                        json.dumps(import_path),
                     ],
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,

@@ -13,15 +13,16 @@ from typing import Final
 import psutil
 
 from lakeshore import settings
+from lakeshore.base import own_copy
 from lakeshore.worker.children.spawned import Spawned
 from lakeshore.worker.exclusive import leftovers
 from lakeshore.worker.exclusive.leftovers import Family
 from lakeshore.worker.exclusive.locks import Locks
 
-_GUARD: Final = f"""\
+_GUARD: Final = """\
 trap '' HUP INT TERM
 while read -r family; do set -- "$@" "$family"; done
-exec "$0" -P -m {leftovers.__name__} "$@"
+{command}
 """
 """A script that inherits the locks, reads the names of families, and ends them when its input is closed."""
 
@@ -85,17 +86,18 @@ class Tenants:
 
     def _start_guard(self, families: Collection[Family]) -> subprocess.Popen[bytes]:
         import_path = os.pathsep.join(filter(os.path.isabs, sys.path))
-        self._guard = subprocess.Popen(  # noqa: S603 - a fixed script
-            ["/bin/sh", "-c", _GUARD, sys.executable],
-            bufsize=0,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            pass_fds=self.memory.descriptors,
-            cwd="/",
-            env=settings.without_token() | {"PYTHONPATH": import_path},
-            start_new_session=True,
-        )
+        with own_copy.last_command(leftovers) as command:
+            self._guard = subprocess.Popen(  # noqa: S603 - a fixed script
+                ["/bin/sh", "-c", _GUARD.format(command=command.text), sys.executable],
+                bufsize=0,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                pass_fds=(*self.memory.descriptors, *command.descriptors),
+                cwd="/",
+                env=settings.without_token() | {"PYTHONPATH": import_path},
+                start_new_session=True,
+            )
         self._tell_guard(families)
         return self._guard
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from lakeshore import settings
-from lakeshore.base import posix
+from lakeshore.base import own_copy, posix
 from lakeshore.base.locks import RLock
 from lakeshore.base.patching import tolerating
 from lakeshore.base.processes.identity import pid_namespace, unique_name
@@ -24,9 +24,9 @@ from lakeshore.tracking.accesses import unobserved
 from lakeshore.worker.programs import ending
 from lakeshore.worker.programs.ending import VARIABLE, records
 
-_GUARD: Final = f"""\
+_GUARD: Final = """\
 exec 3<&0
-{{ read _ <&3; set -- *."$1"; [ -e "$1" ] && exec "$0" -P -m {ending.__name__} "$@"; }} &
+{{ read _ <&3; set -- *."$1"; [ -e "$1" ] && {command}; }} &
 """
 """A script that waits in the background until its input is closed, and then ends what has a record."""
 _IMPORT_PATH: Final = os.pathsep.join(filter(os.path.isabs, sys.path))
@@ -150,12 +150,13 @@ def _start_guard(owner: str) -> None:
     """Start a shell that ends the programs of unfinished attempts once this process has ended."""
     reading, writing = os.pipe()
     posix.after_fork(functools.cache(lambda: os.close(writing)))  # only once, if a fork forks again
-    with os.fdopen(reading, "rb") as pipe:
+    with os.fdopen(reading, "rb") as pipe, own_copy.last_command(ending) as command:
         subprocess.run(  # noqa: S603 - a fixed script
-            ["/bin/sh", "-c", _GUARD, sys.executable, owner],
+            ["/bin/sh", "-c", _GUARD.format(command=command.text), sys.executable, owner],
             stdin=pipe,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
+            pass_fds=command.descriptors,
             cwd=records(),
             env=settings.without_token() | {"PYTHONPATH": _IMPORT_PATH},
             start_new_session=True,
