@@ -9,11 +9,8 @@ from typing import Any
 from lakeshore.base.patching import tolerating
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.cell_jobs.client.background_load import BackgroundLoad
-from lakeshore.cell_jobs.client.overwritten import overwritten_notes
 from lakeshore.cell_jobs.client.session import session_of
-from lakeshore.cell_jobs.fetch import bring_back_all, load_files
 from lakeshore.cell_jobs.separated import separation_notes
-from lakeshore.cell_jobs.sweeps.loading import adopted_values
 from lakeshore.cells.consent import consent_file, give_consent, has_consent
 from lakeshore.cells.load import load
 from lakeshore.cells.own_modules import copied_globals
@@ -64,6 +61,11 @@ def load_into(
     now: bool,
 ) -> list[str]:
     """Assign a job's variables (all, or only `names`) in the notebook, and return the lines to print."""
+    # Every `run` cell imports this module, but few of them load another job.
+    from lakeshore.cell_jobs.client.overwritten import overwritten_notes
+    from lakeshore.cell_jobs.fetch import load_files
+    from lakeshore.cell_jobs.sweeps.loading import adopted_values
+
     of_files = load_files(plane, id, check_trust, is_wanted=not names)  # first, as a variable may open one
     if names:
         with _recorded(shell, plane, id, is_whole=False):
@@ -127,6 +129,8 @@ def load_on_click(shell: Any, plane: Plane, id: str) -> list[str]:
                 "run their code in this kernel. If you trust those users, run "
                 f"`%lakeshore load {shorten_ids(id)} --allow-pickled`"
             )
+
+    from lakeshore.cell_jobs.fetch import bring_back_all  # see `load_into`
 
     try:
         # A front end may deliver a click in another thread, which must not update objects that a cell uses.

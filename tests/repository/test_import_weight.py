@@ -34,6 +34,7 @@ CASES = {
 }
 REMOTE = "httpx lakeshore.planes.http lakeshore.planes.ssh.plane"
 STORE = "apsw lakeshore.planes.store"
+SWEEPS = "lakeshore.cell_jobs.sweeps.command lakeshore.cell_jobs.sweeps.loading"
 PROCESSES = {
     "relay": (
         "kernel.client.main",
@@ -59,10 +60,17 @@ PROCESSES = {
     "extension": ("magics.extension", f"{REMOTE} {STORE} ipywidgets lakeshore.shipping.git_trees.archive"),
     "submit": (
         "magics.extension notebook.kernel_workers notebook.submit.command notebook.panels.live_panel",
-        f"{REMOTE} lakeshore.cells.job lakeshore.planes.files",
+        f"{REMOTE} lakeshore.cells.job lakeshore.planes.files lakeshore.shipping.shipment",
     ),
-    "run": ("magics.extension cell_jobs.client.command", f"{REMOTE} lakeshore.cell_jobs.sweeps.command"),
-    "child that runs a cell": ("worker.child cells.job", f"{REMOTE} {STORE} ipykernel ipywidgets zmq"),
+    "run": (
+        "magics.extension cell_jobs.client.command",
+        f"{REMOTE} {SWEEPS} lakeshore.cell_jobs.fetch lakeshore.cells.resume.session",
+    ),
+    "child that runs a cell": (
+        "worker.child cells.job_steps",
+        f"{REMOTE} {STORE} ipykernel ipywidgets zmq lakeshore.shipping.own_folders.running",
+    ),
+    "child that runs a call": ("worker.child cells.call_settings.job", f"{STORE} lakeshore.operations.find"),
 }
 """The modules with which each process starts on a local store, and those that must not delay its start."""
 

@@ -15,7 +15,6 @@ from lakeshore import settings
 from lakeshore.analysis.parsing import WORD
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import nearest, some, timestamp
-from lakeshore.cell_jobs import fetch
 from lakeshore.cell_jobs.client import background, lookups, page_notice, resend
 from lakeshore.cell_jobs.client import code as cell_code
 from lakeshore.cell_jobs.client.apply_result import Result, ResultApplier, held_variables_of
@@ -307,9 +306,12 @@ class Run:
         """Bring the files and the variables of a finished job into the notebook."""
         shell = self._shell
         cell = inputs.cell if earlier is None else earlier.cell
-        self.notes += fetch.bring_back(row, stored, cell["identity"].get("shipment"))
-        if inputs.shipment is not None:
-            self.notes += fetch.unsent_differences(inputs.cell["identity"]["shipment"]["files"], stored)
+        if stored.folder is not None:  # otherwise the job ran in the notebook's own directory
+            from lakeshore.cell_jobs import fetch
+
+            self.notes += fetch.bring_back(row, stored, cell["identity"].get("shipment"))
+            if inputs.shipment is not None:
+                self.notes += fetch.unsent_differences(inputs.cell["identity"]["shipment"]["files"], stored)
         if row["state"] == State.SUCCEEDED:  # otherwise the error says so
             for name in _missed(stored):
                 self.notes.append(

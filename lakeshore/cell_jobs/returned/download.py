@@ -15,7 +15,6 @@ from lakeshore.operations.stored import key_of
 from lakeshore.planes.content.progress import Bar
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.host_files import BATCH_BYTES, AgentFiles, Piece, Range
-from lakeshore.queues.fetching import fetch
 from lakeshore.shipping.chunks import Chunk, Download, Drafts, Part, Target, length_of
 from lakeshore.shipping.conflicts import back_up
 from lakeshore.shipping.returned import (
@@ -134,6 +133,8 @@ def _version(file: HostFile | Piece) -> str:
 
 def _stored_copy(plane: Plane, file: HostFile) -> Path:
     """Download the copy that a job has stored, and return its draft."""
+    from lakeshore.queues.fetching import fetch  # few files come from the plane
+
     if not file.is_stored:
         raise OSError(_CHANGED)
     draft = _DRAFTS.place_of(Path(file.path), _version(file))

@@ -18,9 +18,8 @@ from typing import Final, TypedDict
 from lakeshore.base import posix
 from lakeshore.cells.settings.environment import Changes
 from lakeshore.errors import LakeshoreError
-from lakeshore.operations.find import rows_of
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Plane
+from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import short_id
 from lakeshore.states import State
 
@@ -98,13 +97,20 @@ class PrivateFiles:
                 for path in self._paths.values():
                     path.unlink(missing_ok=True)
             elif plane is not None:
-                newest = rows_of(plane, None, state=_UNSUCCESSFUL, limit=1)
+                newest = _newest(plane, _UNSUCCESSFUL)
                 if all(row["submitted_at"] < self._started_at for row in newest):
                     _remove_unneeded(plane, list(self._paths.values()))
 
 
+def _newest(plane: Plane, states: tuple[State, ...]) -> list[JobRow]:
+    """Return the newest job in one of these states, if there is any."""
+    from lakeshore.operations.find import rows_of  # a worker only reads a file
+
+    return list(rows_of(plane, None, state=states, limit=1))
+
+
 def _remove_unneeded(plane: Plane, paths: list[Path]) -> None:
-    if not paths or any(rows_of(plane, None, state=_UNFINISHED, limit=1)):
+    if not paths or _newest(plane, _UNFINISHED):
         return
     schedules = capabilities(plane).schedules()
     for path in paths:

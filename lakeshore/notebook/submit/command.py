@@ -55,8 +55,6 @@ from lakeshore.queues.job import submission
 from lakeshore.queues.notice import NotifyWarning, common_name, submit_with_notice
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.shipping import standby
-from lakeshore.shipping.shipment import Shipment
-from lakeshore.shipping.standby_limits import limits_for
 from lakeshore.wire.content import Split, size_of
 from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.ranks import check_ranks
@@ -169,19 +167,28 @@ def submit(
             more_hints.append(hints.changed_copies(submitted, shell.user_ns))
         plan = replace(plan, hints=(*plan.hints, *filter(None, more_hints)))
         _record_origin(shell, calls, number, text)
-        used = (part for call in calls for part in (call.fn, *call.args, *call.kwargs.values()))
-        if host_of(plane).placement() is not None:
-            shipment = Shipment(Path.cwd(), [plan.code, *used], plane=plane)
-            for call in calls:
-                call.cfg["files"] = shipment
-        elif standby.is_needed(plane) and working_folder() is not None:
-            limits = limits_for(plane, options.queue, Path.cwd())
-            shipment = Shipment(Path.cwd(), [plan.code, *used], standby=limits)
-            for call in calls:
-                call.cfg["standby"] = shipment
+        _add_files(plan, calls, options.queue, plane)
         _submit_calls(shell, plan, shape, calls, options, plane)
     if plan.after and not options.dry_run and options.cron is None:  # those options assign no id
         _run_rest(shell, plan, flags, shows_value=not body.rstrip().endswith(";"))
+
+
+def _add_files(plan: planner.Plan, calls: list[Call], queue: str, plane: Plane) -> None:
+    """Give the calls the files that they need on a host, or in case a worker cannot use this directory."""
+    is_on_host = host_of(plane).placement() is not None
+    if not is_on_host and not (standby.is_needed(plane) and working_folder() is not None):
+        return
+    from lakeshore.shipping.shipment import Shipment  # local jobs do not need these
+    from lakeshore.shipping.standby_limits import limits_for
+
+    used = [plan.code, *(part for call in calls for part in (call.fn, *call.args, *call.kwargs.values()))]
+    if is_on_host:
+        option, shipment = "files", Shipment(Path.cwd(), used, plane=plane)
+    else:
+        limits = limits_for(plane, queue, Path.cwd())
+        option, shipment = "standby", Shipment(Path.cwd(), used, standby=limits)
+    for call in calls:
+        call.cfg[option] = shipment
 
 
 def _run_rest(shell: Any, plan: planner.Plan, flags: int, *, shows_value: bool) -> None:
