@@ -113,6 +113,7 @@ def prepare(python: Path, modules: str) -> None:
 def main(folder: Path, arguments: list[str]) -> None:
     """Do what the command line asks for."""
     if arguments == ["--prepare"]:
+        tasks.install("docs")  # the guide is built beside the tests, whose packages must not change
         prepare(python_of(folder, OLDEST), f"{COMMON_MODULES}, {LARGE_MODULES}")
         return
     for version in arguments or VERSIONS:

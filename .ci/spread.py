@@ -5,6 +5,7 @@
     python3 .ci/spread.py FOLDER --long     their long forms
 
 FOLDER keeps the environments, the logs and the outcomes, and in FOLDER/windows the result of .ci/wine.py.
+If .ci/run has recorded there which tests the README's command has passed, `quick` does not repeat them.
 
 A failed test is never rerun. A skipped test runs on another Python instead: on the oldest, which has PyTorch
 and made the released stores, or on the newest, which has all syntax. The run fails if a test ran on no
@@ -21,11 +22,12 @@ import sys
 import time
 from collections import Counter
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import environments
 import skips
+import usage
 import wine
 from environments import NEWEST, OLDEST, VERSIONS, WITH_HUB, WITH_OLD_LIBRARIES, tasks
 
@@ -71,6 +73,8 @@ class Outcome:
     skipped: dict[str, str]
     seconds: float
     exit_code: int
+    cpu_seconds: dict[str, float] = field(default_factory=dict)
+    """What pytest's own processes have used, by file."""
 
     @property
     def covered(self) -> list[str]:
@@ -113,15 +117,26 @@ def read_outcome(folder: Path, suite: str, python: str) -> Outcome:
     return Outcome(suite, python, **json.loads(path.read_text("utf-8")))
 
 
+def readme_outcomes(folder: Path) -> list[Outcome]:
+    """Return the record of the README's tests, if there is one. `quick` tries those that were skipped."""
+    if not (folder / f"basic-{OLDEST}.json").exists():
+        return []
+    return [replace(read_outcome(folder, "basic", OLDEST), skipped={})]
+
+
 def arguments_of(run: Run, folder: Path) -> list[str]:
     """Return the arguments of pytest for a run."""
     arguments = ["-q", "-rfE", "-p", "no:cacheprovider", *tasks.NBVAL, "-m", run.markers]
     arguments += ["--durations=0", "--durations-min=8", "--long-only"]
     if run.processes > 1 and run.markers != "timing":
         arguments += ["-n", str(run.processes), *tasks.BY_FILE]
+    listing = folder / f"{run.name}.txt"
+    if run.suite == "quick":
+        passed = [test for outcome in readme_outcomes(folder) for test in outcome.passed]
+        listing.write_text("\n".join(passed), "utf-8")
+        arguments.append(f"--without={listing}")
     if not run.tests:
         return [*arguments, f"--suite={run.suite}", "tests", "notebooks"]
-    listing = folder / f"{run.name}.txt"
     listing.write_text("\n".join(run.tests), "utf-8")
     return [*arguments, f"--only={listing}", *sorted({file_of(test) for test in run.tests})]
 
@@ -201,6 +216,19 @@ def problems_of(outcomes: list[Outcome], *, allows_skips: bool = False) -> list[
     return problems
 
 
+def report_files(outcomes: list[Outcome], started: dict[str, usage.Usage]) -> None:
+    """Print the cost of each file that has used a CPU second, in pytest and in the processes of its tests."""
+    seconds = Counter({file: each.cpu_seconds for file, each in started.items()})
+    for outcome in outcomes:
+        seconds.update(outcome.cpu_seconds)
+    print("| CPU seconds | Python processes | File |\n|---|---|---|")
+    for file, total in seconds.most_common():
+        if total >= 1:
+            print(f"| {total:.0f} | {started.get(file, usage.Usage()).n_pythons} | {file} |")
+    n_pythons = sum(each.n_pythons for each in started.values())
+    print(f"| {sum(seconds.values()):,.0f} | {n_pythons:,} | all files |\n")
+
+
 def report(outcomes: list[Outcome]) -> None:
     """Print the table of the runs, and why some tests ran nowhere."""
     print("| Suite | Python | Passed | Failed | Skipped | Minutes |\n|---|---|---|---|---|---|")
@@ -233,8 +261,11 @@ def main() -> int:
         if not environments.python_of(options.folder, version).exists():
             parser.error(f"Python {version} is missing. Run .ci/environments.py first.")
     started = time.monotonic()
-    outcomes = execute_all(runs, options.folder)
-    outcomes += execute_all(runs_of_skipped(outcomes), options.folder)
+    outcomes = readme_outcomes(options.folder) if any(run.suite == "quick" for run in runs) else []
+    with usage.sampling() as sampler:
+        outcomes += execute_all(runs, options.folder)
+        outcomes += execute_all(runs_of_skipped(outcomes), options.folder)
+    report_files(outcomes, sampler.files)
     report(outcomes)
     print(f"The suites took {(time.monotonic() - started) / 60:.1f} minutes together.")
     problems = problems_of(outcomes, allows_skips=options.fast)

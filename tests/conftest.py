@@ -14,7 +14,7 @@ import signal
 import socket
 import sys
 import tempfile
-from collections import Counter
+import time
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -65,6 +65,7 @@ _LONGEST = (
     "notebooks/",
 )
 """These files start first, so that their waits overlap other tests and no process works alone at the end."""
+_CPU_SECONDS = pytest.StashKey[float]()
 
 for _name in [name for name in os.environ if name.startswith("LAKESHORE_")]:
     del os.environ[_name]
@@ -123,6 +124,7 @@ def chromium() -> str | None:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", choices=suites.NAMES, help="run only the files of this suite")
     parser.addoption("--only", type=Path, help="run only the tests and files whose ids this file lists")
+    parser.addoption("--without", type=Path, help="leave out the tests whose ids this file lists")
     parser.addoption("--long-only", action="store_true", help="with LONG_TESTS=1, skip unchanged tests")
 
 
@@ -189,6 +191,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if listing := config.getoption("only"):
         listed = set(listing.read_text("utf-8").splitlines())
         items[:] = [item for item in items if item.nodeid in listed or _path(item) in listed]
+    if listing := config.getoption("without"):
+        listed = set(listing.read_text("utf-8").splitlines())
+        items[:] = [item for item in items if item.nodeid not in listed]
     items.sort(key=_place)
     for item in filter(_is_quick, items):
         item.add_marker(pytest.mark.quick)
@@ -203,19 +208,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(skip)
 
 
-def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """Print the duration of each file of a suite or a listing that took a second, the slowest first."""
-    if config.getoption("suite") in (None, "basic") and config.getoption("only") is None:
-        return
-    seconds: Counter[str] = Counter()
-    for reports in terminalreporter.stats.values():
-        for report in reports:
-            if isinstance(report, pytest.TestReport):
-                seconds[report.fspath] += report.duration
-    terminalreporter.section("durations of files")
-    for path, total in seconds.most_common():
-        if total >= 1:
-            terminalreporter.line(f"{total:7.1f} s  {path}")
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
+    """Add this process's CPU time since its last report, for CI's table. pytest-xdist passes it on."""
+    report = yield
+    now = time.process_time()
+    report.cpu_seconds = now - item.config.stash.get(_CPU_SECONDS, now)
+    item.config.stash[_CPU_SECONDS] = now
+    return report
 
 
 @pytest.hookimpl(wrapper=True)

@@ -2,6 +2,7 @@
 
 import dataclasses
 import importlib
+import json
 import re
 import subprocess
 import sys
@@ -137,3 +138,35 @@ def test_pytest_records_the_outcomes_of_the_listed_tests(spread, tmp_path, monke
     recorded = spread.read_outcome(tmp_path, "hosts", "3.14")
     assert (recorded.passed, recorded.failed) == (["test_a.py::test_passes"], ["test_a.py::test_fails"])
     assert recorded.skipped == {"test_a.py::test_is_skipped": "no sshd", "test_b.py": "no library"}
+    assert recorded.cpu_seconds["test_a.py"] > 0
+
+
+def test_quick_leaves_out_only_the_tests_that_the_readme_has_passed(spread, tmp_path, monkeypatch):
+    (tmp_path / "test_a.py").write_text(SAMPLE)
+    record = {"failed": [], "seconds": 1, "exit_code": 0}
+    record |= {"passed": ["test_a.py::test_passes"], "skipped": {"test_a.py::test_is_skipped": "no sshd"}}
+    (tmp_path / "basic-3.11.json").write_text(json.dumps(record))
+    options = [each for each in spread.arguments_of(spread.PLAN[0], tmp_path) if "--without" in each]
+    assert options == []
+    options = [each for each in spread.arguments_of(spread.FAST[0], tmp_path) if "--without" in each]
+    monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests"))
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    command = [sys.executable, "-m", "pytest", "-p", "conftest", "--collect-only", "-q", *options]
+    listed = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stdout
+    assert re.findall("::test_(.*)", listed) == ["fails", "is_skipped", "is_not_listed"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /proc")
+def test_the_cpu_time_of_a_process_counts_for_the_file_of_its_test(spread):
+    program = "import time\nwhile time.process_time() < 0.1: pass\nprint(flush=True)\ninput()"
+    sampler = spread.usage.Sampler()
+    options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    variables = {"PYTEST_CURRENT_TEST": "tests/test_a.py::test_b[c::d] (call)"}
+    with subprocess.Popen([sys.executable, "-c", program], env=variables, **options) as process:
+        process.stdout.readline()
+        sampler.sample()
+        sampler.sample()
+        process.communicate(b"\n")
+    found = sampler.files["tests/test_a.py"]
+    assert found.n_pythons == 1
+    assert found.cpu_seconds >= 0.05
