@@ -19,13 +19,14 @@ from typing import Any, Final
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_own, location_of, names_installed_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.cells import rebuild
 from lakeshore.cells.clients.standard import leaving_clients
 from lakeshore.cells.pickling.reductions import Call
-from lakeshore.cells.settings import environment
 from lakeshore.cells.trained.left_behind import CanSend
+from lakeshore.functions.project import guesses, unobserved
 from lakeshore.functions.project.module_origins import Origin, Place, is_same, origin_of
 from lakeshore.functions.project.module_places import ABSENT, is_data, put, survives_copying
 from lakeshore.shipping.moved_paths import moved
@@ -33,10 +34,10 @@ from lakeshore.shipping.moved_paths import moved
 _DEVICE: Final = re.compile(r"(cpu|cuda|mps|xpu)(:\d+)?")
 
 
-def reduce_module(module: ModuleType, can_send: CanSend, *, is_near: bool) -> Any:
+def reduce_module(module: ModuleType, can_send: CanSend, *, is_near: bool, is_guess: bool = False) -> Any:
     """Return how to pickle a module that the other process can import, or None for any other module.
 
-    The other process `is_near` if it is on this machine.
+    The other process `is_near` if it is on this machine. If the module `is_guess`, credentials stay here.
     """
     name = namespace_of(module).get("__name__")
     if not isinstance(name, str) or not _is_imported_as(name, module):
@@ -51,7 +52,8 @@ def reduce_module(module: ModuleType, can_send: CanSend, *, is_near: bool) -> An
     for place in places:
         if place.path in left or _stays(origin, place, is_near=is_near):
             continue
-        if _is_sendable(origin, place, can_send):
+        is_withheld = is_guess and is_possible_credential(place.path, place.value)
+        if not is_withheld and _is_sendable(origin, place, can_send):
             values[place.path] = place.value
         elif origin.is_changed(place):
             left.add(place.path)
@@ -101,7 +103,7 @@ def _stays(origin: Origin, place: Place, *, is_near: bool) -> bool:
         return True
     if place.path in origin.received:  # the other process may have assigned what this one has imported
         return False
-    if not is_near and is_editable(origin.name) and not origin.is_changed(place):
+    if not is_near and is_editable(origin.name) and not _may_have_changed(origin, place):
         return True  # the other machine has its own installation, with its own paths and credentials
     items = [place.value]
     if is_of_function:
@@ -114,6 +116,14 @@ def _stays(origin: Origin, place: Place, *, is_near: bool) -> bool:
         if "." in place.path and _is_credential(item):  # a global is stored like a variable
             return True
     return False
+
+
+def _may_have_changed(origin: Origin, place: Place) -> bool:
+    if origin.is_changed(place):
+        return True
+    # A job records its modules after each import, so only a kernel has to guess.
+    is_doubtful = unobserved.has_statements() and guesses.is_doubtful(origin, place)
+    return is_doubtful and guesses.may_be_sent(origin, place)
 
 
 def _is_of_machine(value: object) -> bool:
@@ -132,7 +142,7 @@ def _is_absolute(value: object) -> bool:
 def _is_credential(value: object) -> bool:
     if type(value) is not str or len(value) < 8:
         return False
-    return any(each == value and environment.is_private(name, each) for name, each in os.environ.items())
+    return any(each == value and is_possible_credential(name, each) for name, each in os.environ.items())
 
 
 def own_module(name: str) -> ModuleType:

@@ -18,6 +18,7 @@ from lakeshore.analysis.modules import is_own, is_own_source, loaded_own_modules
 from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.reuse.statement import digest_of_repr
 from lakeshore.cells.module_state import left_behind
+from lakeshore.cells.own_modules.unverified import unverified
 from lakeshore.cells.parcel import Packer
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.table import Table
@@ -118,6 +119,12 @@ class Modules:
             notes.append(
                 f"the notebook's changes to {listed(left)} cannot be pickled, so the job lacks them. Make "
                 "these changes in the cell"
+            )
+        unknown = [place for name in sorted(used) for place in unverified(name, can_send)]
+        if unknown:
+            notes.append(
+                f"{listed(unknown)} cannot be pickled or compared with the import, so the job lacks any "
+                "changes that the notebook has made there"
             )
         return notes
 

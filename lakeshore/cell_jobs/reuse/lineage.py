@@ -33,7 +33,7 @@ from lakeshore.cell_jobs.reuse.statement import Statement
 from lakeshore.cell_jobs.reuse.step import ModuleStates, Step
 from lakeshore.cell_jobs.reuse.survey import home_of
 from lakeshore.cells import generators
-from lakeshore.functions.project import module_origins
+from lakeshore.functions.project import module_origins, unobserved
 from lakeshore.tracking import accesses
 from lakeshore.tracking.activity import Activity
 from lakeshore.tracking.patches import reporting_entropy
@@ -165,6 +165,8 @@ class Lineage:
         @functools.wraps(run_code)
         async def recorded(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
             module_origins.record_new()
+            if not self.is_in_statement:
+                unobserved.begin_statement(code)
             # A magic such as `%%capture` runs further statements, which count as a part of it.
             if self.is_in_statement or not self._is_on:
                 return await run_code(code, result, **kwargs)
@@ -190,6 +192,7 @@ class Lineage:
                     self._end(running, activity, changed, has_failed=bool(has_failed))
                     self._add_to_history(running, activity, changed, has_failed=bool(has_failed))
             module_origins.record_new()  # the user may edit a new module before the next statement
+            unobserved.end_statement()
             return has_failed
 
         return recorded

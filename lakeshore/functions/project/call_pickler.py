@@ -23,11 +23,13 @@ from lakeshore.analysis.modules import (
 )
 from lakeshore.analysis.parsing import WORD
 from lakeshore.analysis.source_scan import depends_on_machine, has_set_up, words_in
+from lakeshore.base.credentials import is_certain_credential, is_credential_name, is_possible_credential
 from lakeshore.base.text import size, some
 from lakeshore.base.warning import warn_user
-from lakeshore.functions.pickler import BoundedFile, Pickler
-from lakeshore.functions.project import changes, running, sources
+from lakeshore.functions.pickler import BoundedFile, Pickler, try_load
+from lakeshore.functions.project import changes, guesses, running, sources
 from lakeshore.functions.project.copying import CopyingPickler, Step
+from lakeshore.functions.project.fingerprints import Known, remembering
 from lakeshore.functions.project.mentions import (
     IMPORTS_BY_NAME,
     INSPECTS_MODULES,
@@ -36,18 +38,23 @@ from lakeshore.functions.project.mentions import (
     parts_of,
     strings_among,
 )
-from lakeshore.functions.project.module_origins import origin_of
+from lakeshore.functions.project.module_origins import origin_of, recorded_origins
 from lakeshore.functions.project.module_places import is_data
 from lakeshore.functions.project.needs import Needs
 from lakeshore.functions.project.record import CHANGES, WHOLE
-from lakeshore.functions.project.spares import SPARE_BYTES, is_secret, spares_for
+from lakeshore.functions.project.spares import SPARE_BYTES, spares_for
 from lakeshore.functions.uses import third_party
 from lakeshore.queues.differences import EnvironmentWarning
 
 T = TypeVar("T")
 
 CHANGE_BYTES: Final = 64 * 1024 * 1024
-"""The size limit for a value which the submitter has put into a module that the job imports."""
+"""How much larger than after the import a changed value may be. This is also the size limit for a guess."""
+
+
+_COMPUTES_NAMES: Final = IMPORTS_BY_NAME | {"getattr", "vars"}
+_MOST_NAMED: Final = 20
+_OF_FUNCTIONS: Final = ("cell_contents", "__defaults__", "__kwdefaults__")
 
 
 class Manner(NamedTuple):
@@ -66,6 +73,14 @@ class Manner(NamedTuple):
 
 
 MANNERS: Final = (Manner(), Manner(has_extras=False), Manner(has_whole_modules=False))
+
+
+class _Offer(NamedTuple):
+    """The values that a module must get, those that it gets on a guess, and those that it gets if small."""
+
+    required: dict[str, Any]
+    guessed: dict[str, Any]
+    optional: dict[str, Any]
 
 
 def in_first_manner(pickle_in: Callable[[Manner], T], failure: type[Exception]) -> T:
@@ -93,6 +108,9 @@ class CallPickler(CopyingPickler):
         self.manner = manner
         self.needs = Needs()
         self.left_out: set[str] = set()
+        self.withheld: set[str] = set()
+        self._carried: set[str] = set()  # the full names of the places in `CHANGES`
+        self._fingerprints: Known = {}
         self._mentions = Mentions()
         self._n_read = 0  # the number of `functions` that are in `_mentions`
         self._held: list[object] = []  # the call and the globals that it captures
@@ -107,12 +125,26 @@ class CallPickler(CopyingPickler):
     def result(self) -> Needs:
         """Return the needs of the complete pickle, and warn of the changes that it lacks."""
         if self.left_out:
+            names = some(sorted(self.left_out), _MOST_NAMED)
             warn_user(
-                f"the job lacks your changes to {some(sorted(self.left_out))}, because the values cannot be "
-                f"pickled or exceed {size(CHANGE_BYTES)}. Make these changes in the job's function",
+                f"the job lacks your changes to {names}, because the values cannot be pickled or have grown "
+                f"by more than {size(CHANGE_BYTES)}. Make these changes in the job's function",
+                EnvironmentWarning,
+            )
+        if withheld := set(filter(self._is_missing, self.withheld)):
+            names = some(sorted(withheld), _MOST_NAMED)
+            warn_user(
+                f"the job lacks any changes to {names}. These values may differ from the import, but they "
+                "cannot be pickled, may contain a credential, may be specific to this machine, or exceed "
+                f"{size(CHANGE_BYTES)}. If you have changed them, make the changes in the job's function too",
                 EnvironmentWarning,
             )
         return self.needs
+
+    def _is_missing(self, full_name: str) -> bool:
+        """Return whether the job lacks a place, since the call does not carry it for another reason."""
+        copied = (f"{name}.{key}." for name, keys in self.sent.items() for key in keys)
+        return full_name not in self._carried and not f"{full_name}.".startswith(tuple(copied))
 
     def framed(self, value: object) -> object:
         """Return what loads as `value`, and then takes the remaining steps."""
@@ -203,11 +235,19 @@ class CallPickler(CopyingPickler):
         """Add what code such as ``globals()[name]`` may look up. Of the notebook, that is only named data."""
         for name in sorted(self._mentions.open_modules):
             names = self.original(name) or {}
-            wanted = {key for key, value in names.copy().items() if not is_secret(str(key), value)}
-            if name == "__main__":
-                self._add_fitting(name, self._unsent(name, wanted & self.needs.strings), CHANGE_BYTES)
-            else:
-                self._add_fitting(name, self._unsent(name, wanted))
+            is_notebook = name == "__main__"
+            values = self._unsent(name, self.needs.strings if is_notebook else names.keys())
+            for key in [key for key, value in values.items() if self._is_withheld(key, value)]:
+                del values[key]
+                full_name = key if is_notebook else f"{name}.{key}"
+                self.needs.fields.setdefault("withheld", {})[full_name] = [full_name]
+            self._add_fitting(name, values, CHANGE_BYTES if is_notebook else SPARE_BYTES)
+
+    def _is_withheld(self, key: str, value: object) -> bool:
+        """Return whether a global of an open module stays behind. One that a string names is no guess."""
+        if key in self.needs.strings:  # but "API_KEY" more likely names an environment variable
+            return is_credential_name(key) and is_certain_credential(key, value)
+        return is_possible_credential(key, value)
 
     def _add_imported_globals(self) -> None:
         """Add the globals that the job may take from a module that it imports, so that no source runs."""
@@ -262,25 +302,43 @@ class CallPickler(CopyingPickler):
         """Return the step that carries the submitter's changes to the modules in the bundle."""
         fields = self.needs.fields
         by_module: dict[str, dict[str, Any]] = {}
-        for name, (required, optional) in self._changes().items():
-            if name in self.sent:  # the places within a copied class or function come with it
-                names = self.original(name) or {}
-                tops = {path.partition(".")[0] for path in required} & names.keys() - self.sent[name]
-                required, optional = {top: names[top] for top in sorted(tops)}, {}
-            required, optional = self._untried(name, required), self._untried(name, optional)
-            values = {}
-            if self.manner.has_extras:
-                values = _fitting(optional, SPARE_BYTES) | _fitting(required, CHANGE_BYTES)
-            # A private global is typically a cache or a connection, which the job creates again.
-            lost = [path for path in required.keys() - values.keys() if not path.startswith("_")]
-            self.left_out.update(f"{name}.{path}" for path in lost if self._is_read(path))
-            self._note_unsent(name, required.keys() - values.keys())
+        with remembering(self._fingerprints):
+            offers = self._changes()
+        for name, offer in offers.items():
+            values = self._choose(name, offer)
             if values and name in self.sent:
                 self.add_globals(name, values)
             elif values:
                 by_module[name] = values
+                self._carried.update(f"{name}.{path}" for path in values)
                 fields["changed"] = sorted({*fields.get("changed", ()), *map(_first_name, values)})
         return [Step(engine.dynamic_subimport, CHANGES, by_module)] if by_module else []
+
+    def _choose(self, name: str, offer: _Offer) -> dict[str, Any]:
+        """Return those values of a module that can be sent, and note the others."""
+        if name in self.sent:  # the places within a copied class or function come with it
+            offer = _Offer(self._tops_of(name, offer.required), self._tops_of(name, offer.guessed), {})
+        required, guessed, optional = (self._untried(name, each) for each in offer)
+        values = {}
+        if self.manner.has_extras:
+            values = _fitting(optional, SPARE_BYTES)
+            values |= {path: value for path, value in guessed.items() if _loads(value)}
+            values |= _fitting_changes(name, required)
+        self.left_out |= self._worth_naming(name, required.keys() - values.keys())
+        self.withheld |= self._worth_naming(name, guessed.keys() - values.keys())
+        self._note_unsent(name, (required.keys() | guessed.keys()) - values.keys())
+        return values
+
+    def _tops_of(self, name: str, paths: Iterable[str]) -> dict[str, Any]:
+        """Return the globals in which some places are, unless the copy of their module has them already."""
+        names = self.original(name) or {}
+        tops = (set(map(_first_name, paths)) & names.keys()) - self.sent[name]
+        return {top: names[top] for top in sorted(tops)}
+
+    def _worth_naming(self, name: str, paths: Iterable[str]) -> set[str]:
+        """Return the full names of those unsent places that the job may miss."""
+        missed = (path for path in paths if path in self._mentions.names or not _is_cache(name, path))
+        return {f"{name}.{path}" for path in missed if self._is_read(path)}
 
     def _untried(self, name: str, values: dict[str, Any]) -> dict[str, Any]:
         new = {
@@ -289,12 +347,12 @@ class CallPickler(CopyingPickler):
         self._tried.update((CHANGES, f"{name}:{path}") for path in new)
         return new
 
-    def _changes(self) -> dict[str, tuple[dict[str, Any], dict[str, Any]]]:
-        """Return the values that each module must get, and those that it gets if they are small."""
+    def _changes(self) -> dict[str, _Offer]:
+        """Return the values for each module."""
         modules = self.needs.bundle.modules
         job = running.current()
         if job is not None:  # a job passes on what it has received
-            return {name: (values, {}) for name, values in job.changes.items() if name in modules}
+            return {name: _Offer(values, {}, {}) for name, values in job.changes.items() if name in modules}
         loaded = [name for name, module in modules.items() if module.mark]
         states = {name: changes.state_of(name) for name in loaded if WHOLE not in self.sent.get(name, ())}
         held = set(map(id, self._parts))
@@ -311,23 +369,31 @@ class CallPickler(CopyingPickler):
             sources_of_values = modules[name].imports(name) & differing.keys() if differing else ()
             if any(differing[each] & words_in(modules[name].source) for each in sources_of_values):
                 optional |= changes.constants_of(name)
-            required = {
-                path: value
-                for path, value in state.changed.items()
-                if not is_secret(path, value) or self._is_read(path)
-            }
-            if required or optional:
-                found[name] = required, optional
+            secrets = {path for path, value in state.changed.items() if self._is_unread_secret(path, value)}
+            required = {path: value for path, value in state.changed.items() if path not in secrets}
+            if not _COMPUTES_NAMES.isdisjoint(self._mentions.names):
+                self.withheld.update(f"{name}.{path}" for path in secrets)
+            # After an upgrade, the class of the state may be older.
+            guessed, withheld = getattr(state, "guessed", {}), getattr(state, "withheld", set())
+            if required or guessed or optional:
+                found[name] = _Offer(required, guessed, optional)
+            self.withheld |= self._worth_naming(name, withheld)
             self._note_state(name, state)
-            self._note_unsent(name, state.unchecked | state.changed.keys() - required.keys())
+            self._note_unsent(name, state.unchecked | withheld | secrets)
         return found
+
+    def _is_unread_secret(self, path: str, value: object) -> bool:
+        """Return whether an assigned value stays behind. A mere suspicion must not cost a job its value."""
+        if self._is_read(path) or not is_possible_credential(path, value):
+            return False
+        return is_credential_name(path) or is_certain_credential(path, value)
 
     def _is_read(self, path: str) -> bool:
         """Return whether code that the call needs has the name of a place."""
         bundle = self.needs.bundle
-        name = path.rpartition(".")[2]
+        name = next(each for each in reversed(path.split(".")) if each not in _OF_FUNCTIONS)
         in_sources = (name in words_in(bundle.modules[each].source) for each in bundle.needed)
-        return name in self._mentions.names or any(in_sources)
+        return name in self._mentions.names or name in self.needs.strings or any(in_sources)
 
     def _note_state(self, name: str, state: changes.State) -> None:
         """Record what tells a thread whether the job can share a module with its process."""
@@ -351,9 +417,13 @@ class CallPickler(CopyingPickler):
         reads_globals = "__main__" in self._mentions.open_modules
         has_target = any(text.startswith("__main__") for text in self.needs.strings)
         if self.manner.has_extras and (reads_globals or has_target or self._mentions.may_unpickle):
-            self.needs.spares, of_spares = spares_for(self.sent, has_functions=reads_globals or has_target)
+            spares = spares_for(self.sent, self.needs.strings, has_functions=reads_globals or has_target)
+            self.needs.spares = spares.pickles
             self.needs.is_lasting = False
-            copied |= of_spares
+            copied |= spares.copied
+            if spares.withheld:
+                fields.setdefault("withheld", {}).update(spares.withheld)
+                copied.add("__main__")  # its copy reports the lookups
             fields["reads_globals"] = reads_globals
         if copied:
             fields["copied"] = sorted(copied)
@@ -390,6 +460,42 @@ def _is_submodule(name: str, value: object) -> bool:
 
 def _first_name(path: str) -> str:
     return path.partition(".")[0]
+
+
+def _is_cache(name: str, path: str) -> bool:
+    """Return whether a place is private and starts empty, like a connection that each process creates."""
+    if not path.startswith("_"):
+        return False
+    origin = recorded_origins().get(name)
+    if origin is None or path not in origin.paths() or guesses.is_assigned(origin, path):
+        return True
+    imported = origin.as_imported(path)
+    return imported is None or (type(imported) in (list, set, dict) and not imported)
+
+
+def _fitting_changes(name: str, values: dict[str, Any]) -> dict[str, Any]:
+    """Return the changed values that can be pickled, and have not grown too much."""
+    fitting = _fitting(values, CHANGE_BYTES)
+    origin = recorded_origins().get(name)
+    imported = {} if origin is None else origin.fingerprints
+    for path in values.keys() - fitting.keys():
+        imported_bytes = getattr(imported.get(path), "size_bytes", 0)  # an older record has none
+        if imported_bytes and _fits(values[path], CHANGE_BYTES + imported_bytes):
+            fitting = {**fitting, path: values[path]}
+    return {path: value for path, value in values.items() if path in fitting}
+
+
+def _loads(value: object) -> bool:
+    """Return whether a guess is small enough and loads. Otherwise it would take the other changes with it."""
+    file = BoundedFile(CHANGE_BYTES, OverflowError)
+    pickler = Pickler(file, "")
+    try:
+        pickler.dump(value)
+        if pickler.risky:
+            try_load(file.getvalue())
+    except Exception:  # noqa: BLE001 - a user's object may raise anything
+        return False
+    return True
 
 
 def _fits(value: object, limit_bytes: int) -> bool:

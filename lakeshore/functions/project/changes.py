@@ -1,4 +1,7 @@
-"""Finds what this process has changed in a module since its import, and applies that in a job."""
+"""Finds what this process has changed in a module since its import, and applies that in a job.
+
+What cannot be shown to be unchanged is sent, or named.
+"""
 
 from __future__ import annotations
 
@@ -17,20 +20,19 @@ from lakeshore.analysis.modules import is_own, is_users_definition
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.source_scan import constants_in, depends_on_machine
 from lakeshore.base.integrations.libraries import attributes_of
-from lakeshore.functions.project import module_origins
+from lakeshore.functions.project import guesses, module_origins
+from lakeshore.functions.project.fingerprints import fingerprint, remembering
 from lakeshore.functions.project.mentions import Mentions
 from lakeshore.functions.project.module_origins import Origin, Place, is_same, origin_of
 from lakeshore.functions.project.module_places import (
     ABSENT,
-    fingerprint,
     is_data,
-    outline,
     owners_in,
     places_of,
     put,
     survives_copying,
 )
-from lakeshore.functions.project.watch import Overview, Watch
+from lakeshore.functions.project.watch import Contents, Overview, Watch
 from lakeshore.planes.place import short_id
 
 
@@ -41,38 +43,53 @@ class State(NamedTuple):
     ----------
     changed : dict
         What differs from the import.
+    guessed : dict
+        What may differ from the import, and is safe to send.
+    withheld : set of str
+        What may differ from the import, but must not be sent.
     digest : str
-        Shows most differences between two versions of `changed`. It is empty if there are none.
+        Identifies `changed` and `guessed`. It is empty if both are.
     objects : dict
         The unchanged containers and configurations, of which a job must not get a second copy.
     opaque : dict
-        Those of them in which a change would not show, such as arrays.
+        The arrays and tables among them, which an import may draw at random.
     unchecked : set of str
-        The mutable data that was not fully compared with the import, and so may have changed.
+        The mutable data that no copy can stand for.
     """
 
     changed: dict[str, Any]
+    guessed: dict[str, Any]
+    withheld: set[str]
     digest: str
     objects: dict[str, Any]
     opaque: dict[str, Any]
     unchecked: set[str]
 
 
-_known: WeakKeyDictionary[Origin, tuple[Watch, State]] = WeakKeyDictionary()
+class _Known(NamedTuple):
+    watch: Watch
+    contents: Contents
+    state: State
+
+
+_known: WeakKeyDictionary[Origin, _Known] = WeakKeyDictionary()
 
 
 def state_of(name: str) -> State:
     """Return the state of a loaded module that `is_own`."""
     origin = origin_of(name)
     known = _known.get(origin)
-    if known is None or not known[0].is_untouched():
-        known = _known[origin] = Watch(sys.modules[name], has_private=True), _read_state(origin)
-    return known[1]
+    with remembering({}):
+        if known is None or not (known.watch.is_untouched() and known.contents.are_same()):
+            watch = Watch(sys.modules[name], has_private=True)
+            known = _known[origin] = _Known(watch, Contents(watch.unwatched), _read_state(origin))
+    return known.state
 
 
 def overview_of(names: Iterable[str]) -> Overview:
     """Return what notices a change to any of these modules since their last `state_of`."""
-    return Overview([_known[origin_of(name)][0] for name in names])
+    known = [_known[origin_of(name)] for name in names]
+    return Overview([each.watch for each in known], [each.contents for each in known if each.watch.unwatched])
 
 
 def _places_to_compare(origin: Origin) -> Iterator[Place]:
@@ -96,35 +113,51 @@ def _read_state(origin: Origin) -> State:
     literals = constants_in(origin.source)
     if not module_origins.n_statements and type(origin.spec.loader) is SourceFileLoader:
         _ = origin.has_older_code  # this makes the functions from before an edit count as changed
-    changed: dict[str, Any] = {}
-    objects: dict[str, Any] = {}
-    unchecked: set[str] = set()
+    state = State({}, {}, set(), "", {}, {}, set())
     for place in _places_to_compare(origin):
-        path, owner, value = place
+        path, _, value = place
         was_changed = path in origin.changed_earlier or not is_same(literals.get(path, value), value)
         if was_changed or origin.is_rebound(place):
-            changed[path] = value
-        elif _is_mutable(value) and survives_copying(owner, value) and id(value) not in origin.borrowed:
-            (changed if origin.has_other_parts(place) else objects)[path] = value
-        elif _is_mutable(value):
-            unchecked.add(path)
-        elif type(value) is tuple and origin.has_other_parts(place):
-            changed[path] = value
-    unchecked.update(
-        path for path, each in origin.fingerprints.items() if path in objects and not each.is_complete
-    )
-    opaque = {path: value for path, value in objects.items() if _is_opaque(type(value))}
-    if opaque and depends_on_machine(origin.source):
-        opaque = {}
-    texts = [f"{path} {outline(value)} {fingerprint(value).number}" for path, value in changed.items()]
-    return State(changed, short_id(*sorted(texts)) if texts else "", objects, opaque, unchecked)
+            state.changed[path] = value
+        else:
+            _add_unassigned(state, origin, place)
+    if not depends_on_machine(origin.source):
+        state.opaque.update((path, each) for path, each in state.objects.items() if _is_opaque(type(each)))
+    sent = state.changed | state.guessed
+    texts = [f"{path} {fingerprint(value).number}" for path, value in sent.items()]
+    return state._replace(digest=short_id(*sorted(texts)) if texts else "")
+
+
+def _add_unassigned(state: State, origin: Origin, place: Place) -> None:
+    """Add a place that still has the object which the import has put there."""
+    path, owner, value = place
+    is_mutable = _is_mutable(value)
+    is_borrowed = is_mutable and id(value) in origin.borrowed
+    can_be_copied = not is_borrowed and survives_copying(owner, value)
+    if is_mutable and not can_be_copied:
+        state.unchecked.add(path)
+    if is_borrowed:
+        return
+    if origin.has_other_parts(place):
+        if can_be_copied and not guesses.may_expose_credential(origin, place):
+            state.changed[path] = value
+        else:
+            state.withheld.add(path)
+        return
+    if is_mutable and can_be_copied:
+        state.objects[path] = value
+    if guesses.is_doubtful(origin, place):
+        if guesses.may_be_sent(origin, place):
+            state.guessed[path] = value
+        else:
+            state.withheld.add(path)
 
 
 def _is_mutable(value: object) -> bool:
     kind = type(value)
     if kind in ATOMS or kind is FunctionType or kind is CodeType or issubclass(kind, (tuple, enum.Enum)):
         return False
-    is_plain = issubclass(kind, (dict, list, set, deque, SimpleNamespace, argparse.Namespace))
+    is_plain = issubclass(kind, (dict, list, set, deque, bytearray, SimpleNamespace, argparse.Namespace))
     return (is_plain or _is_opaque(kind) or is_users_definition(kind)) and is_data(value)
 
 
@@ -193,7 +226,7 @@ def may_be_written(name: str, state: State, mentions: Mentions, held: list[objec
     classes = {
         path.rstrip("."): owner for path, owner in origin_of(name).owners.items() if isinstance(owner, type)
     }
-    for path, value in (classes | state.objects | state.changed).items():
+    for path, value in (classes | state.objects | state.changed | state.guessed).items():
         if type(value) in ATOMS or not (id(value) in ids or (is_named and path in mentions.names)):
             continue
         is_container = issubclass(type(value), (MutableMapping, list, set))

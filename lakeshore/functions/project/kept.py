@@ -15,7 +15,7 @@ from lakeshore.analysis.source_scan import is_inert, words_in
 from lakeshore.base.file_version import FileVersion
 from lakeshore.functions.project.import_path import stamp_of
 from lakeshore.functions.project.record import Bundle, ModuleSource
-from lakeshore.functions.project.watch import Overview, Watch
+from lakeshore.functions.project.watch import Contents, Overview, Watch, tables_among
 
 
 class Imported(NamedTuple):
@@ -44,6 +44,8 @@ class Kept:
         self.spent = spent
         self.path: list[str] = []
         self._watches: dict[str, Watch] = {}
+        self._tables: dict[str, Contents] = {}
+        self._submitted_at: float | None = None
         self._overview = Overview([])
         self._spoiled: set[str] = set()
         self._owner: Hashable = None
@@ -84,6 +86,12 @@ class Kept:
             self._versions |= bundle.modules
             self._checked = (bundle, copied, changed)
 
+    def drop_overwritten(self, submitted_at: float | None) -> None:
+        """Drop the modules whose arrays or long containers an earlier job has changed in place."""
+        compare = Contents.seem_same if submitted_at == self._submitted_at else Contents.are_same
+        self._submitted_at = submitted_at
+        self.drop([name for name, tables in self._tables.items() if not compare(tables)])
+
     def importing(self, names: Collection[str]) -> list[str]:
         """Return the modules that import any of these, and may therefore hold their objects."""
         if self._imports.isdisjoint(names):
@@ -102,6 +110,8 @@ class Kept:
         """Take the present state of the modules for that of their import."""
         for name in (self.touched() | self.modules.keys() - self._watches.keys()).difference(without):
             self._watches[name] = Watch(self.modules[name].module, has_private=False)
+            if name not in self._tables and (tables := tables_among(self._watches[name].unwatched)):
+                self._tables[name] = Contents(tables)
         self._overview = Overview(self._watches.values())
 
     def reset(self, assigned: Collection[str], *, keeps_state: bool) -> None:
@@ -119,6 +129,7 @@ class Kept:
             sys.modules.setdefault(name, imported.module)
         self.modules = {}
         self._watches = {}
+        self._tables = {}
         self._overview = Overview([])
 
     def drop(self, names: Collection[str]) -> None:
@@ -130,6 +141,7 @@ class Kept:
             if has_editable or not version.is_editable:
                 del self.modules[name]
                 self._watches.pop(name, None)
+                self._tables.pop(name, None)
                 if sys.modules.get(name) is module:
                     del sys.modules[name]
                 if not is_inert(version.source):

@@ -72,8 +72,15 @@ def prepare(project: Project, site: Site, ending: contextlib.ExitStack) -> JobMo
         job.spares = functools.cache(functools.partial(record.read, project["spares"], site.open_content))
     owner = (project.get("submitter"), tuple(job.path), site.pool, site.files, site.mount)
     kept.check(bundle, owner, project.get("copied", ()), project.get("changed", ()))
+    if not _keeps_state(project, site):
+        kept.drop_overwritten(project.get("at"))
     _drop_users_of_copies(job, site)
     return job
+
+
+def _keeps_state(project: Project, site: Site) -> bool:
+    # The functions of a program may keep a model in a global, which its later jobs must not load again.
+    return site.pool is not None or "surroundings" not in project
 
 
 @functools.lru_cache(maxsize=16)
@@ -94,10 +101,8 @@ def _drop_users_of_copies(job: JobModules, site: Site) -> None:
 def _end(job: JobModules, site: Site) -> None:
     job.close()
     _drop_users_of_copies(job, site)
-    is_pooled = site.pool is not None
-    # The functions of a program may keep a model in a global, which its later jobs must not load again.
-    keeps_state = is_pooled or "surroundings" not in job.project
-    job.kept.reset(() if is_pooled else job.project.get("assigned", ()), keeps_state=keeps_state)
+    assigned = job.project.get("assigned", ()) if site.pool is None else ()
+    job.kept.reset(assigned, keeps_state=_keeps_state(job.project, site))
     _idle.append(job.kept)
 
 

@@ -22,18 +22,19 @@ from lakeshore.analysis.editable import is_own_editable, loaded_editable_modules
 from lakeshore.analysis.module_source import modules_imported, plain_definitions
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, loaded_own_modules, location_of, namespace_of
 from lakeshore.analysis.parsing import compile_source
+from lakeshore.analysis.parts import container_base
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations import libraries
 from lakeshore.base.patching import tolerating
+from lakeshore.functions.project.fingerprints import Fingerprint, fingerprint, remembering
 from lakeshore.functions.project.module_places import (
     ABSENT,
-    Fingerprint,
-    fingerprint,
     is_data,
     is_notebooks,
     outline,
     owners_in,
     places_of,
+    survives_copying,
 )
 from lakeshore.functions.project.module_versions import (
     is_seen_by_autoreload,
@@ -42,6 +43,7 @@ from lakeshore.functions.project.module_versions import (
     stamp_of,
 )
 from lakeshore.functions.project.plain_data import is_small_data
+from lakeshore.functions.project.unobserved import Gap
 from lakeshore.tracking.stamps import FileUse
 
 
@@ -70,6 +72,8 @@ class Origin:
         The result of `owners_in`.
     fingerprints : dict
         The `fingerprint` of the data that the import has left in each place, apart from constants.
+    gap : Gap
+        The code that may have changed the module before this record.
     outdated : dict
         The places whose value in the other process could not be sent, each with its value in this one.
     received : set of str
@@ -93,6 +97,7 @@ class Origin:
         self.source = source_of(module) or b""
         self.owners = owners_in(module)
         self.fingerprints: dict[str, Fingerprint] = {}
+        self.gap = Gap()
         self.outdated: dict[str, Any] = {}
         self.received: set[str] = set()
         self.was_changed = False
@@ -167,15 +172,27 @@ class Origin:
         return not is_same(self.imported(place.path), place.value)
 
     def is_changed(self, place: Place) -> bool:
-        """Return whether a place `is_rebound`, or its value has visibly changed."""
+        """Return whether a place `is_rebound`, or its data differs from the import in any part."""
+        if self.has_other_outline(place):  # this spares most changed values the reading
+            return True
+        imported = self.fingerprints.get(place.path)
+        return imported is not None and imported != fingerprint(place.value) and not self._is_librarys(place)
+
+    has_other_parts = is_changed
+    """The name for callers that may get an earlier class after an upgrade, whose `is_changed` sees less."""
+
+    def has_other_outline(self, place: Place) -> bool:
+        """Return whether a place `is_rebound`, or its data has another `outline`."""
         if self.is_rebound(place):
             return True
         return place.path in self._outlines and self._outlines[place.path] != outline(place.value)
 
-    def has_other_parts(self, place: Place) -> bool:
-        """Return whether a place `is_changed`, or its value contains other objects than after the import."""
-        imported = self.fingerprints.get(place.path)
-        return self.is_changed(place) or (imported is not None and imported != fingerprint(place.value))
+    def _is_librarys(self, place: Place) -> bool:
+        """Return whether a value is a library's own object, which changes whenever the library works."""
+        kind = type(place.value)
+        is_table = container_base(kind) is not None or hasattr(kind, "__array__")
+        is_managed = not is_table and not survives_copying(place.owner, place.value)
+        return is_managed or id(place.value) in self.borrowed
 
     def has_changed(self) -> bool:
         """Return whether a place `is_changed` or was deleted."""
@@ -250,6 +267,7 @@ class Origin:
         new.has_older_code = False  # it compiles each function by itself, which gives other bytecode
         data = (place for place in self.places() if is_data(place.value))
         changed = {place.path for place in data if self.has_other_parts(place)}
+        new.gap = self.gap
         new.reloaded = self.reloaded
         new.changed_earlier = self.changed_earlier | changed
         for path, value in self._values.items():
@@ -331,10 +349,11 @@ def record_new() -> None:
     names = loaded_own_modules()
     for name in _origins.keys() - names:
         del _origins[name]
-    for name in names:
-        if libraries.loaded(name) is not None:
-            with tolerating(f"record the module {name}"):
-                origin_of(name)
+    with remembering({}):  # a package often has the objects of its modules too
+        for name in names:
+            if libraries.loaded(name) is not None:
+                with tolerating(f"record the module {name}"):
+                    origin_of(name)
 
 
 def recorded_origins() -> Mapping[str, Origin]:

@@ -14,7 +14,6 @@ import enum
 import functools
 import re
 import sys
-import zlib
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice
 from pathlib import PurePath
@@ -27,7 +26,7 @@ from types import (
     ModuleType,
     SimpleNamespace,
 )
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from lakeshore.analysis.function_copies import cells_of
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, is_users_definition, namespace_of
@@ -35,8 +34,6 @@ from lakeshore.analysis.new_builtins import SENTINEL
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.functions.deferred import CLASS_ATTRIBUTES
-from lakeshore.functions.project.mentions import is_long
-from lakeshore.functions.project.plain_data import PlainReader
 
 ABSENT: Final = object()
 """The value of a place that does not exist."""
@@ -49,7 +46,6 @@ _OF_THE_PROCESS: Final = frozenset(
 """Packages whose objects are parts of a process, rather than values that a copy can stand for."""
 _CONTAINERS: Final = (list, tuple, set, frozenset, collections.deque)
 _MOST_PARTS: Final = 300
-_MOST_FINGERPRINTED: Final = 5000
 
 
 def places_of(owner: Any) -> Mapping[str, Any]:
@@ -182,7 +178,7 @@ def is_notebooks(value: Any) -> bool:
 
 
 def outline(value: object) -> str:
-    """Return a text that shows most changes to data. It is cheap, and works for what cannot be pickled."""
+    """Return a text for the first parts of data. Stored digests depend on it, but it proves no equality."""
     words = []
     parts = [value]
     for part in islice(parts, _MOST_PARTS):
@@ -198,47 +194,6 @@ def outline(value: object) -> str:
             with contextlib.suppress(RuntimeError):  # another thread is changing it
                 parts += islice(_parts_of(part), max(_MOST_PARTS - len(parts), 0))
     return " ".join(words)
-
-
-class Fingerprint(NamedTuple):
-    """A checksum of data. `is_complete` says whether it covers all parts."""
-
-    number: int
-    is_complete: bool
-
-
-def fingerprint(value: object) -> Fingerprint:
-    """Return what shows more changes than an `outline`, but is valid elsewhere only for plain data.
-
-    It covers all of the plain data, and the identity of each function, class or library's object.
-    """
-    number = 0
-    parts = [value]
-    is_complete = True
-    reader = PlainReader()
-    for part in islice(parts, _MOST_FINGERPRINTED):  # the list grows in this loop
-        if plain := reader.read(part):
-            number = zlib.crc32(b"%x" % plain.checksum(), number + 1)
-            continue
-        n_parts = len(parts)
-        if is_long(part):
-            is_complete = False
-        elif type(part) not in ATOMS:
-            with contextlib.suppress(RuntimeError):  # another thread is changing it
-                parts += islice(_parts_of(part), max(_MOST_FINGERPRINTED + 1 - n_parts, 0))
-        word = type(part).__name__.encode() if len(parts) > n_parts else _bytes_for(part)
-        number = zlib.crc32(word, number + 1)
-    return Fingerprint(number, is_complete and len(parts) <= _MOST_FINGERPRINTED)
-
-
-def _bytes_for(leaf: Any) -> bytes:
-    kind = type(leaf)
-    if kind is bytes:
-        return bytes(leaf)
-    if kind is int:
-        return b"%x" % leaf
-    is_constant = kind in ATOMS or issubclass(kind, PurePath)
-    return ascii(leaf if is_constant else id(leaf)).encode()
 
 
 def _parts_of(value: Any) -> Iterable[Any]:

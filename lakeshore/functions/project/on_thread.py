@@ -22,6 +22,7 @@ from lakeshore.base.patching import Assigned
 from lakeshore.base.processes.identity import this_process
 from lakeshore.base.text import some
 from lakeshore.functions.project import changes, forwarding, module_origins, running
+from lakeshore.functions.project.fingerprints import remembering
 from lakeshore.functions.project.import_path import read_file
 from lakeshore.functions.project.job_modules import JobModules
 from lakeshore.functions.project.module_origins import current_origin, origin_of, recorded_origins
@@ -75,7 +76,8 @@ class ModulesOfThread(JobModules):
             return False
         plan = _last_plan
         if plan is None or plan.basis != self._basis() or not plan.is_current():
-            plan = _last_plan = self._make_plan()
+            with remembering({}):
+                plan = _last_plan = self._make_plan()
         self._plan = plan
         self._own = plan.own
         self.kept.drop(self.kept.importing(plan.own - self.kept.modules.keys()))

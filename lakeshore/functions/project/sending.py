@@ -15,6 +15,7 @@ from lakeshore.analysis.source_scan import strings_in
 from lakeshore.base.processes.identity import this_process
 from lakeshore.functions import transport
 from lakeshore.functions.project import surroundings
+from lakeshore.functions.project.fingerprints import Known, remembering
 from lakeshore.functions.project.import_path import has_entry, own_path, read_file
 from lakeshore.functions.project.mentions import parts_of, strings_among
 from lakeshore.functions.project.needs import Needs
@@ -32,6 +33,7 @@ _INLINE_BYTES: Final = 2048
 _LABEL: Final = Label("your modules")
 _WITHOUT_STRINGS: Final = frozenset({int, float, bool, type(None), bytes})
 _MOST_STRINGS: Final = 200
+_FINGERPRINTS: Final = object()
 _HAS_NEEDS: Final = hasattr(transport, "with_needs")
 """False in a process that loaded `transport` before an upgrade, and this module afterwards."""
 
@@ -70,9 +72,20 @@ def names_in(arguments: list[object]) -> frozenset[str]:
 
 def describe(fn: Callable[..., Any], strings: frozenset[str] | None, **options: Any) -> dict[str, Any]:
     """Call `transport.describe` for a job."""
-    if _HAS_NEEDS:
+    if not _HAS_NEEDS:
+        return transport.describe(fn, **options)
+    with remembering(_fingerprints_in(options.get("split"))):
         return transport.describe(fn, strings=strings, **options)
-    return transport.describe(fn, **options)
+
+
+def _fingerprints_in(split: Split | None) -> Known:
+    """Return those that the calls of a batch share. A split forgets them whenever the user's code runs."""
+    known: Known | None = None if split is None else split.pickles.get(_FINGERPRINTS)
+    if known is None:
+        known = {}
+        if split is not None:
+            split.pickles.put(_FINGERPRINTS, known)
+    return known
 
 
 def needs_owners_folder(fn: Callable[..., Any], plane: Plane) -> bool:

@@ -1,23 +1,40 @@
-"""Notices quickly whether anything in some modules has changed."""
+"""Notices quickly whether anything in some modules has changed.
+
+A `Watch` compares identities, which is fast enough for each job. What identities cannot show is left to
+`Contents`, so that the two together miss no change.
+"""
 
 from __future__ import annotations
 
+import enum
 import gc
 import operator
+import time
+from array import array
 from collections import deque
 from collections.abc import Collection, Container, Iterable
-from itertools import chain, islice
+from itertools import chain
+from pathlib import PurePath
 from types import CellType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import is_users_definition, namespace_of
+from lakeshore.analysis.parts import CACHED_FUNCTION, container_base
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations.libraries import attributes_of
+from lakeshore.functions.project.fingerprints import fingerprint
 from lakeshore.functions.project.mentions import is_long
-from lakeshore.functions.project.module_places import ABSENT, put
+from lakeshore.functions.project.module_places import ABSENT, is_data, put
 from lakeshore.functions.project.plain_data import PlainReader
 
 _MOST_PARTS: Final = 5000
+"""Beyond this number of objects, a fingerprint is faster than a loop over them."""
+_MOST_APART: Final = 50
+_CHEAP_SECONDS: Final = 0.002
+_PAUSE_FACTOR: Final = 50
+_BYTES_PER_SECOND: Final = 10e9
+"""Roughly how fast an array is read."""
+_WALKED: Final = (dict, list, set, frozenset, tuple, deque, CellType)
 
 
 class _Namespace(NamedTuple):
@@ -32,6 +49,11 @@ class Watch:
     """Remembers which objects are in a module's globals, its classes, and its small or plain containers.
 
     Without `has_private`, names with a leading underscore are left out. They are typically caches.
+
+    Attributes
+    ----------
+    unwatched : list
+        The objects in which it sees no change, such as arrays.
     """
 
     def __init__(self, module: ModuleType, *, has_private: bool) -> None:
@@ -40,14 +62,15 @@ class Watch:
         self._namespaces: list[_Namespace] = []
         self._containers: list[Any] = []
         self._long: list[Any] = []
+        self.unwatched: list[Any] = []
         self._functions: list[FunctionType] = []
         values = self._add_namespace(module, namespace_of(module))
-        parts = [(value, PlainReader()) for value in values]  # as in `fingerprint`, each has its own limits
+        parts = [(value, PlainReader()) for value in values]  # each has its own limit
         seen = set()
-        for part, reader in islice(parts, _MOST_PARTS):  # the list grows in this loop
+        for part, reader in parts:  # the list grows in this loop
             if type(part) not in ATOMS and id(part) not in seen:
                 seen.add(id(part))
-                parts += ((inner, reader) for inner in self._add(part, reader))
+                parts += ((inner, reader) for inner in self._add(part, reader, n_parts=len(seen)))
         self._dicts = [each.names for each in self._namespaces]
         self._attributes = gc.get_referents(*self._dicts)
         self._items = gc.get_referents(*self._containers)
@@ -56,11 +79,12 @@ class Watch:
         self._codes = gc.get_referents(*self._functions)  # reading `__code__` would call the audit hooks
         self._lengths = list(map(len, self._long))
 
-    def _add(self, part: Any, reader: PlainReader) -> Iterable[Any]:
+    def _add(self, part: Any, reader: PlainReader, *, n_parts: int) -> Iterable[Any]:
         """Watch an object, and return the objects in it that are not watched yet."""
         kind = type(part)
         if kind is FunctionType:
-            if part.__module__ != self._name or not self._has_private:
+            is_local = "<" in part.__qualname__ and is_users_definition(part)
+            if not (part.__module__ == self._name or is_local) or not self._has_private:
                 return ()
             self._functions.append(part)
             inner = filter(None, (part.__kwdefaults__, vars(part)))
@@ -70,19 +94,33 @@ class Watch:
                 return ()
             (names,) = gc.get_referents(vars(part))  # the dict behind the read-only view
             return self._add_namespace(part, names)
-        if plain := reader.read(part):
-            self._containers += plain.containers
-        elif is_long(part):
+        if functions := _functions_in(part):
+            return functions
+        if n_parts > _MOST_PARTS and kind is not CellType:
+            return self._leave(part)
+        if containers := reader.read(part):
+            self._containers += containers
+            return ()
+        if is_long(part):
             self._long.append(part)
-        elif issubclass(kind, (dict, list, set, tuple, deque, CellType)):
+            return self._leave(part)
+        if issubclass(kind, _WALKED):
             self._containers.append(part)
             return gc.get_referents(part)
-        elif (
+        if (
             kind is SimpleNamespace
             or kind.__module__ in ("argparse", self._name)
             or is_users_definition(kind)
         ):
+            if not _has_only_attributes(kind):
+                self._leave(part)
             return self._add_namespace(part, attributes_of(part))
+        return self._leave(part)
+
+    def _leave(self, part: object) -> tuple[()]:
+        """Leave an object to `Contents`."""
+        if is_data(part) and not issubclass(type(part), (enum.Enum, PurePath)):
+            self.unwatched.append(part)
         return ()
 
     def _add_namespace(self, owner: Any, names: Any) -> list[Any]:
@@ -124,10 +162,39 @@ class Watch:
         return is_restored
 
 
+class Contents:
+    """Compares some objects with their fingerprints. Once one has differed, the answer remains False."""
+
+    def __init__(self, objects: list[Any]) -> None:
+        # Objects may lead to the same parts, which one fingerprint of all of them reads only once.
+        self._objects = objects if len(objects) <= _MOST_APART else [objects]
+        self._are_same = True
+        self._fingerprints = list(map(fingerprint, self._objects))
+        # The first reading may have loaded an integration, or used known fingerprints.
+        self._pause(sum(each.size_bytes for each in self._fingerprints) / _BYTES_PER_SECOND)
+
+    def are_same(self) -> bool:
+        """Return whether no object has changed."""
+        if self._are_same and self._objects:
+            began = time.thread_time()
+            self._are_same = list(map(fingerprint, self._objects)) == self._fingerprints
+            self._pause(time.thread_time() - began)
+        return self._are_same
+
+    def seem_same(self) -> bool:
+        """Like `are_same`, but read large objects so rarely that a series of tiny jobs stays fast."""
+        return self.are_same() if time.monotonic() >= self._due_at else self._are_same
+
+    def _pause(self, reading_seconds: float) -> None:
+        is_cheap = reading_seconds < _CHEAP_SECONDS
+        self._due_at = 0.0 if is_cheap else time.monotonic() + _PAUSE_FACTOR * reading_seconds
+
+
 class Overview:
     """Checks many watches at once, apart from their functions. Each job of a sweep can afford that."""
 
-    def __init__(self, watches: Collection[Watch]) -> None:
+    def __init__(self, watches: Collection[Watch], contents: Collection[Contents] = ()) -> None:
+        self._contents = contents
         self._holders = [each for watch in watches for each in (*watch._dicts, *watch._containers)]
         self._objects = [each for watch in watches for each in (*watch._attributes, *watch._items)]
         self._mappings = [each for watch in watches for each in watch._mappings]
@@ -141,7 +208,36 @@ class Overview:
             _are_same(gc.get_referents(*self._holders), self._objects)
             and _are_same(_keys_of(self._mappings), self._keys)
             and list(map(len, self._long)) == self._lengths
+            and all(each.seem_same() for each in self._contents)
         )
+
+
+def tables_among(objects: Iterable[object]) -> list[Any]:
+    """Return the containers and arrays. Other objects of libraries may change by merely being used."""
+    return [each for each in objects if container_base(type(each)) or _is_array(type(each))]
+
+
+def _is_array(kind: type) -> bool:
+    return hasattr(kind, "__array__") or issubclass(kind, (bytearray, array))
+
+
+def _functions_in(wrapper: Any) -> list[Any]:
+    """Return the functions of a descriptor or a decorator's object. Their defaults and closures are state."""
+    kind = type(wrapper)
+    if kind is property:
+        return [wrapper.fget, wrapper.fset]
+    if kind in (staticmethod, classmethod):
+        return [wrapper.__func__]
+    if kind is CACHED_FUNCTION:
+        return [wrapper.__wrapped__]
+    return []
+
+
+def _has_only_attributes(kind: type) -> bool:
+    """Return whether all state of a class's instances is in their ``__dict__``."""
+    bases = [each for each in kind.__mro__[:-1] if each is not SimpleNamespace]
+    is_plain = all(each.__module__ == "argparse" or is_users_definition(each) for each in bases)
+    return is_plain and not any("__slots__" in vars(each) for each in bases)
 
 
 def _keys_of(mappings: list[dict[Any, Any]]) -> list[Any]:

@@ -6,21 +6,21 @@ import enum
 import sys
 from collections.abc import Iterator
 from pathlib import PurePath
-from types import FunctionType, ModuleType
+from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import bytecode
-from lakeshore.analysis.modules import is_users_module, loaded_own_modules, namespace_of
+from lakeshore.analysis.modules import loaded_own_modules, namespace_of
 from lakeshore.analysis.parts import closure_of
-from lakeshore.analysis.primitives import ATOMS
-from lakeshore.base.integrations import libraries
 from lakeshore.cells.own_modules.left_over import left_over
 from lakeshore.cells.resume.process.addresses import Address
 from lakeshore.cells.resume.process.user_code import UserCode, home_of, layers_of
+from lakeshore.functions.project.guesses import can_change, is_token
+from lakeshore.functions.project.module_origins import Place, recorded_origins
+from lakeshore.functions.project.module_places import is_data, owners_in, places_of
 
 _CONSTANTS: Final = (str, bytes, tuple, frozenset, PurePath, enum.Enum)
-"""Values that only an assignment changes. An import may compute others, such as paths and credentials."""
-_NOT_DATA: Final = frozenset({"typing", "typing_extensions", "__future__", "logging"})
+"""An import may compute other values of these classes, such as paths and credentials."""
 
 
 class Datum(NamedTuple):
@@ -32,68 +32,68 @@ class Datum(NamedTuple):
 
 
 def data(code: UserCode) -> Iterator[Datum]:
-    """Yield the globals of all own modules, and the data that their classes and functions keep."""
-    for module in loaded_own_modules():
-        names = namespace_of(sys.modules.get(module))
-        codes = [each.code for each in code.codes if each.names is names]
-        if module in left_over and not codes:
+    """Yield the data in the places of all own modules."""
+    for name in loaded_own_modules():
+        module = sys.modules[name]
+        codes = [each.code for each in code.codes if each.names is namespace_of(module)]
+        if name in left_over and not codes:
             continue
-        rebound = {name for each in codes for name in bytecode.globals_assigned(each)}
-        for name, value in dict(names).items():
-            address = Address(module, (name,))
-            if name in rebound:
-                yield Datum(address, value, is_required=True)
-            elif not name.startswith("__"):
-                yield from _data_at(address, value, code.attribute_names)
+        rebound = {variable for each in codes for variable in bytecode.globals_assigned(each)}
+        owners = owners_in(module)
+        for start, owner in owners.items():
+            address = _address_of(Address(name), start, owners)
+            for attribute, value in places_of(owner).items():
+                if owner is module and attribute in rebound:
+                    yield Datum(address.then(attribute), value, is_required=True)
+                elif _is_saved(name, Place(start + attribute, owner, value), code):
+                    yield _datum(address.then(attribute), value)
+                elif type(value) is FunctionType and f"{start}{attribute}." not in owners:
+                    yield from _kept_by_decorator(address.then(attribute), value)
 
 
-def _data_at(address: Address, value: Any, assigned: frozenset[str]) -> Iterator[Datum]:
-    kind = type(value)
-    if issubclass(kind, type):
-        is_defined_here = (home_of(value), value.__qualname__) == (address.module, _dotted(address))
-        if is_defined_here and not issubclass(value, enum.Enum):
-            yield from _attributes_of(address, vars(value), assigned)
-    elif kind is FunctionType:
-        if any(home_of(layer) == address.module for layer in layers_of(value)):
-            yield from _attributes_of(address, vars(value), assigned)
-            yield from _kept_by_function(address, value)
-    elif _is_data(value) or (issubclass(kind, _CONSTANTS) and address.steps[-1] in assigned):
-        # An iterator has a position, which the import would reset.
-        is_iterator = hasattr(kind, "__next__") and not hasattr(kind, "fileno")
-        yield Datum(address, value, is_required=is_iterator)
-
-
-def _dotted(address: Address) -> str:
-    return ".".join(map(str, address.steps))
-
-
-def _attributes_of(address: Address, names: Any, assigned: frozenset[str]) -> Iterator[Datum]:
-    for name, value in dict(names).items():
-        if not name.startswith("__"):
-            yield from _data_at(address.then(name), value, assigned)
-
-
-def _kept_by_function(address: Address, function: FunctionType) -> Iterator[Datum]:
-    """Yield the mutable defaults of a function, and the data in its closure."""
-    defaults = {
-        "__defaults__": function.__defaults__ or (),
-        "__kwdefaults__": (function.__kwdefaults__ or {}).values(),
-    }
-    for name, values in defaults.items():
-        if any(type(value) not in ATOMS and _is_data(value) for value in values):
-            yield Datum(address.then(name), getattr(function, name), is_required=False)
-    for index, value in closure_of(function).items():
-        if _is_data(value):
-            yield Datum(address.then("__closure__", index, "cell_contents"), value, is_required=False)
-
-
-def _is_data(value: object) -> bool:
-    kind = type(value)
-    if issubclass(kind, (*_CONSTANTS, type, ModuleType)) or hasattr(kind, "__get__"):
+def _is_saved(module: str, place: Place, code: UserCode) -> bool:
+    """Return whether a place has data that the next attempt may lack."""
+    path, _, value = place
+    if path.endswith("__kwdefaults__"):
+        return any(map(can_change, (value or {}).values()))
+    if path.endswith("__defaults__"):
+        return can_change(value)
+    if not is_data(value) or is_token(value):
         return False
-    # An object without any state is a sentinel, which must remain the module's own.
-    is_plain_instance = kind.__bases__ == (object,) and is_users_module(home_of(value))
-    if kind is object or (is_plain_instance and kind.__dictoffset__ and not libraries.attributes_of(value)):
-        return False
-    is_function = callable(value) and not libraries.attributes_of(value)
-    return not is_function and home_of(value) not in _NOT_DATA
+    if not issubclass(type(value), _CONSTANTS) or can_change(value):
+        return True
+    origin = recorded_origins().get(module)
+    is_rebound = origin is not None and origin.is_rebound(place)
+    return is_rebound or path.rpartition(".")[2] in code.attribute_names
+
+
+def _datum(address: Address, value: object) -> Datum:
+    kind = type(value)
+    is_iterator = hasattr(kind, "__next__") and not hasattr(kind, "fileno")
+    return Datum(address, value, is_required=is_iterator)  # the import would reset its position
+
+
+def _address_of(address: Address, start: str, owners: dict[str, Any]) -> Address:
+    """Return the address of an owner, given that of its module. The two name some steps differently."""
+    path = ""
+    for name in start.split(".")[:-1]:
+        outer = owners.get(path)
+        path += f"{name}."
+        variables = bytecode.closure_variables(outer.__code__) if type(outer) is FunctionType else ()
+        if name in variables:
+            address = address.then("__closure__", variables.index(name))
+        elif name != "__func__" or type(address.read()) is not staticmethod:  # a class unwraps that itself
+            address = address.then(name)
+    return address
+
+
+def _kept_by_decorator(address: Address, wrapper: FunctionType) -> Iterator[Datum]:
+    """Yield what a library's decorator keeps for one of the module's functions, such as its overloads."""
+    if not any(home_of(layer) == address.module for layer in layers_of(wrapper)):
+        return
+    kept = {address.then(name): value for name, value in vars(wrapper).items() if name[:2] != "__"}
+    for index, value in closure_of(wrapper).items():
+        kept[address.then("__closure__", index, "cell_contents")] = value
+    for inner, value in kept.items():
+        if is_data(value) and not is_token(value) and not issubclass(type(value), _CONSTANTS):
+            yield Datum(inner, value, is_required=False)
