@@ -4,7 +4,8 @@ There are two predicates, because the two mistakes have different costs:
 
 - `is_possible_credential` is for values that are sent on a guess, or only shown. Leaving one out costs
   little.
-- `is_certain_credential` is for values that code needs. A mistake would refuse a cell or lose a variable.
+- `is_certain_credential` is for values that code needs. A mistake would refuse a cell or lose a variable, so
+  a wider rule would break notebooks that work.
 
 Each certain credential is also a possible one. Both predicates look into containers and into the attributes
 of objects, within fixed limits, and run none of the user's code. `lakeshore.shipping.credentials` judges the
@@ -16,11 +17,20 @@ from __future__ import annotations
 import contextlib
 import enum
 import functools
+import io
 import re
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType
+from pathlib import PurePath
+from types import (
+    FunctionType,
+    GetSetDescriptorType,
+    MemberDescriptorType,
+    MethodType,
+    ModuleType,
+    SimpleNamespace,
+)
 from typing import Any, Final, NamedTuple
 
 SCHEMES: Final = ("bearer", "basic", "token", "bot", "key", "apikey", "api-key")
@@ -37,9 +47,19 @@ def is_certain_credential(name: str, value: object) -> bool:
     return any(map(_is_certain, _texts_in(name, value)))
 
 
+def suggests_credential(name: str) -> bool:
+    """Return whether a name gives any reason to doubt its value, as ``model_key`` does."""
+    return _hint_of(name) >= _Hint.VAGUE
+
+
 def is_credential_name(name: str) -> bool:
-    """Return whether a name alone announces a credential, as ``api_key`` does and ``sort_key`` does not."""
-    return _hint_of(name) >= _Hint.SECRET
+    """Return whether a name announces a credential, as ``api_key`` does."""
+    return _hint_of(name) >= _Hint.LIKELY
+
+
+def has_credential_form(text: str) -> bool:
+    """Return whether a text shows that it has a credential, as ``?token=…`` does and a random id does not."""
+    return _is_possible(_Text(text[:_MOST_CHARACTERS], _Hint.PUBLIC, is_data=False))
 
 
 def is_placeholder(text: str) -> bool:
@@ -49,16 +69,14 @@ def is_placeholder(text: str) -> bool:
 
 def redacted(text: str) -> str:
     """Return a program's output without the words that may be credentials."""
-    text = _SELF_EVIDENT.sub(_masked, _ASSIGNMENT.sub(_without_value, text))
-    return _LONG_RUN.sub(lambda found: "***" if _is_random(found[0]) else found[0], text)
+    text = _ASSIGNMENT.sub(_without_value, text)
+    text = _LONG_RUN.sub(lambda found: "***" if _is_random(found[0]) else found[0], text)
+    text = _CERTAIN_FORM.sub(lambda found: f"{found['user']}***@" if found["user"] else "***", text)
+    return _POSSIBLE_FORM.sub("***", text)
 
 
 def _without_value(found: re.Match[str]) -> str:
     return f"{found['start']}***" if _hint_of(found["name"]) >= _Hint.VAGUE else found[0]
-
-
-def _masked(found: re.Match[str]) -> str:
-    return f"{found['user']}***@" if found["user"] else "***"
 
 
 # Names
@@ -70,36 +88,42 @@ class _Hint(enum.IntEnum):
     PUBLIC = 0  # `revision`, whose value looks random without being secret
     NONE = 1
     VAGUE = 2  # `key` or `token_file`
-    LIKELY = 3  # `lab_token`
+    LIKELY = 3  # `auth` or `password_of_db`
     SECRET = 4  # `api_key`
-    PASSWORD = 5  # a person chooses it, so it may have any form
+    PIN = 5  # also `db_pass`. Such short words have other meanings too
+    PASSWORD = 6  # a person chooses it, so it may have any form
 
 
 _WORD: Final = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
 _HARMLESS: Final = re.compile(
     r"""\b(
-      (pad|padding|[bes]os|eo[dt]|unk|unknown|oov|cls|sep|mask|blank|special|start|end|stop|image|new
-       |max|min|num|n) \ tokens?
+      (pad|padding|[bes]os|eo[dt]|unk|unknown|oov|cls|sep|mask|blank|special|start|end|stop|image
+       |max|max\ new|min|num|n|next|page|continuation) \ tokens?
     | (sort|primary|foreign|partition|group|join|index|cache|dict|label|metric|public) \ keys?
     | (forward|backward|first|second|last|single|multi|low|high|band|per|num|n) \ pass
     | pin \ memory | pass \ (at|rate|through)
     )\b""",
     re.VERBOSE,
 )
-_PASSWORD: Final = r"\w*pass(?:word|wd|phrase|code)s?|(?:db|pg|ssh|smtp)?(?:pass|pwd?)|pin"  # noqa: S105 - names
-_SECRET: Final = (
-    r"\w*(?:secret|credential)s?|creds|(?:basic|o)?auth|authorization|cookies?|userinfo|pat|^token"  # noqa: S105
-    r"|\w*(?:api|access|auth|private|secret|license|subscription|signing|encryption|master|account) ?keys?"
-    r"|(?:access|\bad|api|auth|bearer|bot|github|hf|hub|refresh|session) ?tokens?|auth headers?"
+_DESCRIPTIONS: Final = "col|column|field|name|label|word|len|length|mode|type|file|path|dir|env|var|prompt"
+"""The last words of names that only say something about a credential."""
+_PASSWORD: Final = r"\w*passw(?:or)?ds?"  # noqa: S105 - a pattern for names
+_PIN: Final = r"\w*(?:(?<!by)(?<!com)(?<!low)(?<!high)(?<!band)pass|passphrase|passcode|pwd)|pw|pin"
+_SECRET: Final = r"\w*secrets?|authorization|\w*(?:api|access|private) ?keys?"  # noqa: S105 - likewise
+_LIKELY: Final = (
+    r"\w*(?:credentials?|auth)|creds|cookies?|userinfo|pat|(?:access|api|auth|github|hf) ?tokens"
+    r"|\w*(?:auth|secret|license|subscription|signing|encryption|master|account) ?keys?"
 )
-_VAGUE: Final = r"\w*(?:key|token)s?|session(?:id)?|private|signature|webhooks?|login"
-_SUBJECTS: Final = (
+_VAGUE: Final = r"\w*(?:key|token)s?|session(?:id)?|private|signature|webhooks?|^login$"
+_HINTS: Final = (
     (_Hint.PASSWORD, re.compile(rf"\b(?:{_PASSWORD})$")),
-    (_Hint.SECRET, re.compile(rf"\b(?:{_SECRET})$")),
-    (_Hint.LIKELY, re.compile(r"token$")),
+    (_Hint.PIN, re.compile(rf"\b(?:{_PIN})$")),
+    (_Hint.SECRET, re.compile(rf"\b(?:{_SECRET}|secret key|\w*token)$")),
+    (_Hint.LIKELY, re.compile(rf"\b(?:{_LIKELY}|auth headers?|x .*key)$")),
+    (_Hint.LIKELY, re.compile(rf"\b(?:{_PASSWORD}|{_SECRET})\b(?!.*\b(?:{_DESCRIPTIONS})s?$)")),
+    (_Hint.VAGUE, re.compile(rf"\b(?:{_PASSWORD}|{_PIN}|{_SECRET}|{_LIKELY}|{_VAGUE})\b")),
 )
-"""The last word of a name says what the value is."""
-_ANYWHERE: Final = re.compile(rf"\b(?:{_PASSWORD}|{_SECRET}|{_VAGUE})\b")
+"""The first match counts. The last word of a name says most about its value."""
 _STAGE: Final = re.compile(r"( (prod|production|dev|staging|test|old|new|str|value|b))+$")
 _PUBLIC: Final = re.compile(
     r"\b(revision|rev|commit|sha|md|hash|hashes|digest|checksum|fingerprint|etag|uuid|ids?|version|model"
@@ -114,19 +138,14 @@ def _hint_of(name: str) -> _Hint:
     owner, _, last = name.rpartition(".")
     words = " ".join(_WORD.findall(last)).lower()
     subject = _STAGE.sub("", _HARMLESS.sub("-", words))
-    hint = next((hint for hint, pattern in _SUBJECTS if pattern.search(subject)), _Hint.NONE)
-    if last.lower().startswith("x-") and last.lower().endswith(("-key", "-token")):  # an HTTP header
-        hint = _Hint.SECRET
-    elif hint is _Hint.NONE and _ANYWHERE.search(subject):
-        hint = _Hint.VAGUE
-    elif hint is _Hint.NONE and _PUBLIC.search(words):
-        hint = _Hint.PUBLIC
+    default = _Hint.PUBLIC if _PUBLIC.search(words) else _Hint.NONE
+    hint = next((hint for hint, pattern in _HINTS if pattern.search(subject)), default)
     return max(hint, _inherited(_hint_of(owner))) if owner else hint
 
 
 def _inherited(hint: _Hint) -> _Hint:
     """Return what the name of a container says about its items. Those of ``tokens`` are just words."""
-    return hint if hint >= _Hint.SECRET else _Hint.PUBLIC
+    return hint if hint >= _Hint.LIKELY else _Hint.PUBLIC
 
 
 # Texts
@@ -146,45 +165,52 @@ class _Text(NamedTuple):
     is_data: bool
 
 
-_FILLED: Final = r"(?![{<*]|%[s(]|\$[{(]|\$[A-Z_]+\b)"
+_FILLED: Final = r"(?![{<*?]|:[a-z_]+\b(?!-)|%[s(]|\$[{(]|\$[A-Z_]+\b)"
 """What follows is a value, and not a gap in a template."""
-_SELF_EVIDENT: Final = re.compile(
+_CERTAIN_FORM: Final = re.compile(
     rf"""
-      (?P<user> ://[^/@\s:]{{0,200}}: ) {_FILLED} [^/@\s]{{1,500}} @
-    | (?<![\w-]) (?: sk-|[sr]k_(?:live|test)_|hf_|gh[oprsu]_|github_pat_|glpat-|gsk_|xox\w-|pypi-|AIza )
-      (?=[\w-]{{0,100}}(?:\d|[A-Z]|[a-z]{{16}})) [\w-]{{16,}}
-    | \b (?:AKIA|ASIA) [A-Z0-9]{{16}} \b
-    | (?<![\w-]) eyJ [\w-]{{8,}}+ \. [\w-]{{8,}}+ \. [\w-]*
-    | -----BEGIN\ [A-Z\ ]{{0,20}} PRIVATE\ KEY
-    | (?: hooks\.slack\.com/services | discord(?:app)?\.com/api/webhooks ) / \w \S*
-    | \b Bearer\ (?=[a-z]{{0,100}}[\dA-Z._-]\w) [\w.+/=-]{{8,}}
+      (?P<user> ://[^/@\s:]{{0,200}}: ) {_FILLED} [^/@\s]{{1,2000}} @
+    | (?<![\w-]) (?: sk-|hf_|gh[pos]_|xox\w- ) (?=[\w-]{{0,100}}(?:\d|[A-Z]|[a-z]{{16}})) [\w-]{{16,}}
+    | \b AKIA [A-Z0-9]{{16}}
     """,
     re.VERBOSE,
 )
-"""The forms that only credentials have."""
+_POSSIBLE_FORM: Final = re.compile(
+    r"""
+      (?<![\w-]) (?: [sr]k_(?:live|test)_|gh[ru]_|github_pat_|glpat-|gsk_|pypi-Ag|AIza ) [\w-]{16,}
+    | (?<![\w-]) eyJ [\w-]{8,}+ \. [\w-]{8,}+ \. [\w-]*
+    | -----BEGIN\ [A-Z\ ]{0,20} PRIVATE\ KEY
+    | (?: hooks\.slack\.com/services | discord(?:app)?\.com/api/webhooks ) / \w \S*
+    | \b Bearer\ (?=[a-z]{0,100}[\dA-Z._-]\w) [\w.+/=-]{8,}
+    """,
+    re.VERBOSE,
+)
 _ASSIGNMENT: Final = re.compile(
     rf"""
     (?P<start> (?<![\w-]) (?P<name> [\w-]{{0,60}} (?:key|token|secret|pass\w{{0,6}}|pwd|sig|auth\w{{0,9}}) )
       (?P<sign> ["'\]\ ]{{0,3}} [=:] \ {{0,3}} ["']? ) (?: (?:{"|".join(SCHEMES)})\ )? )
-    {_FILLED} (?P<value> [^\s"',;)&=]+ )
+    {_FILLED} (?!=) (?P<value> (?: [^\s"',;)&] | ;(?!\w+=|\s|$) )+ )
     """,
     re.VERBOSE | re.IGNORECASE,
 )
 """A named value within a text, such as a connection string, the query of a URL, or JSON."""
+_SIGN: Final = re.compile("[=:]")
 _SCHEME: Final = re.compile(f"(?i)^({'|'.join(SCHEMES)}) ")
 _PLACEHOLDER: Final = re.compile(
     r"(?i).?|empty|none|n/?a|dummy|fake|test|unused|anything|ollama|lm-studio|(sk-)?not?.(key.)?(needed|required)"
 )
-_SWITCH: Final = re.compile(r"(?i)[01]?|true|false|yes|no|on|off|none|pass(ed)?")
-_MARKER: Final = re.compile(r"(?s)\s*(<.*>|\[\w*\]|\W*)\s*")
-"""A special token of a tokenizer."""
+_SWITCH: Final = re.compile(r"(?i)\d{0,2}|true|false|yes|no|on|off|none|pass(ed)?")
+_MARKER: Final = re.compile(r"(?s)\s*+(<.*>|\[\w*\]|\W*+)\s*|.*(\\[wsdpb]|\[\^?\w-\w).*")
+"""A special token of a tokenizer, or its regular expression."""
 _PLAIN: Final = re.compile(
-    r"(?:[^\W\d_]{1,15}\d{0,2}(?:[_./ ]+|$)){1,5}|-?\d{1,5}(\.\d+)?|[^\W\d_]+(,? [^\W\d_]+){3,}\W*"
+    r"(?:[^\W\d_]{1,15}\d{0,2}(?:[_./ ]+|$)){1,5}|-?\d{1,9}(\.\d+)?|[^\W\d_]+(,? [^\W\d_]+){3,}\W*"
 )
 """A word, the name of a column or a file, a small number, or a sentence."""
 _GENERATED: Final = re.compile(r"(?=.*[\d-])[\w+/=.:-]{8,}")
 _HTTP_USER: Final = re.compile(r"https?://[^/@\s:{]+@")
-_PATH: Final = re.compile(r"[/~.]|[A-Za-z]:\\|[\w./-]+\.[a-z]\w{0,11}$")
+_PATH: Final = re.compile(r"[/~.]|[A-Za-z]:\\|[\w./-]+\.[a-z][a-z\d]{0,11}$")
+_REPOSITORY: Final = re.compile(r"(?=.*/)(?=.*[-_.])[A-Za-z0-9]{1,12}([-_./][A-Za-z0-9]{1,12})+")
+"""A relative path or a model's name, such as ``Qwen/Qwen2.5-0.5B``, which consists of short words."""
 _RUN: Final = re.compile(r"[A-Za-z0-9]+")
 _LONG_RUN: Final = re.compile(r"(?<![A-Za-z0-9])(?!0x)[A-Za-z0-9]{24,}+\b(?![/.]\w)")
 _PIECE: Final = re.compile(rf"{_WORD.pattern}|\d+")
@@ -196,25 +222,28 @@ _RANDOM_LENGTHS: Final = range(16, 4096)
 
 def _is_certain(found: _Text) -> bool:
     text, hint, is_data = found
-    if _SELF_EVIDENT.search(text) or any(map(_is_certain, _assigned_in(text))):
+    if _CERTAIN_FORM.search(text):
         return True
     if hint <= _Hint.NONE or is_placeholder(text) or _SWITCH.fullmatch(text):
         return False
     if hint is _Hint.PASSWORD:
         return not (is_data and _PLAIN.fullmatch(text))
     word = _SCHEME.sub("", text).strip()
-    if hint is _Hint.VAGUE or _PATH.match(word):
-        return not is_data and _is_opaque(word) and "://" not in word
-    return _is_opaque(word) or _GENERATED.fullmatch(word) is not None
+    if hint is _Hint.SECRET and _GENERATED.fullmatch(word):
+        return True
+    return not (is_data and hint is _Hint.VAGUE) and "://" not in word and _is_opaque(word)
 
 
 def _is_possible(found: _Text) -> bool:
     text, hint, is_data = found
-    if _is_certain(found):
+    if _is_certain(found) or _POSSIBLE_FORM.search(text) or any(map(_is_possible, _assigned_in(text))):
         return True
-    if is_data or _SWITCH.fullmatch(text):
+    if _SWITCH.fullmatch(text):
         return False
-    if hint is _Hint.PASSWORD or _HTTP_USER.search(text) or any(map(_is_possible, _assigned_in(text))):
+    if is_data:
+        is_word = _PLAIN.fullmatch(text) or _MARKER.fullmatch(text)
+        return hint >= _Hint.LIKELY and not is_word
+    if hint >= _Hint.PIN or _HTTP_USER.search(text):
         return True
     if _MARKER.fullmatch(text):
         return False
@@ -230,15 +259,17 @@ def _assigned_in(text: str) -> Iterator[_Text]:
         is_signature = found["name"].lower() == "sig"
         hint = _Hint.SECRET if is_signature else _hint_of(found["name"])
         is_prose = found["sign"].rstrip() == ":"  # as in "password: the user's password"
-        yield _Text(found["value"][:_LONGEST_NAME].replace(":", "-"), hint, is_data=is_prose)
+        yield _Text(_SIGN.sub("-", found["value"][:_LONGEST_NAME]), hint, is_data=is_prose)
 
 
 def _is_opaque(text: str) -> bool:
-    """Return whether a text is one word that a machine seems to have drawn at random, and not a path."""
-    if len(text) not in _RANDOM_LENGTHS or not text.isascii() or len(text.split()) > 1 or _PATH.match(text):
+    """Return whether a text is one word that a machine seems to have drawn at random."""
+    if len(text) not in _RANDOM_LENGTHS or not text.isascii() or len(text.split()) > 1:
         return False
     is_alphabet = len(set(text)) == len(text) and ("abcdef" in text.lower() or "012345" in text)
-    return not is_alphabet and any(map(_is_random, (text, *_RUN.findall(text))))
+    if is_alphabet or _PATH.match(text) or _REPOSITORY.fullmatch(text):
+        return False
+    return any(map(_is_random, (text, *_RUN.findall(text))))
 
 
 def _is_random(text: str) -> bool:
@@ -267,14 +298,27 @@ class _Part(NamedTuple):
 _MOST_PARTS: Final = 2000
 _MOST_CHARACTERS: Final = 100_000
 """How much of a value is searched, beginning with its outer parts."""
+_LEAST_CHARACTERS: Final = 300
+"""How much of each text is read even after that."""
 _MOST_ITEMS: Final = 500
 """How many items of one container are searched."""
 _FEW_ENTRIES: Final = 64
 _FEW_ITEMS: Final = 8
 """A larger mapping, or a longer sequence, holds data rather than settings."""
 _SEQUENCES: Final = (list, tuple, set, frozenset, deque)
-_WITHOUT_TEXT: Final = (type, ModuleType, FunctionType, int, float, type(None))
-_NUMERIC_PASSWORDS: Final = range(100, 10**20)
+_WITHOUT_TEXT: Final = (
+    type,
+    ModuleType,
+    FunctionType,
+    PurePath,
+    io.IOBase.__mro__[1],
+    int,
+    float,
+    type(None),
+)
+_RECORDS: Final = (SimpleNamespace, functools.partial, MethodType)
+"""The classes whose `__reduce__` keeps their attributes. That of a logger, for example, only gives a name."""
+_PINS: Final = range(100, 10**9)
 
 
 def _texts_in(name: str, value: object) -> Iterator[_Text]:
@@ -282,28 +326,28 @@ def _texts_in(name: str, value: object) -> Iterator[_Text]:
     seen = set()
     room = _MOST_CHARACTERS
     for part in islice(waiting, _MOST_PARTS):
-        text = _text_of(part, room)
+        text = _beginning_of(part.value, max(room // 2, _LEAST_CHARACTERS))
         if text is not None:
-            room -= min(len(text), room // 2)  # the texts after a long one are still read
+            room -= len(text)
             yield _Text(text, part.hint, part.is_data)
+        elif type(part.value) is int:
+            if part.hint >= _Hint.PIN and part.value in _PINS:
+                yield _Text(str(part.value), _Hint.PIN, part.is_data)
         elif len(waiting) < _MOST_PARTS and (id(part.value), part.hint) not in seen:
             seen.add((id(part.value), part.hint))
             with contextlib.suppress(RuntimeError):  # another thread has changed the container
                 waiting += _parts_of(part)
 
 
-def _text_of(part: _Part, length: int) -> str | None:
-    """Return the beginning of a value that is a text, or a password of digits. Otherwise return None."""
-    value = part.value
+def _beginning_of(value: Any, length: int) -> str | None:
+    """Return the first characters of a string or of bytes, and None for any other value."""
     kind = type(value)
-    beginning = slice(max(length // 2, 500))
     if issubclass(kind, str):
-        return str.__getitem__(value, beginning)
-    for base in (bytes, bytearray):
-        if issubclass(kind, base):
-            return base.__getitem__(value, beginning).decode("latin-1")  # type: ignore[arg-type]
-    if kind is int and part.hint is _Hint.PASSWORD and not part.is_data and value in _NUMERIC_PASSWORDS:
-        return str(value)
+        return str.__getitem__(value, slice(length))
+    if issubclass(kind, bytes):
+        return bytes.__getitem__(value, slice(length)).decode("latin-1")
+    if issubclass(kind, bytearray):
+        return bytearray.__getitem__(value, slice(length)).decode("latin-1")
     return None
 
 
@@ -325,7 +369,9 @@ def _parts_of(part: _Part) -> Iterator[_Part]:
                 yield from _entries(zip(fields, items, strict=True), part, is_data=False)
             else:
                 yield from _items(items, part)
-    if kind is not dict and not any(kind is base for base in _SEQUENCES):
+    if issubclass(kind, enum.Enum):
+        yield from (part._replace(value=item) for name, item in _attributes_of(value) if name == "_value_")
+    elif issubclass(kind, _RECORDS) or _class_attribute(kind, "__reduce__") is object.__reduce__:
         yield from _entries(_attributes_of(value), part, is_data=False)
 
 
@@ -341,7 +387,8 @@ def _entries(entries: Iterable[tuple[Any, Any]], owner: _Part, *, is_data: bool)
 
 
 def _items(items: list[Any], owner: _Part) -> Iterator[_Part]:
-    hint = _Hint.NONE if owner.hint in (_Hint.VAGUE, _Hint.LIKELY) else owner.hint
+    is_words = owner.hint is _Hint.VAGUE and len(items) != 2  # a pair may be a login
+    hint = _Hint.NONE if is_words else owner.hint
     is_data = owner.is_data or len(items) > _FEW_ITEMS
     if len(items) == 2 and type(items[0]) in (str, bytes):  # a header, but perhaps just two words
         yield from _entries([(items[0], items[1])], owner, is_data=True)
@@ -366,9 +413,11 @@ def _class_attribute(kind: type, name: str) -> object:
 def _attributes_of(value: object) -> Iterator[tuple[Any, Any]]:
     """Yield what an object stores in its dictionary and its slots."""
     for names in _namespaces_of(type(value)):
-        for name in list(names) if "__slots__" in names else ("__dict__",):
+        has_slots = "__slots__" in names or issubclass(type(value), _RECORDS)
+        for name in list(names) if has_slots else ("__dict__",):
             member = names.get(name)
-            if type(member) not in (GetSetDescriptorType, MemberDescriptorType) or name == "__weakref__":
+            is_dictionary = name == "__dict__" and type(member) is GetSetDescriptorType
+            if not (is_dictionary or type(member) is MemberDescriptorType):
                 continue
             with contextlib.suppress(AttributeError, TypeError):  # the slot is empty, or of another class
                 stored = member.__get__(value)

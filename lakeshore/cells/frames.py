@@ -22,6 +22,7 @@ from lakeshore.analysis.bytecode import named_parameters
 from lakeshore.analysis.modules import is_users_definition, is_users_module
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
+from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.cells import arrays
@@ -29,7 +30,6 @@ from lakeshore.cells.clients import credentials, kinds, search
 from lakeshore.cells.descriptions import describe
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling.picklers import TooLarge
-from lakeshore.cells.settings.environment import is_private
 from lakeshore.functions.pickler import BoundedFile
 
 _MOST_FRAMES: Final = 100
@@ -147,7 +147,7 @@ class _Recorder:
         self._credentials = [
             value
             for name, value in os.environ.items()
-            if len(value) >= _SHORTEST_CREDENTIAL and is_private(name, value)
+            if len(value) >= _SHORTEST_CREDENTIAL and is_possible_credential(name, value)
         ]
         self._credentials += search.credentials_in(list(kinds.known.values()))
         self._credentials += credentials.memory.received

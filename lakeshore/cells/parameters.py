@@ -21,12 +21,12 @@ from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import parse_cell
 from lakeshore.analysis.scopes import bindings
 from lakeshore.analysis.top_values import Path, constant_of, name_of, path_of, starts_with, top_values
+from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.base.integrations.features import Feature
 from lakeshore.base.patching import tolerating
 from lakeshore.cells.request import Cell
-from lakeshore.cells.settings.environment import is_private
 
 MOST_PARAMETERS: Final = 200
 _MOST_ENTRIES: Final = 64
@@ -41,11 +41,6 @@ _SETTINGS_CLASS: Final = re.compile(
     re.IGNORECASE,
 )
 _DECLARED_FIELDS: Final = frozenset({"__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields__"})
-_WORD: Final = re.compile(r"[A-Z]?[a-z]+|[A-Z]+")
-_NAMES_TEXT: Final = re.compile(r"tokens|keys|session|\w+(token|key)", re.IGNORECASE)
-"""Words that may name a credential if the value is text, but not if it is a number."""
-_REPOSITORY: Final = re.compile(r"(?=.*/)(?=.*[-_.])[A-Za-z0-9]{1,12}([-_./][A-Za-z0-9]{1,12})+")
-"""A relative path or a model's name, such as ``Qwen/Qwen2.5-0.5B``, which consists of short words."""
 OPTIMIZER_GROUPS: Final = Feature[str]("sweeps")
 """By class, the attribute of an optimizer that has a dict of settings for each group of weights."""
 _OF_OPTIMIZER: Final = ("lr", "initial_lr", "momentum", "weight_decay")
@@ -71,7 +66,7 @@ def parameters_of(cell: Cell, namespace: Mapping[str, Any], outdated: Collection
         _add_top_values(found, tree)
         for path in found.keys() & _growing(tree):
             del found[path]
-        public = [path for path, value in found.items() if not is_credential(name_of(path), value)]
+        public = [path for path, value in found.items() if not is_possible_credential(name_of(path), value)]
         for path in sorted(public, key=lambda path: len(path) > 1)[:MOST_PARAMETERS]:
             parameters[name_of(path)] = found[path]
     return parameters
@@ -262,16 +257,3 @@ def attributes_of(obj: Any) -> dict[str, Any]:
             except AttributeError:  # the slot is empty
                 continue
     return attributes
-
-
-def is_credential(name: str, value: Any) -> bool:
-    """Return whether a result of `small_value` may be a credential."""
-    if type(value) in (list, tuple):
-        return any(is_credential(name, item) for item in value)
-    if type(value) is int:  # `pin` and `password` are, whereas `max_tokens` and `num_key_heads` are not
-        words = _WORD.findall(name)
-        return bool(words) and not _NAMES_TEXT.fullmatch(words[-1]) and is_private(words[-1], "1")
-    if type(value) is not str:
-        return False
-    is_repository = _REPOSITORY.fullmatch(value)  # only its name can then suggest a credential
-    return is_private(name.replace(".", "_"), "1" if is_repository else value)

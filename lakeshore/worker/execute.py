@@ -30,13 +30,14 @@ from lakeshore.errors import (
 from lakeshore.functions import copies
 from lakeshore.functions.body import BodyWrapper, run_body
 from lakeshore.functions.logs import logs_as
+from lakeshore.functions.project import withheld
 from lakeshore.planes.contract import Claimed
 from lakeshore.wire import readers, resumable
 from lakeshore.wire.notice import KIND as NOTICE
 from lakeshore.worker import display, job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children.outdated import OutdatedProcess
-from lakeshore.worker.job_project import JobProject
+from lakeshore.worker.job_project import JobProject, stored_project
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import Done, Failed, Outcome, Stopped, failed, user_traceback
 from lakeshore.worker.output import Sink
@@ -166,6 +167,9 @@ class _Run:
         )
         try:
             return self._load_and_call(mount, relocate, project)
+        except Exception as error:
+            withheld.explain(error, stored_project(self._state.envelope).get("withheld", {}))
+            raise
         finally:
             if not self._state.is_forked():
                 with self._state.cancel.postponed():

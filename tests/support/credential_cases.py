@@ -5,13 +5,14 @@ from __future__ import annotations
 import argparse
 import collections
 import dataclasses
+import functools
+import logging
 import types
 from typing import Any, NamedTuple
 
 SECRET = "made-up-4711"
-"""Each credential contains this text, unless its form does not allow that."""
 RANDOM = "q7Zp2Lx9Vb4Nw8Rt1Ky6Hd3F"
-NAMES = {"argparse": argparse, "collections": collections, "dataclasses": dataclasses, "types": types}
+NAMES = {each.__name__: each for each in (argparse, collections, dataclasses, functools, logging, types)}
 IMPORTS = f"import {', '.join(NAMES)}"
 
 
@@ -37,7 +38,6 @@ def _cases(text: str) -> list[Case]:
 CERTAIN = _cases("""
 DATABASE_URL = 'postgresql://ana:$SECRET@db/lab'
 BROKER = 'redis://:$SECRET@cache:6379/0'
-DB_PASS = '$SECRET'
 PGPASSWORD = '$SECRET'
 dbPassword = '$SECRET'
 API_KEY = '$SECRET'
@@ -45,19 +45,9 @@ API_KEY_2 = '$SECRET'
 LAB_TOKEN = '$SECRET'
 OPENAI_KEY = '$RANDOM'
 CLIENT_SECRET = b'$SECRET'
-DSN = 'host=db password=$SECRET'
-ODBC = 'Server=db;Uid=ana;Pwd=$SECRET;'
-FEED = 'https://example.org/feed?page=1&token=$SECRET'
-BLOB = 'https://example.org/data.csv?sv=2024&sig=$SECRET'
-JSON = '{"user": "ana", "password": "$SECRET"}'
 FIRST = 'sk-proj-$SECRET-0815'
 SECOND = 'hf_$RANDOM'
-THIRD = 'Bearer $SECRET'
-PEM = '-----BEGIN RSA PRIVATE KEY-----\\n$SECRET'
-ALERTS = 'https://hooks.slack.com/services/T0/B0/$SECRET'
 HEADERS = {'Accept': 'text/csv', 'Authorization': 'Token $SECRET'}
-HEADER_LIST = [(b'X-Lab-Key', b'$SECRET')]
-AUTH = ('ana', '$SECRET')
 CONFIG = {'lr': 0.1, 'db': {'hosts': [{'password': '$SECRET'}]}}
 PASSWORDS = {'ana': '$SECRET'}
 MIRRORS = {'https://example.org', 'https://ana:$SECRET@example.org'}
@@ -66,10 +56,26 @@ COMMAND = ['mysql', '--password', '$SECRET']
 SPACE = types.SimpleNamespace(db=types.SimpleNamespace(password='$SECRET'))
 ARGS = argparse.Namespace(lr=0.1, api_key='$SECRET')
 ROW = collections.namedtuple('Row', 'user password')('ana', '$SECRET')
-RECORD = dataclasses.make_dataclass('Record', ['user', 'pwd'], slots=True)('ana', '$SECRET')
+CONNECT = functools.partial(dict, password='$SECRET')
 LARGE = {**{f'option_{n}': 'x' for n in range(100)}, 'password': '$SECRET'}
 """)
 POSSIBLE = _cases("""
+DB_PASS = '$SECRET'
+PASSWORD_OF_DB = 'swordfish'
+AWS_ACCESS_KEY_ID = 'minioadmin'
+PIN = 4321
+DSN = 'host=db password=$SECRET'
+ODBC = 'Server=db;Uid=ana;Pwd=$SECRET;'
+FEED = 'https://example.org/feed?page=1&token=$SECRET'
+BLOB = 'https://example.org/data.csv?sv=2024&sig=$SECRET'
+JSON = '{"user": "ana", "password": "$SECRET"}'
+THIRD = 'Bearer $SECRET'
+PEM = '-----BEGIN RSA PRIVATE KEY-----\\n$SECRET'
+ALERTS = 'https://hooks.slack.com/services/T0/B0/$SECRET'
+HEADER_LIST = [(b'X-Lab-Key', b'$SECRET')]
+AUTH = ('ana', 'swordfish')
+LOGIN = ('ana', '$SECRET')
+RECORD = dataclasses.make_dataclass('Record', ['user', 'pwd'], slots=True)('ana', '$SECRET')
 SERVICE = '$RANDOM'
 WANDB = '3f9a8c7d6e5f4a3b2c1d3f9a8c7d6e5f4a3b2c1d'
 TENANT = '123e4567-e89b-12d3-a456-426614174000'
@@ -78,6 +84,7 @@ MODEL_KEY = '$SECRET'
 SESSION = '$SECRET'
 SECRET_KEY = 'swordfish'
 TOKEN = '123456'
+KEY_FILE = '/home/ana/lab.json'
 REMOTE = 'https://$SECRET@example.org/lab.git'
 NODE = 'https://example.org/v3/$RANDOM'
 SERVICES = {'tracker': '$RANDOM'}
@@ -93,6 +100,8 @@ MAX_TOKENS = 512
 TOKEN_LIMIT = '4096'
 PAD_TOKEN_ID = 50256
 TOKENIZER = 'bert-base-multilingual-cased'
+PAT = r' ?\\w+|\\s+'
+LOG = logging.getLogger('lab')
 SORT_KEY = 'val/top-1'
 KEY = 'label'
 TEXT_KEY = 'input_ids'
@@ -125,3 +134,12 @@ PUBLIC_HEADERS = {'Accept': 'application/json', 'User-Agent': 'lab/1.0'}
 SETTINGS = types.SimpleNamespace(lr=0.1, eos_token='<eos>', api_key=None)
 """)
 CREDENTIALS = CERTAIN + POSSIBLE
+SECRETS = (
+    SECRET,
+    RANDOM,
+    "swordfish",
+    "minioadmin",
+    "3f9a8c7d6e5f4a3b2c1d3f9a8c7d6e5f4a3b2c1d",
+    "wJalrXUtnFEMI",
+)
+"""The texts by which a search finds the credentials."""

@@ -12,6 +12,8 @@ from lakeshore.analysis import bytecode, dynamic
 from lakeshore.analysis.lazy_imports import LAZY_MODULES
 from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.parsing import WORD, compile_source
+from lakeshore.base.credentials import is_possible_credential
+from lakeshore.base.text import some
 from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.client.linked import linked_variables
 from lakeshore.cell_jobs.client.lookups import Guesses
@@ -21,11 +23,13 @@ from lakeshore.cell_jobs.held.variables import Group
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer
 from lakeshore.cells.pickling.links import LINKING
+from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import Lookups
 from lakeshore.cells.resident.footprints import tensors_among
 from lakeshore.cells.shell import read_settings
 from lakeshore.functions import windows
+from lakeshore.functions.guessed import definition_has_credential
 from lakeshore.functions.project.module_origins import Origin
 from lakeshore.wire.parcel_records import Kind
 
@@ -33,7 +37,18 @@ GUESSED_BYTES: Final = 32 * 1024 * 1024
 """The size limit for a variable that is sent although the cell does not name it, for example for `eval`."""
 _UNUSED_MODULE_BYTES: Final = 1024 * 1024
 """The size limit for a changed module that is sent although the cell's code does not lead to it."""
+_CREDENTIAL: Final = (
+    "it may contain a credential, and the cell does not refer to it by name. To store it with the job, "
+    "mention it in the cell"
+)
 _OF_IPYTHON: Final = frozenset({"open", "In", "Out", "_ih", "_oh", "_dh"})
+
+
+def _lack_of(names: Iterable[str], remedy: str) -> str:
+    listed = some([f"`{name}`" for name in sorted(names)])
+    return (
+        f"the job does not get {listed}, which may contain a credential. To store one with the job, {remedy}"
+    )
 
 
 class Collector:
@@ -53,7 +68,11 @@ class Collector:
     modules : set of str
         The user's modules that the cell's code and variables lead to.
     unavailable : dict
-        For each held variable that the cell may read but cannot get, the reason.
+        For each variable that the cell may read but does not get, the reason.
+    incomplete_modules : list of str
+        The other modules that lack a changed credential. The job says so if it uses one of them.
+    notes : list of str
+        What the user must know even if the job succeeds.
     """
 
     def __init__(
@@ -67,6 +86,7 @@ class Collector:
         self.modules: set[str] = set()
         self._origins = origins
         self._shell = shell
+        self._table = table
         self._variables = variables_in(table.namespace)
         if self._variables.get("open") is shell.user_ns_hidden.get("open"):  # IPython's wrapper
             self._variables.pop("open", None)
@@ -78,6 +98,10 @@ class Collector:
         self._required: Collection[str] = ()
         self._has_graph = False
         self._withheld: set[str] = set()
+        self._is_guessing = False
+        self._credentials: set[str] = set()
+        self.notes: list[str] = []
+        self.incomplete_modules: list[str] = []
         self.firm: set[str] = set()
         self.reads_any = False
 
@@ -93,7 +117,7 @@ class Collector:
         for name in (*code.reads, LAZY_MODULES):
             self._want(name)
         self._want_named_modules(code)
-        self._want_found(guesses, guesses.tables, math.inf)
+        self._want_found(guesses, guesses.needed_tables, math.inf)
         self.firm = {*self.packer.probes, *self.packer.refused, *self.job_inputs.claims}
         self._required = ()
         # What follows is sent in case the cell reads it.
@@ -111,8 +135,10 @@ class Collector:
         self._want_linked()
         self._want_named_modules(code)
         self._want_changed_modules()
+        self._note_withheld_changes()
         hidden = self._shell.user_ns_hidden
         unsent = self._variables.keys() - self._sent() - code.own - code.deletes - hidden.keys()
+        self.unavailable |= dict.fromkeys(self._credentials - self._sent(), _CREDENTIAL)
         lookups["unsent"] = sorted(unsent - {"_lakeshore"})
         return lookups
 
@@ -152,11 +178,19 @@ class Collector:
         self.reads_any = code.reads_any or guesses.reaches_namespace
         takes_all = self.reads_any or self._reads_any
         may_list = takes_all and (guesses.lists_namespace or (code.reads_any and code.has_magics))
+        if takes_all:  # the variables that strings mention are needed, whatever their size
+            for name in sorted({word for text in guesses.texts for word in WORD.findall(text)}):
+                self._want(name)
+        self._want_found(guesses, guesses.marked, GUESSED_BYTES)
+        self._want_named_modules(code)
+        self._table.guessed_modules = self._origins.keys() - self.modules
+        self._is_guessing = True
         if takes_all:
-            self._want_all(guesses.texts)
-        elif guessed() - certain:
-            self._withheld |= guesses.credentials()
+            self._want_all()
         self._want_found(guesses, guessed, GUESSED_BYTES)
+        self._is_guessing = False
+        if may_list and self._credentials:  # the job cannot notice that they are missing from a listing
+            self.notes.append(_lack_of(self._credentials, "mention it in the cell"))
         # The job cannot tell a lookup from an assignment, nor see what polars takes from a list of all names.
         spare = set() if may_list else self._sent() - certain - code.own - guesses.tables()
         is_refused = not self._variables.keys().isdisjoint(self.packer.refused)
@@ -172,10 +206,8 @@ class Collector:
             is_part = LINKING.for_class(type(others[name])) is not None
             self._want(name, math.inf if is_part else GUESSED_BYTES)
 
-    def _want_all(self, texts: Iterable[str]) -> None:
-        """Add the variables that strings mention, at any size, and all other variables that are small."""
-        for name in {word for text in texts for word in WORD.findall(text)}:
-            self._want(name)
+    def _want_all(self) -> None:
+        """Add all variables that are small."""
         hidden = self._shell.user_ns_hidden
         for name, value in self._variables.items():
             is_output = name.startswith("_") and name in hidden and hidden[name] is value
@@ -188,6 +220,8 @@ class Collector:
             return
         if name not in self._variables or name in self.packer.probes or name in self._withheld:
             return
+        if self._is_guessing and name in self._credentials:
+            return
         if limit > self._limits.get(name, 0):  # a variable that was too large gets another try
             self._limits[name] = limit
             value = self._variables[name]
@@ -195,8 +229,21 @@ class Collector:
                 self._want_held(name, value, limit)
             elif limit < math.inf and self.job_inputs.has_lost_changes(value):
                 self.unavailable[name] = "an earlier job has changed it, and that change no longer exists"
+            elif self._is_guessing and is_possible_credential(name, value):
+                self._withhold(name)
             else:
                 self._add(name, windows.as_imported(name, value, self._shell.user_ns), limit=limit)
+
+    def _withhold(self, name: str) -> None:
+        self._credentials.add(name)
+        del self._limits[name]  # it is still added if it turns out to be needed
+
+    def _has_new_credential(self, probe: Probe) -> bool:
+        """Return whether a value has a definition with a credential, which no other value has."""
+        others = [each for each in self.packer.probes.values() if each is not probe]
+        definitions = (obj for key, (_, obj) in probe.seen.items() if key in probe.by_value)
+        suspects = filter(definition_has_credential, definitions)
+        return any(not any(id(each) in other.by_value for other in others) for each in suspects)
 
     def _want_held(self, name: str, placeholder: Placeholder, limit: float) -> None:
         if name in self.job_inputs.claims:
@@ -259,9 +306,26 @@ class Collector:
                 self._add(Kind.MODULE.name_for(name), sys.modules[name], limit=_UNUSED_MODULE_BYTES)
         self.modules = used
 
+    def _note_withheld_changes(self) -> None:
+        """Find the credentials that the notebook has put into the modules that are sent on a guess."""
+        for name in sorted(self._table.guessed_modules):
+            if Kind.MODULE.name_for(name) not in self.packer.probes:
+                continue
+            origin = self._origins[name]
+            places = (place for place in origin.places() if is_possible_credential(place.path, place.value))
+            changed = [f"{name}.{place.path}" for place in places if origin.is_changed(place)]
+            if changed and name in self.modules:
+                self.notes.append(_lack_of(changed, f"add `import {name}` to the cell"))
+            elif changed:
+                self.incomplete_modules.append(name)
+
     def _add(self, name: str, value: object, *, limit: float = math.inf, loose: bool = False) -> None:
         probe = self.packer.add(name, value, limit=limit, loose=loose)
         if probe is None:
+            return
+        if self._is_guessing and name in self._variables and self._has_new_credential(probe):
+            self.packer.drop(name)
+            self._withhold(name)
             return
         if not loose:
             self.job_inputs.want_owners(name, value, probe.seen)

@@ -230,6 +230,7 @@ def collect(
     if not (options.is_hosted or job_inputs.link.is_local):
         modules |= own.sources(loaded_sources(Path.cwd(), mentioned, python))
     editable = {name: modules.pop(name) for name in list(modules) if is_editable(name)}
+    refused_modules = [label_of(name) for name in packer.refused if Kind.MODULE.includes(name)]
     cell = Cell(
         format=HELD_FORMAT if job_inputs.groups else FORMAT,
         records=records_to_stored(parcel.records),
@@ -241,7 +242,7 @@ def collect(
         texts=[packer.hidden.redacted(line, ()) if packer.hidden else line for line in _lines_of(texts)],
         imports=imports,
         modules={} if options.is_hosted else modules,
-        unsent_modules=[label_of(name) for name in packer.refused if Kind.MODULE.includes(name)],
+        unsent_modules=[*refused_modules, *collector.incomplete_modules],
         environment=stored,
         private=sorted(private),
         machine=None if options.is_hosted else machine_id(),
@@ -270,6 +271,7 @@ def collect(
         add_replay(cell, code.replay)
     notes = [left_behind_note(label, "notebook") for label in packer.left_behind]
     notes += unread.take_notes("notebook", "job")
+    notes += collector.notes
     notes += own.notes(collector.modules, table, packer)
     sent = list(dict.fromkeys(name for name in (*names, *job_inputs.claims) if name not in left))
     return Inputs(

@@ -16,12 +16,12 @@ from typing import Any, Final
 from lakeshore.analysis import dynamic, named_in_text
 from lakeshore.analysis.object_graph import is_text, reachable
 from lakeshore.analysis.parsing import WORD, compile_source
-from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
+from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.file_names import is_usable_path
 from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.reuse.earlier_cells import Earlier
 from lakeshore.cells.request import Cell
-from lakeshore.cells.settings import environment
 from lakeshore.functions.source import written_annotations
 from lakeshore.shipping.hidden import HiddenFiles
 from lakeshore.shipping.named_paths import PathSearch
@@ -29,7 +29,8 @@ from lakeshore.shipping.named_paths import PathSearch
 _MOST_OBJECTS: Final = 300
 _MOST_CHARACTERS: Final = 50_000
 """How much of each variable is searched for strings. The rest of a large variable is taken for data."""
-_CREDENTIAL_LENGTHS: Final = range(8, 4096)
+_MARKED: Final = re.compile(r"(?<![^\s(\[=<>,~&|*+-])@([^\W\d]\w*)")
+"""A variable in a query of pandas, unlike the host in an address."""
 _NOT_FOUND: Final = re.compile(r"not (found|defined|exist)|can't get attribute", re.IGNORECASE)
 _WHOLE_WORD: Final = re.compile(r"(?<![\w./])[^\W\d]\w*(?![\w./])")
 
@@ -88,6 +89,12 @@ class Guesses:
         self.has_queries = tables is not None
         return tables or set()
 
+    def needed_tables(self) -> set[str]:
+        """Return the `tables` without containers of credentials, which only have the name of a table."""
+        values = {name: self._variables.get(name) for name in self.tables()}
+        plain = {name: value for name, value in values.items() if type(value) in PLAIN_TYPES}
+        return values.keys() - {name for name, value in plain.items() if is_possible_credential(name, value)}
+
     def _add_sql_files(self) -> None:
         folder = Path.cwd()
         search = PathSearch(folder, HiddenFiles(folder))
@@ -116,15 +123,9 @@ class Guesses:
         """Return the classes and functions with these ids. The job needs their names to pickle them."""
         return {name for name, value in self._variables.items() if id(value) in ids and _is_definition(value)}
 
-    def credentials(self) -> set[str]:
-        """Return the variables that look like credentials, which a mere guess must not store with a job."""
-        return {
-            name
-            for name, value in self._variables.items()
-            if type(value) is str
-            and len(value) in _CREDENTIAL_LENGTHS
-            and environment.is_private(name, value)
-        }
+    def marked(self) -> set[str]:
+        """Return the variables that a string marks, as in ``"id in @wanted"``. They are no mere guess."""
+        return {name for text in self.texts if "@" in text for name in _MARKED.findall(text)}
 
     @property
     def reaches_namespace(self) -> bool:

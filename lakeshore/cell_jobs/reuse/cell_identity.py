@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from blake3 import blake3
 
 from lakeshore.base.integrations import libraries, registry
-from lakeshore.cell_jobs.reuse import read_files
+from lakeshore.cell_jobs.reuse import read_files, variable_digests
 from lakeshore.cell_jobs.reuse.derivations import Entry
 from lakeshore.cell_jobs.reuse.lineage import Lineage
 from lakeshore.cell_jobs.reuse.statement import digest_of_repr
@@ -150,10 +150,7 @@ def _sources(entry: Entry, namespace: dict[str, Any], lineage: Lineage, absent: 
 
 
 def _environment(environ: environment.Changes) -> dict[str, str | bytes | None]:
-    stored, private = environment.split(environ)
-    values: dict[str, str | bytes | None] = dict(stored)
-    for name, value in private.items():
-        values[name] = environment.slow_digest(name, value or "")
+    values: dict[str, str | bytes | None] = {**environ, **variable_digests.digests_of(environ)}
     return {name: value for name, value in values.items() if name not in SET_BY_THE_KERNEL}
 
 

@@ -20,6 +20,7 @@ from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.module_source import digests_of
 from lakeshore.base.integrations import libraries
 from lakeshore.base.text import first_line
+from lakeshore.cell_jobs.reuse import variable_digests
 from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.pickling.picklers import Probe, digest_of
 from lakeshore.cells.pickling.table import Table
@@ -97,10 +98,8 @@ class TaskIdentity:
 
 def variables_named(texts: Iterable[str]) -> environment.Changes:
     """Return the environment variables that the strings name, with possible credentials hashed."""
-    variables, private = environment.split(environment.named_in(texts))
-    for name, value in private.items():
-        variables[name] = environment.slow_digest(name, value or "").hex()
-    return variables
+    variables = environment.named_in(texts)
+    return variables | {name: digest.hex() for name, digest in variable_digests.digests_of(variables).items()}
 
 
 def _package(name: str) -> object:

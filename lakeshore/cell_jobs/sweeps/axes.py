@@ -14,6 +14,7 @@ from lakeshore.analysis.cell_names import timed_body
 from lakeshore.analysis.parsing import parse_source
 from lakeshore.analysis.scopes import bindings
 from lakeshore.analysis.top_values import Path, TopValue, name_of, path_of, starts_with, top_values
+from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.base.text import one_line
@@ -25,7 +26,7 @@ from lakeshore.cell_jobs.sweeps.effects import Effect
 from lakeshore.cell_jobs.sweeps.reach import ReachedVariables
 from lakeshore.cell_jobs.sweeps.replay import replay_of
 from lakeshore.cell_jobs.sweeps.upstream import Upstream
-from lakeshore.cells.parameters import NOT_SMALL, is_credential, small_value
+from lakeshore.cells.parameters import NOT_SMALL, small_value
 from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.functions.arguments import read_calls
 from lakeshore.notebook.submit.source import FUTURES
@@ -284,10 +285,10 @@ def _label(name: str, value: Any) -> Any:
     if label is NOT_SMALL:
         text = getattr(value, "__name__", None)
         label = text if isinstance(text, str) else repr(value)
-        if " at 0x" in label or is_credential(name, label):
+        if " at 0x" in label or is_possible_credential(name, label) or is_possible_credential(name, value):
             return NOT_SMALL
         return one_line(label, _LABEL_CHARACTERS)
-    return NOT_SMALL if is_credential(name, label) else label
+    return NOT_SMALL if is_possible_credential(name, label) else label
 
 
 def _literal(value: Any) -> str | None:

@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 import ast
-import re
 from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any, Final
 
 from lakeshore.analysis.cell_names import magic_of
 from lakeshore.analysis.syntax import last_name
+from lakeshore.base.credentials import is_certain_credential, is_possible_credential
 from lakeshore.cell_jobs.client.code import refusal_of
 from lakeshore.cell_jobs.reuse.history.records import FILE, Executed
 from lakeshore.cell_jobs.reuse.survey import survey
-from lakeshore.cells.settings.environment import is_private
 
 RUN_ALL: Final = "Restart the kernel, run the cells above this one, and start the sweep again."
-_SECRET_NAME: Final = re.compile(r"(api|access|private).?key|token$|secret|authorization", re.IGNORECASE)
-_MAY_BE_SECRET: Final = re.compile(r"(?=.*[\d-])(Bearer )?[\w+=.:-]{8,}")
-"""What a credential looks like, as opposed to ``pad_token="[PAD]"`` or ``key="label"``."""
-_IS_SECRET: Final = re.compile(r"(sk-|hf_|gh[pos]_|xox\w-|AKIA)[\w-]{16,}$|\w[\w+]*://[^/@\s]*:[^/@\s]+@")
 
 
 def refusal(record: Executed, inputs: dict[str, Any], *, repeats_effects: bool) -> str | None:
@@ -29,7 +24,7 @@ def refusal(record: Executed, inputs: dict[str, Any], *, repeats_effects: bool) 
     """
     start = f"each job would have to repeat {title_of(record)}, but it"
     variables = ((each.key or name, each.text) for name in inputs for each in survey(inputs[name]).texts)
-    if any(_is_credential(*each) for each in (*_texts_in(record), *variables)):
+    if any(is_certain_credential(*each) for each in (*_texts_in(record), *variables)):
         return (
             f"{start} uses what looks like a credential, which would be stored with the job. Set an "
             "environment variable in a separate statement, and read the credential from `os.environ`."
@@ -64,18 +59,8 @@ def _has_fixed_name(record: Executed, file: Path) -> bool:
 
 def title_of(record: Executed) -> str:
     """Return how a message names a statement, without showing a credential."""
-    is_secret = any(_is_credential(*each) for each in _texts_in(record))
+    is_secret = any(is_possible_credential(*each) for each in _texts_in(record))
     return f"line {record.line} of cell {record.count}" if is_secret else record.title
-
-
-def _is_credential(name: str, value: object) -> bool:
-    if type(value) is not str:
-        return False
-    if _IS_SECRET.match(value):
-        return True
-    is_password = "passw" in name.lower() and bool(value)
-    is_named = _SECRET_NAME.search(name) or (is_private(name, "-") and is_private("", value))
-    return is_password or bool(is_named and _MAY_BE_SECRET.fullmatch(value))
 
 
 def _texts_in(record: Executed) -> Iterator[tuple[str, object]]:

@@ -16,6 +16,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.credentials import SCHEMES, is_possible_credential
 from lakeshore.cells.clients import kinds, search
 from lakeshore.cells.clients.search import COOKIE, DISTINCT_LENGTH
 from lakeshore.cells.pickling.table import Table
@@ -103,7 +104,7 @@ class Hidden:
         variables |= search.private_environment()
         if table.shares_files and not table.is_for_save:
             for text in search.private_environment() if has_requests else ():
-                if environment.is_private("", text):
+                if is_possible_credential("", text):
                     found.setdefault(text, "a header")
             for text, label in search.credentials_in(filter(kinds.has_own_pickle, clients)).items():
                 if code is None or text in variables:
@@ -133,7 +134,7 @@ class Hidden:
         distinct = sorted(filter(self._is_distinct, self.references), key=len)
         short = self.references.keys() - distinct
         anywhere = [re.escape(each) for each in reversed(distinct)]
-        after_scheme = "|".join(f"(?<=^{scheme} )" for scheme in search.SCHEMES)
+        after_scheme = "|".join(f"(?<=^{scheme} )" for scheme in SCHEMES)
         anywhere += [f"(?i:{after_scheme}){re.escape(each)}\\Z" for each in short]
         self._pattern = re.compile(f"({'|'.join(anywhere) or '(?!)'})")
 

@@ -12,30 +12,25 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_definition
+from lakeshore.base.credentials import (
+    SCHEMES,
+    has_credential_form,
+    is_certain_credential,
+    is_credential_name,
+    is_placeholder,
+    is_possible_credential,
+    suggests_credential,
+)
 from lakeshore.base.integrations import libraries
 from lakeshore.cells.clients import calls
 from lakeshore.cells.clients.kinds import CLIENTS, has_own_pickle, known, remember
-from lakeshore.cells.settings import environment
 
 COOKIE: Final = "a cookie"
 DISTINCT_LENGTH: Final = 12
 """A shorter text may occur in other data by chance."""
-SCHEMES: Final = ("bearer", "basic", "token", "bot", "key", "apikey", "api-key")
-"""The words that precede a credential in a header."""
-
-_NAME: Final = re.compile(
-    r"(?i)(api|access|subscription|license|private).?key|secret|passw(or)?d|authorization|auth_header|cookie$"
-    r"|(^_?|-|(access|ad|api|auth|bearer|hf|refresh|session)_?)token$|(^_?|-)auth$|-key$|^userinfo$"
-)
-"""Unlike the names of environment variables, those of attributes include `pad_token` and `sort_key`."""
 _REQUEST_PARTS: Final = re.compile(r"(?i)header|param|query|auth")
 _PUBLIC_HEADERS: Final = re.compile(r"(?i)accept|user-agent|content-|host|origin|referer|.*(version|beta)$")
-_PLACEHOLDER: Final = re.compile(
-    r"(?i).?|empty|none|n/?a|dummy|fake|test|unused|anything|ollama|lm-studio|(sk-)?not?.(key.)?(needed|required)"
-)
-"""What people pass to a server that needs no key, because the client insists on one."""
 _SCHEME: Final = re.compile(f"(?i)^({'|'.join(SCHEMES)}) ")
-_IN_URL: Final = re.compile(r"://[^/@\s:]*:[^/@\s]+@|(?i:(^|[?&])\w*(key|token|secret|password|sig)=[^&])")
 _ONE_WORD: Final = re.compile(r"(?![/~.])\S{8,}")
 _LONGEST_KEY: Final = 4096
 _MOST_HOLDERS: Final = 20
@@ -70,23 +65,23 @@ def credentials_in(clients: Iterable[Any]) -> dict[str, str]:
                 if each in rest:
                     found[each] = label
                     rest = rest.replace(each, "")
-            if _is_credential(path, rest):
+            if _is_secret_part(path, rest):
                 found.setdefault(secret, label)
             user, password = basic_login(text) or ("", "")
-            found |= {each: "login" for each in (user, password) if environment.is_private("", each)}
+            found |= {each: "login" for each in (user, password) if is_possible_credential("", each)}
             if password or user:  # a key may be given as the user
                 found[password or user] = "password"
     return found
 
 
 def is_key(name: str, text: str) -> bool:
-    """Return whether both the name and the form of a text outside any client are those of a credential."""
-    if not _ONE_WORD.fullmatch(text):
+    """Return whether a text outside any client is a credential that can be recognized in other data."""
+    if not _ONE_WORD.fullmatch(text) or text.isdigit():
         return False
-    if "passw" in name.lower():
-        return not text.isalpha() and not text.isdigit()
-    is_named = _NAME.search(name) or (name.endswith(("KEY", "TOKEN")) and "/" not in text)
-    return bool(is_named) and environment.is_private("", text)
+    if text.isalpha() and not is_possible_credential("", text):  # a word also occurs by chance
+        return False
+    is_named = is_credential_name(name) or name.endswith("KEY")  # the `key` of a row is just an id
+    return is_named and is_certain_credential(name, text)
 
 
 def keys_in(probes: Mapping[str, Any]) -> set[str]:
@@ -119,20 +114,28 @@ def basic_login(header: str) -> tuple[str, str] | None:
 
 def private_environment() -> dict[str, str]:
     """Return the name of each environment variable that is called like a credential, by its value."""
-    named = (name for name in sorted(os.environ, reverse=True) if environment.is_private(name, "-"))
-    return {os.environ[name]: name for name in named if not os.environ[name].startswith(("/", "~", "."))}
+    return {
+        value: name
+        for name, value in sorted(os.environ.items(), reverse=True)
+        if suggests_credential(name)
+        and not value.startswith(("/", "~", "."))
+        and is_possible_credential(name, value)
+    }
 
 
-def _is_credential(path: _Path, text: str) -> bool:
+def _is_secret_part(path: _Path, text: str) -> bool:
+    """Return whether a text in a client is a credential. What a client sends with each request is suspect."""
     name = path[-1]
-    if _PLACEHOLDER.fullmatch(text):
+    if is_placeholder(text):
         return False
     if name == COOKIE:
         return len(text) >= DISTINCT_LENGTH
-    if _NAME.search(name) or _IN_URL.search(text):
+    if _ONE_WORD.fullmatch(text) and has_credential_form(text):
         return True
     is_sent = any(map(_REQUEST_PARTS.search, path[:-1])) and not _PUBLIC_HEADERS.match(name)
-    return is_sent and (name.lower() == "key" or environment.is_private("", text))
+    if is_sent and (name.lower() == "key" or is_possible_credential("", text)):
+        return True
+    return (is_credential_name(name) or name.lower().endswith("-key")) and is_possible_credential(name, text)
 
 
 def _is_code(value: object) -> bool:
@@ -142,7 +145,7 @@ def _is_code(value: object) -> bool:
 def _texts_of_owner(owner: object) -> Iterator[tuple[_Path, str]]:
     """Yield the texts that may configure an owner's client. Its other attributes may be data of any size."""
     for name, value in dict(libraries.attributes_of(owner)).items():
-        if type(value) is str or _NAME.search(name) or _REQUEST_PARTS.search(name):
+        if type(value) is str or is_credential_name(name) or _REQUEST_PARTS.search(name):
             yield from _texts_in(value, (name,), set(known))
 
 
@@ -174,7 +177,8 @@ def _parts_of(value: Any, name: str) -> list[tuple[str, Any]]:
     if hasattr(kind, "_fields"):
         return list(zip(kind._fields, value, strict=False))
     if kind is tuple and len(value) > 1 and type(value[0]) in (str, bytes):
-        return [(name if _NAME.search(name) else as_text(value[0]), value[-1])]  # a login, header or keyword
+        # It is a login, a header or a keyword.
+        return [(name if is_credential_name(name) else as_text(value[0]), value[-1])]
     return [(name, part) for part in list(value)]
 
 

@@ -20,14 +20,13 @@ from typing import Any, Final
 from lakeshore.analysis.endings import FILE_NAME, WRITING, Reader, read_methods, written_with
 from lakeshore.analysis.parts import held_by, is_of_the_process
 from lakeshore.analysis.search import Search
+from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.cells.resume.files import paths
 
 _ENDINGS: Final = ("__del__", "__exit__", "close", "flush", "sync")
 _APPENDING: Final = ("a", "ab", "at", "a+", "a+b", "ab+")
 _CLOSED: Final = ("closed", "_closed", "close_called")
-_KEY: Final = re.compile(r"(?=[\w-]*\d)[\w-]{20,}[^/]*$")
-"""A string that may be a credential, which must not be stored as the path of a missing file."""
 _PATH: Final = re.compile(r"(?![rwaxbt+]{1,3}$)[^\0-\x1f]{1,1024}")
 """A string that may be a path, unlike a mode of `open`."""
 _descriptor_of: Final = io.FileIO.fileno
@@ -115,4 +114,10 @@ def _paths_among(values: list[Any]) -> set[str]:
     names = texts | {stem + suffix for stem in stems for suffix in suffixes}
     folders = filter(os.path.isdir, texts)
     names |= {f"{folder}{os.sep}{name.lstrip(os.sep)}" for folder in folders for name in names}
-    return {name for name in names if not _KEY.search(name) or os.path.lexists(name)}
+    return {name for name in names if not _may_be_credential(name) or os.path.lexists(name)}
+
+
+def _may_be_credential(path: str) -> bool:
+    """Return whether a string must not be stored as the path of a missing file."""
+    stem = path.rpartition(os.sep)[2].partition(".")[0]
+    return is_possible_credential("", path) or is_possible_credential("", stem)

@@ -376,7 +376,11 @@ class VariablePickler(Pickler):
             if not self.table.has_module_places:
                 with leaving_clients():
                     return reduce_with_globals(module, self.can_send)
-        reduced = reduce_module(module, self.can_send, is_near=self.table.shares_files)
+        reduce = functools.partial(reduce_module, is_near=self.table.shares_files)
+        # After an upgrade, the class of the table may be older.
+        if is_own(module) and module.__name__ in getattr(self.table, "guessed_modules", ()):
+            reduce = functools.partial(reduce, is_guess=True)
+        reduced = reduce(module, self.can_send)
         if reduced and (build := built_modules.build_of(module.__name__)) is not None:
             return built_modules.load, (build,), *reduced[2:]
         return reduced or super().reducer_override(module)

@@ -27,6 +27,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.modules import is_standard_or_ours, is_users_definition
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.credentials import is_possible_credential, suggests_credential
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.cells import arrays, updates
 from lakeshore.cells.bulks.reading import is_named_tuple
@@ -44,9 +45,7 @@ from lakeshore.functions.pickler import Culprit
 _IMMUTABLE: Final = (str, bytes, int, float, tuple)
 _BASES: Final = (collections.defaultdict, *updates.CONTAINERS, *_IMMUTABLE, object)
 _HOOKS: Final = ("__reduce_ex__", "__reduce__", "__getstate__", "__setstate__")
-_LOCAL_NAME: Final = re.compile(
-    r"(^|_)(fd|fileno|pid|handle|ptr|hash|key|token|password|secret|credentials?|auth)(_|$)", re.IGNORECASE
-)
+_LOCAL_NAME: Final = re.compile(r"(^|_)(fd|fileno|pid|handle|ptr|hash|key)(_|$)", re.IGNORECASE)
 """The attributes that a hook may omit since they must not leave the process, although they can be pickled."""
 
 
@@ -172,6 +171,8 @@ class Structures:
         kind = type(value)
         has_ids = kind is dict and any(type(key) is int and key >> 32 and not key % 16 for key in value)
         if has_ids or (value is not None and _LOCAL_NAME.search(str(name))):
+            return True
+        if suggests_credential(str(name)) and is_possible_credential(str(name), value):
             return True
         is_data = self._table.is_constant(kind) or arrays.is_array(value) or arrays.is_tensor(value)
         is_known = is_data or issubclass(kind, (type, *_IMMUTABLE)) or CLASSES.for_class(kind)

@@ -70,6 +70,8 @@ class Table:
         The `Bulk.summary` of each bulk without parts at the time that it was packed, by number.
     has_module_places : bool
         Whether the user's modules are pickled with their whole state, which earlier releases cannot load.
+    guessed_modules : set of str
+        Those that a cell gets only on a guess, and therefore without the places that may be credentials.
     is_for_old_kernel : bool
         Whether the other process is of a release that can load neither bulks nor the `named_nans`.
     is_for_one_pass : bool
@@ -104,6 +106,7 @@ class Table:
         self.bulks: list[range] = []
         self.summaries: dict[int, tuple[Any, ...]] = {}
         self.has_module_places = True
+        self.guessed_modules: set[str] = set()
         self.is_for_old_kernel = False
         self.is_for_one_pass = False
         self.ordinary: set[type] = set()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import enum
 import functools
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import PurePath
@@ -13,12 +14,13 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
+from lakeshore.base.credentials import is_possible_credential, suggests_credential
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.integrations.registry import has_trait, package_of
 from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.process.addresses import Address, is_same
 from lakeshore.cells.set_up.input_values import Inputs
-from lakeshore.cells.settings import environment, process_settings
+from lakeshore.cells.settings import process_settings
 
 _LARGEST_BYTES: Final = 1024 * 1024
 """The size limit for one value, since it is sent with every cell."""
@@ -27,6 +29,7 @@ _HAS_STATE: Final = "__has_state__"
 _INPUTS: Final = "__inputs__"
 _MOST_ITEMS: Final = 10_000
 _MOST_LEVELS: Final = 8
+_NAME: Final = re.compile(r"[\w-]+")
 _PLAIN_CLASSES: Final = (
     type, FunctionType, BuiltinFunctionType, staticmethod, classmethod, property, functools.partial,
     functools.partialmethod, PurePath, enum.Enum, EllipsisType,
@@ -103,8 +106,11 @@ def texts_in(value: object) -> list[str]:
 
 def has_credential(name: str, texts: list[str]) -> bool:
     """Return whether the strings of a named value may contain a credential. One may name another."""
-    names = " ".join([name, *texts]) if len(texts) < _MOST_ITEMS // 100 else name
-    return any(environment.is_private(names, text) for text in texts)
+    words = _NAME.findall(name)
+    if len(texts) < _MOST_ITEMS // 100:
+        words += filter(_NAME.fullmatch, texts)
+    names = {name if name.isidentifier() else "", *filter(suggests_credential, words)}
+    return any(is_possible_credential(each, text) for each in names for text in texts if text != each)
 
 
 def _has_state(module: str) -> bool:

@@ -28,14 +28,6 @@ from lakeshore.worker.patches.gpus import as_requested
 Changes = dict[str, str | None]
 """Values by name; None for a variable that was removed."""
 
-_SECRET_NAME: Final = re.compile(
-    r"TOKEN(?!IZER)|SECRET|PASS(?:W|PHRASE|$|_)|PWD$|KEY|CREDENTIAL|AUTH|COOKIE|SESSION|PRIVATE|DSN|WEBHOOK|"
-    r"SIGNATURE|(?:^|_)(?:PAT|PIN|PW)(?:$|_)",
-    re.IGNORECASE,
-)
-_SECRET_VALUE: Final = re.compile(r"://[^/@\s]*@|(?:password|pwd|token|key|sig)\w*\W?[=:]", re.IGNORECASE)
-_LONG_WORD: Final = re.compile(r"[A-Za-z0-9+]{16}")
-_HAS_BOTH: Final = re.compile(r"(?=.*\d)(?=.*[A-Za-z])\S{20}")
 _OF_THE_PROCESS: Final = re.compile(r"LAKESHORE_(?!NO_INTERNALS$)|JPY_|PYDEVD_|_$|(?:OLD)?PWD$|MPLBACKEND$")
 """Variables that are specific to one process or its plane, and are not passed to the job."""
 OF_VARIABLE: Final = "_OF_VARIABLE"
@@ -92,28 +84,6 @@ def apply(values: Mapping[str, str | None]) -> None:
             os.environ.pop(name, None)
         else:
             os.environ[name] = value
-
-
-def split(values: Changes, allowed: Collection[str] = ()) -> tuple[Changes, Changes]:
-    """Return the variables that may be stored, including those `allowed`, and the possible credentials."""
-    stored: Changes = {}
-    private: Changes = {}
-    for name, value in values.items():
-        if name not in allowed and is_private(name, value):
-            private[name] = value
-        else:
-            stored[name] = value
-    return stored, private
-
-
-def is_private(name: str, value: str | None) -> bool:
-    """Return whether a named value may be a credential."""
-    if not value:
-        return False
-    if _SECRET_NAME.search(name) or _SECRET_VALUE.search(value):
-        return True
-    is_path = value.startswith(("/", "~", "."))
-    return not is_path and bool(_LONG_WORD.search(value) or _HAS_BOTH.search(value))
 
 
 @functools.lru_cache(maxsize=256)

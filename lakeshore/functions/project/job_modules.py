@@ -24,7 +24,7 @@ from lakeshore.base.integrations.imports import ImportHook
 from lakeshore.base.locks import RLock
 from lakeshore.base.processes.identity import this_process
 from lakeshore.functions import pickler
-from lakeshore.functions.project import changes, partial_copies, running
+from lakeshore.functions.project import changes, partial_copies, running, withheld
 from lakeshore.functions.project.import_path import read_file, stamp_of
 from lakeshore.functions.project.kept import Imported, Kept
 from lakeshore.functions.project.locations import Locations
@@ -79,6 +79,7 @@ class JobModules(abc.ABC):
         self._changed: set[str] = set()  # the modules that have received their changes
         self._replaced: dict[str, dict[str, Any]] = {}
         self._importing: list[ModuleSource] = []
+        self._unreported = dict(project.get("withheld", {}))
         self._has_begun = False
         self._lock = RLock()
 
@@ -186,6 +187,7 @@ class JobModules(abc.ABC):
         """Give a copy a global that was not sent, if its original may have it."""
         with self._lock:
             if name == "__main__":
+                self._note_withheld(attribute)
                 if (spare := self.spares().pop(attribute, None)) is not None:
                     self.load_missing(spare)
                 return
@@ -196,6 +198,13 @@ class JobModules(abc.ABC):
                 setattr(module, attribute, submodule)
             elif partial_copies.may_define(source, attribute):
                 self._run_copy(name)
+
+    def _note_withheld(self, spare: str) -> None:
+        """Say what a spare lacks. The job may catch the error that follows, so this cannot wait for one."""
+        names = self._unreported.pop(spare, None)
+        can_read_notebook = self.project.get("submitter") == this_process()
+        if names is not None and not (names == [spare] and can_read_notebook):
+            self._note(withheld.note_for(spare, names))
 
     def note_import(self, name: str) -> None:
         """Run the source of a copy if it sets up a library, since the job may import it for just that."""

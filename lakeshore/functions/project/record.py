@@ -49,6 +49,8 @@ class Project(TypedDict, total=False):
         The modules to import before the call, for what they register.
     spares : Stored
         A pickle for each of the notebook's definitions that the call may look up by name.
+    withheld : dict
+        What those definitions lack. See `lakeshore.functions.project.withheld`.
     reads_globals : bool
         Whether it may look for them in ``globals()``, so that they cannot wait until they are asked for.
     changes : Stored
@@ -79,6 +81,7 @@ class Project(TypedDict, total=False):
     bundle: Stored
     registering: list[str]
     spares: Stored
+    withheld: dict[str, list[str]]
     reads_globals: bool
     changes: Stored
     python: str

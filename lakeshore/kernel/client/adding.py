@@ -10,8 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.file_names import is_usable_path
-from lakeshore.cells.settings.environment import is_private
 from lakeshore.kernel.client.records import all_records
 from lakeshore.kernel.client.sites import Host
 from lakeshore.kernel.client.specs import Spec
@@ -30,7 +30,7 @@ def variable_names(arguments: Iterable[str]) -> list[str]:
     """Return the names in the arguments of ``--env``. No error repeats what may be a value."""
     names = [name.strip() for argument in arguments for name in argument.split(",")]
     for name in names:
-        is_value = name in os.environ.values() or (not name.isupper() and is_private("", name))
+        is_value = name in os.environ.values() or (not name.isupper() and is_possible_credential("", name))
         if not _NAME.fullmatch(name) or (is_value and name not in os.environ):
             raise ValueError(
                 "--env: expected only the name of a variable, as in `--env HF_TOKEN`, without `$` or `=`. "

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Mapping
 from typing import Final
 
-from lakeshore.cells.settings.environment import is_private
+from lakeshore.base import credentials
 
 _KEPT_BYTES: Final = 64 << 10
 _MOST_LINES: Final = 40
@@ -18,16 +18,6 @@ _END_SECONDS: Final = 2.0
 """The wait for the end of the pipe, which a program that the process has started may keep open."""
 _SHORTEST_SECRET: Final = 6
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*m")
-_SECRET: Final = re.compile(
-    r"""
-    ( ://[^/@\s:]*: ) [^/@\s]+ (?=@)
-    | ( (?:key|token|secret|passw(?:or)?d|authorization) \b ["'\]\ ]* [=:] \ * ["']? (?:(?:bearer|basic)\ )? )
-      [^\s"',)&]+
-    | (?<![A-Za-z0-9]) (?=[A-Za-z]*\d) (?=\d*[A-Za-z]) (?!0x) [A-Za-z0-9]{24,} \b (?![/.]\w)
-    """,
-    re.IGNORECASE | re.VERBOSE,
-)
-"""The password in a URL, a value that is named like a credential, and a long opaque word outside a path."""
 
 
 class LastOutput:
@@ -69,6 +59,6 @@ def redacted(text: str, variables: Mapping[str, str]) -> str:
     """Return a text without the private environment variables, and without what looks like a credential."""
     for name, value in sorted(variables.items(), key=lambda item: -len(item[1])):
         is_path = value.startswith(("/", "~", "."))
-        if len(value) >= _SHORTEST_SECRET and not is_path and is_private(name, value):
+        if len(value) >= _SHORTEST_SECRET and not is_path and credentials.is_possible_credential(name, value):
             text = text.replace(value, "***")
-    return _SECRET.sub(r"\1\2***", text)
+    return credentials.redacted(text)

@@ -13,6 +13,7 @@ from lakeshore import settings
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_own_source, loaded_own_modules, namespace_of
+from lakeshore.base.credentials import is_possible_credential, suggests_credential
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.settings import environment, process_settings
 from lakeshore.functions.project import module_origins
@@ -75,12 +76,11 @@ class ProcessState:
         }
 
     def _is_private(self, name: str, value: str) -> bool:
-        if self._secrets.redacted(value) != value or environment.is_private(name, "-"):
+        if self._secrets.redacted(value) != value:
             return True
-        # A setting such as "max_split_size_mb:128" looks like a token, but cells are stored anyway.
-        return environment.is_private(name, value) and all(
-            value not in each.text for each in self._cells.values()
-        )
+        # An id looks like a token, but the cell that has it is stored anyway.
+        is_in_cell = any(value in each.text for each in self._cells.values())
+        return is_possible_credential(name, value) and (suggests_credential(name) or not is_in_cell)
 
     def _changes(self) -> environment.Changes:
         changes = environment.changes(self._environ, {*environment.of_services(), *accesses.set_by_imports()})

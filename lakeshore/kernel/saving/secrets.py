@@ -5,10 +5,10 @@ from __future__ import annotations
 import functools
 import os
 import pickle
-import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
+from lakeshore.base.credentials import is_certain_credential, is_possible_credential, suggests_credential
 from lakeshore.cells.clients import credentials, search
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.settings import environment
@@ -18,7 +18,6 @@ from lakeshore.kernel.saving.key_files import KeyFiles, Origin
 _DISTINCT_LENGTH: Final = 6
 """A shorter text occurs by chance, so it only counts as a whole string."""
 _WINDOW_BYTES: Final = 4 << 20
-_URL_WITH_PASSWORD: Final = re.compile(r"://[^/@\s]*:[^/@\s]+@")
 
 
 class Secrets:
@@ -52,19 +51,17 @@ class Secrets:
         return reply
 
     def read_environment(self) -> None:
-        """Add the credentials. This is stricter than `is_private`, since a mistake costs a variable."""
+        """Add the credentials. A mistake costs a variable, so a merely possible one needs more evidence."""
         self._texts |= self.files.certain
         for name, value in environment.changes({}, ()).items():
             if not value or len(value) < _DISTINCT_LENGTH or value.startswith(("/", "~", ".")):
                 continue
-            is_chosen = value != self._inherited.get(name) and not value.isalpha()
-            is_named = environment.is_private(name, "-")
-            is_sent = name in self._sent and environment.is_private(name, value)
-            if (
-                is_sent
-                or _URL_WITH_PASSWORD.search(value)
-                or (is_named and (is_chosen or environment.is_private("", value)))
-            ):
+            is_opaque = is_possible_credential("", value)
+            is_word = value.isalpha() and not is_opaque  # a word also occurs by chance
+            is_chosen = value != self._inherited.get(name) and not is_word
+            has_evidence = name in self._sent or (suggests_credential(name) and (is_chosen or is_opaque))
+            is_certain = is_certain_credential(name, value) and not is_word
+            if is_certain or (has_evidence and is_possible_credential(name, value)):
                 self._texts.add(value)
 
     def recoverable(self, clients: list[Any], probes: Mapping[str, Any]) -> dict[str, str | None]:

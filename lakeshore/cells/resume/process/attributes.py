@@ -13,6 +13,7 @@ from lakeshore.analysis import imports
 from lakeshore.analysis.bytecode import Dotted
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, namespace_of
 from lakeshore.analysis.primitives import PLAIN_TYPES
+from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.integrations import libraries
 from lakeshore.base.text import some
 from lakeshore.cells import rebuild
@@ -29,7 +30,6 @@ from lakeshore.cells.resume.process import own_modules
 from lakeshore.cells.resume.process.addresses import ABSENT, Address, address_of
 from lakeshore.cells.resume.process.survey import Finding, PatchFinder, signature_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors, is_users
-from lakeshore.cells.settings import environment
 from lakeshore.cells.updates import set_items
 from lakeshore.functions.capture import type_name
 from lakeshore.functions.reference import reference_of
@@ -226,7 +226,7 @@ def _has_own_attributes(address: Address) -> bool:
 def _is_credential(address: Address, value: object) -> bool:
     if is_own(sys.modules.get(address.module)):  # its globals are stored like variables
         return False
-    return type(value) is str and environment.is_private(str(address.steps[-1]), value)
+    return type(value) is str and is_possible_credential(str(address.steps[-1]), value)
 
 
 def _undisguised(value: Any) -> Any:

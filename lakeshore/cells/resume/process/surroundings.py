@@ -13,7 +13,7 @@ from lakeshore.cells.ending import variables_in
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process.user_code import UserCode
-from lakeshore.cells.settings import environment, of_owner, process_settings
+from lakeshore.cells.settings import environment, of_notebook, of_owner, process_settings
 
 
 class _Source(TypedDict, total=False):
@@ -56,7 +56,7 @@ class Surroundings(Aspect):
         public = (name for package in packages() for name in facts_of(package).public_variables)
         plain = [name for name in public if {"@", "?"}.isdisjoint(changed.get(name) or "")]
         allowed = of_owner.still_allowed(self.session.cell["environment"], changed)
-        stored, private = environment.split(changed, {*allowed, *plain})
+        stored, private = of_notebook.split(changed, {*allowed, *plain})
         facts = _Facts(
             environment=stored,
             private={name: self._source_of(name, value or "") for name, value in private.items()},
