@@ -21,7 +21,7 @@ import io
 import re
 from collections import deque
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import islice, pairwise
 from pathlib import PurePath
 from types import (
     FunctionType,
@@ -200,7 +200,7 @@ _PLACEHOLDER: Final = re.compile(
     r"(?i).?|empty|none|n/?a|dummy|fake|test|unused|anything|ollama|lm-studio|(sk-)?not?.(key.)?(needed|required)"
 )
 _SWITCH: Final = re.compile(r"(?i)\d{0,2}|true|false|yes|no|on|off|none|pass(ed)?")
-_MARKER: Final = re.compile(r"(?s)\s*+(<.*>|\[\w*\]|\W*+)\s*|.*(\\[wsdpb]|\[\^?\w-\w).*")
+_MARKER: Final = re.compile(r"(?s)\s*+(<.*>|\[\w*\]|[A-Z]{2,5}|\W*+)\s*|.*(\\[wsdpb]|\[\^?\w-\w).*")
 """A special token of a tokenizer, or its regular expression."""
 _PLAIN: Final = re.compile(
     r"(?:[^\W\d_]{1,15}\d{0,2}(?:[_./ ]+|$)){1,5}|-?\d{1,9}(\.\d+)?|[^\W\d_]+(,? [^\W\d_]+){3,}\W*"
@@ -243,7 +243,7 @@ def _is_possible(found: _Text) -> bool:
     if is_data:
         is_word = _PLAIN.fullmatch(text) or _MARKER.fullmatch(text)
         return hint >= _Hint.LIKELY and not is_word
-    if hint >= _Hint.PIN or _HTTP_USER.search(text):
+    if hint is _Hint.PASSWORD or _HTTP_USER.search(text):
         return True
     if _MARKER.fullmatch(text):
         return False
@@ -300,22 +300,15 @@ _MOST_CHARACTERS: Final = 100_000
 """How much of a value is searched, beginning with its outer parts."""
 _LEAST_CHARACTERS: Final = 300
 """How much of each text is read even after that."""
-_MOST_ITEMS: Final = 500
-"""How many items of one container are searched."""
+_MOST_ENTRIES: Final = 500
+_MOST_ITEMS: Final = 50
+"""How much of one mapping, and of one sequence, is searched."""
 _FEW_ENTRIES: Final = 64
 _FEW_ITEMS: Final = 8
 """A larger mapping, or a longer sequence, holds data rather than settings."""
 _SEQUENCES: Final = (list, tuple, set, frozenset, deque)
-_WITHOUT_TEXT: Final = (
-    type,
-    ModuleType,
-    FunctionType,
-    PurePath,
-    io.IOBase.__mro__[1],
-    int,
-    float,
-    type(None),
-)
+_STREAM: Final = io.IOBase.__mro__[1]  # a test for `IOBase` itself would call the hooks of its subclasses
+_WITHOUT_TEXT: Final = (type, ModuleType, FunctionType, PurePath, _STREAM, int, float, type(None))
 _RECORDS: Final = (SimpleNamespace, functools.partial, MethodType)
 """The classes whose `__reduce__` keeps their attributes. That of a logger, for example, only gives a name."""
 _PINS: Final = range(100, 10**9)
@@ -357,13 +350,13 @@ def _parts_of(part: _Part) -> Iterator[_Part]:
     if issubclass(kind, _WITHOUT_TEXT):
         return
     if issubclass(kind, dict):
-        entries = list(islice(dict.items(value), _MOST_ITEMS))
+        entries = list(islice(dict.items(value), _MOST_ENTRIES))
         is_vocabulary = all(type(item) is int for _, item in entries) and len(entries) > 1
         yield from _entries(entries, part, is_data=is_vocabulary or len(entries) > _FEW_ENTRIES)
         yield from (_Part(key, _Hint.NONE, is_data=True) for key, _ in entries if _may_be_address(key))
     for base in _SEQUENCES:
         if issubclass(kind, base):
-            items = list(islice(base.__iter__(value), _MOST_ITEMS))  # type: ignore[arg-type]
+            items = list(islice(base.__iter__(value), _MOST_ITEMS))
             fields = _class_attribute(kind, "_fields")
             if type(fields) is tuple and len(fields) == len(items):
                 yield from _entries(zip(fields, items, strict=True), part, is_data=False)
@@ -383,7 +376,8 @@ def _entries(entries: Iterable[tuple[Any, Any]], owner: _Part, *, is_data: bool)
     for key, item in entries:
         name = key.decode("latin-1") if type(key) is bytes else key
         hint = _hint_of(name[-_LONGEST_NAME:]) if type(name) is str else _Hint.NONE
-        yield _Part(item, max(hint, _inherited(owner.hint)), is_data or owner.is_data)
+        is_in_row = owner.is_data and hint is not _Hint.PASSWORD  # a row's `token` may be just a word
+        yield _Part(item, max(hint, _inherited(owner.hint)), is_data or is_in_row)
 
 
 def _items(items: list[Any], owner: _Part) -> Iterator[_Part]:
@@ -392,13 +386,11 @@ def _items(items: list[Any], owner: _Part) -> Iterator[_Part]:
     is_data = owner.is_data or len(items) > _FEW_ITEMS
     if len(items) == 2 and type(items[0]) in (str, bytes):  # a header, but perhaps just two words
         yield from _entries([(items[0], items[1])], owner, is_data=True)
-    previous = None
-    for item in items:
+    for previous, item in pairwise([None, *items]):
         if type(previous) is str and previous.startswith("--") and type(item) is str:  # a program's option
             yield from _entries([(previous, item)], owner, is_data=False)
         else:
             yield _Part(item, hint, is_data)
-        previous = item
 
 
 def _namespaces_of(kind: type) -> list[Any]:
@@ -422,6 +414,6 @@ def _attributes_of(value: object) -> Iterator[tuple[Any, Any]]:
             with contextlib.suppress(AttributeError, TypeError):  # the slot is empty, or of another class
                 stored = member.__get__(value)
                 if name == "__dict__" and issubclass(type(stored), dict):
-                    yield from islice(dict.items(stored), _MOST_ITEMS)
+                    yield from islice(dict.items(stored), _MOST_ENTRIES)
                 else:
                     yield name, stored

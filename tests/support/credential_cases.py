@@ -57,6 +57,7 @@ SPACE = types.SimpleNamespace(db=types.SimpleNamespace(password='$SECRET'))
 ARGS = argparse.Namespace(lr=0.1, api_key='$SECRET')
 ROW = collections.namedtuple('Row', 'user password')('ana', '$SECRET')
 CONNECT = functools.partial(dict, password='$SECRET')
+USERS = [{'name': str(n), 'password': 'swordfish'} for n in range(20)]
 LARGE = {**{f'option_{n}': 'x' for n in range(100)}, 'password': '$SECRET'}
 """)
 POSSIBLE = _cases("""
@@ -93,6 +94,7 @@ HARMLESS = _cases("""
 PAD_TOKEN = '<pad>'
 EOS_TOKEN = '</s>'
 START_TOKEN = 'start'
+NULL_TOKEN = 'NULL'
 THINK_TOKEN = '<|begin_of_thought|>'
 SPECIAL_TOKENS = {'pad_token': '[PAD]', 'additional_special_tokens': ['<extra_id_0>']}
 TOKENS = ['the', "isn't", 'covid-19']

@@ -56,12 +56,15 @@ class _SparePickler(CopyingPickler):
 
 
 class _GuessPickler(_SparePickler):
-    """Also leaves out the possible credentials, except the globals that are `stored` with the call anyway."""
+    """Also leaves out the possible credentials.
 
-    def __init__(self, file: BoundedFile, label: str, stored: Mapping[str, set[str]]) -> None:
+    `verdicts` says, by module and name, whether a global is one. All spares of a call add to it.
+    """
+
+    def __init__(self, file: BoundedFile, label: str, verdicts: dict[tuple[str, str], bool]) -> None:
         super().__init__(file, label)
         self.withheld: set[str] = set()
-        self._stored = stored
+        self._verdicts = verdicts
 
     def _with_registration(self, cls: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
         if definition_has_credential(cls):  # this method sees each class that is pickled by value
@@ -84,8 +87,10 @@ class _GuessPickler(_SparePickler):
         return allowed
 
     def _allowed(self, home: str, values: dict[str, Any]) -> dict[str, Any]:
-        stored = self._stored.get(home, ())
-        left = {name for name, value in values.items() if name not in stored and _is_suspect(name, value)}
+        for name, value in values.items():
+            if (home, name) not in self._verdicts:
+                self._verdicts[home, name] = _is_suspect(name, value)
+        left = {name for name in values if self._verdicts[home, name]}
         self.withheld.update(name if home == "__main__" else f"{home}.{name}" for name in left)
         return {name: value for name, value in values.items() if name not in left}
 
@@ -109,13 +114,14 @@ def spares_for(sent: Mapping[str, set[str]], strings: Iterable[str], *, has_func
     known = {id(value) for home in sent for name, value in _definitions(home).items() if name in sent[home]}
     targets = (text.replace(":", ".").split(".") for text in strings)
     named = {parts[1] for parts in targets if parts[0] == "__main__" and len(parts) > 1}
+    verdicts = {(home, name): False for home in sent for name in sent[home]}  # the call stores these anyway
     spares = Spares()
     # The named ones come first, so that they do not refer to a spare that lacks a global.
     for name, value in sorted(_definitions("__main__").items(), key=lambda item: item[0] not in named):
         if id(value) in known or not (has_functions or isinstance(value, type)):
             continue
         file = BoundedFile(SPARE_BYTES, OverflowError)
-        pickler = _SparePickler(file, name) if name in named else _GuessPickler(file, name, sent)
+        pickler = _SparePickler(file, name) if name in named else _GuessPickler(file, name, verdicts)
         pickler.known = known
         try:
             pickler.dump(pickler.framed(value))
