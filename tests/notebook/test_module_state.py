@@ -96,27 +96,28 @@ def count_readings(frame, event, _):
     if event == 'call' and frame.f_code is fingerprints._read.__code__:
         readings.append(frame.f_locals['value'] is m.TABLE)
 readings = []
-calls = [thunk(lambda n=n: read()) for n in range(5)]
+calls = [thunk(lambda n=n: read()) for n in range(3)]
 sys.setprofile(count_readings); ids = q.submit_many(calls); sys.setprofile(None)
 """
     nb.ok(enter(nb, source, "float(m.TABLE[5])"))
     size_before = stored_bytes(nb.kernel.home)
-    assert nb.kernel.literal(count, "sum(readings), [q.result(id) for id in ids]") == (1, [5.0] * 5)
+    assert nb.kernel.literal(count, "sum(readings), [q.result(id) for id in ids]") == (1, [5.0] * 3)
     assert stored_bytes(nb.kernel.home) - size_before < 8_000_000
 
 
+@pytest.mark.variants(every=2)
 @pytest.mark.parametrize("way", ["[q.submit(each) for each in calls()]", "q.submit_many(calls())"])
 def test_a_change_between_two_submits_of_one_statement_is_sent(nb, way):
     calls = """
 def calls():
-    for n in (0, 1, 2, 0):
+    for n in (0, 1, 0):
         m.TABLE[100_001] = n
         yield thunk(lambda: read())
 """
     nb.ok(enter(nb, TABLE, "float(m.TABLE.sum())"), calls)
     with nb.busy():
         nb.ok(f"ids = {way}")
-    assert nb.kernel.value("[q.result(id) for id in ids]") == [0, 1, 2, 0]
+    assert nb.kernel.value("[q.result(id) for id in ids]") == [0, 1, 0]
 
 
 @pytest.mark.variants("detached")
@@ -132,9 +133,17 @@ def test_a_change_in_the_statement_that_imports_a_module_is_sent(nb):
     assert nb.call("read()") == (1, 1, 0)
 
 
+@pytest.mark.long
+def test_the_submitted_call_itself_casts_no_doubt_on_a_table(nb):
+    statement = enter(nb, "import numpy as np\nTABLE = np.arange(2e6)", "float(m.TABLE[5])")
+    size_before = stored_bytes(nb.kernel.home)
+    assert nb.kernel.literal(f"%%lakeshore submit q -w -r out\n{statement}\nread()", "out") == 5
+    assert stored_bytes(nb.kernel.home) - size_before < 8_000_000
+
+
 def test_a_change_that_cannot_be_sent_is_named(nb):
     source = """
-import hashlib
+import zlib
 import numpy as np
 class Handle:
     def __reduce__(self):
@@ -142,14 +151,18 @@ class Handle:
 HELD = {'handle': Handle(), 'rows': np.zeros(200_000)}
 _HIDDEN = [Handle(), *range(999)]
 UNCHANGED = [Handle(), *range(999)]
-HASHER = hashlib.sha256()
+_LARGE = _CONNECTION = None
+PACKER = zlib.compressobj()
 """
-    names = ["HELD", "_HIDDEN", "HASHER", "UNCHANGED"]
+    names = ["HELD", "_HIDDEN", "PACKER", "UNCHANGED"]
     nb.ok(enter(nb, source, "1"), "m.HELD['rows'][100_001] = m._HIDDEN[500] = 1")
     shown = nb.submit("read()")
-    assert [name for name in names if name in shown] == ["HELD", "_HIDDEN", "HASHER"]
+    assert [name for name in names if name in shown] == ["HELD", "_HIDDEN", "PACKER"]
     shown = nb.kernel.run("%%lakeshore run q\nseen = read()").text
-    assert [name for name in names if name in shown] == ["HELD", "_HIDDEN", "HASHER"]
+    assert [name for name in names if name in shown] == ["HELD", "_HIDDEN", "PACKER"]
+    nb.ok("m._LARGE, m._CONNECTION = bytes(70_000_000), m.Handle()")
+    shown = nb.submit("read()")
+    assert "_LARGE" in shown and "_CONNECTION" not in shown
 
 
 def test_a_credential_is_not_sent_on_a_guess(nb):

@@ -21,13 +21,27 @@ rng = random.Random(1)
 mode = "slow"
 class Counter:
     n = 0
+    @staticmethod
+    def log(rows=[]):
+        rows.append(1)
+        return len(rows)
+SPLITS = ([], "test")
+def make_total():
+    total = 0
+    def add():
+        nonlocal total
+        total += 1
+        return total
+    return add
+add = make_total()
 def tick(seen=[]):
     global mode
     mode += "!"
     Counter.n += 1
     seen.append(rng.random())
     tick.calls = getattr(tick, "calls", 0) + 1
-    return mode, Counter.n, sum(seen), tick.calls
+    SPLITS[0].append(add())
+    return mode, Counter.n, sum(seen), tick.calls, Counter.log(), sum(SPLITS[0])
 """
 PATCHES = """
 reached("before")

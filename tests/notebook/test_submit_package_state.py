@@ -167,8 +167,8 @@ def test_each_job_of_a_series_has_its_own_version_of_a_long_list(nb):
 
 
 def test_a_package_that_is_imported_again_gets_its_set_up_again(tmp_path):
-    # A change among so many objects is not noticed, so only the repeated statement can carry it.
-    source = "LONG = {" + ", ".join(f"{n}: len" for n in range(1000)) + "}\nSEEN = []"
+    # The dict cannot be pickled, so only the repeated statement can carry the change.
+    source = "LONG = {0: (n for n in ()), 900: len}\nSEEN = []"
     spoil = "def spoil():\n    m.SEEN.append(1)\n    return m.LONG[900], len(m.SEEN), os.getpid()"
     with contextlib.closing(Submitter(tmp_path, "detached")) as nb:
         nb.enter({"lab/again.py": source}, "from lab import again as m", "m.LONG[900] = 2", spoil)

@@ -324,8 +324,11 @@ class CallPickler(CopyingPickler):
             values = _fitting(optional, SPARE_BYTES)
             values |= {path: value for path, value in guessed.items() if _loads(value)}
             values |= _fitting_changes(name, required)
-        self.left_out |= self._worth_naming(name, required.keys() - values.keys())
-        self.withheld |= self._worth_naming(name, guessed.keys() - values.keys())
+        for offered, unsent in ((required, self.left_out), (guessed, self.withheld)):
+            missed = (
+                path for path in offered.keys() - values.keys() if self._is_missed(name, path, offered[path])
+            )
+            unsent.update(f"{name}.{path}" for path in missed)
         self._note_unsent(name, (required.keys() | guessed.keys()) - values.keys())
         return values
 
@@ -335,10 +338,14 @@ class CallPickler(CopyingPickler):
         tops = (set(map(_first_name, paths)) & names.keys()) - self.sent[name]
         return {top: names[top] for top in sorted(tops)}
 
-    def _worth_naming(self, name: str, paths: Iterable[str]) -> set[str]:
-        """Return the full names of those unsent places that the job may miss."""
-        missed = (path for path in paths if path in self._mentions.names or not _is_cache(name, path))
-        return {f"{name}.{path}" for path in missed if self._is_read(path)}
+    def _is_missed(self, name: str, path: str, value: object) -> bool:
+        """Return whether the job may miss a value that is not sent."""
+        if not self._is_read(path):
+            return False
+        if path in self._mentions.names or not _is_private_and_starts_empty(name, path):
+            return True
+        # What has no pickle there is typically a connection, which the job opens again.
+        return isinstance(_error_of(value, CHANGE_BYTES), OverflowError)
 
     def _untried(self, name: str, values: dict[str, Any]) -> dict[str, Any]:
         new = {
@@ -374,10 +381,11 @@ class CallPickler(CopyingPickler):
             if not _COMPUTES_NAMES.isdisjoint(self._mentions.names):
                 self.withheld.update(f"{name}.{path}" for path in secrets)
             # After an upgrade, the class of the state may be older.
-            guessed, withheld = getattr(state, "guessed", {}), getattr(state, "withheld", set())
+            guessed: dict[str, Any] = getattr(state, "guessed", {})
+            withheld: set[str] = getattr(state, "withheld", set())
             if required or guessed or optional:
                 found[name] = _Offer(required, guessed, optional)
-            self.withheld |= self._worth_naming(name, withheld)
+            self.withheld.update(f"{name}.{path}" for path in withheld if self._is_missed(name, path, None))
             self._note_state(name, state)
             self._note_unsent(name, state.unchecked | withheld | secrets)
         return found
@@ -462,8 +470,7 @@ def _first_name(path: str) -> str:
     return path.partition(".")[0]
 
 
-def _is_cache(name: str, path: str) -> bool:
-    """Return whether a place is private and starts empty, like a connection that each process creates."""
+def _is_private_and_starts_empty(name: str, path: str) -> bool:
     if not path.startswith("_"):
         return False
     origin = recorded_origins().get(name)
@@ -498,12 +505,17 @@ def _loads(value: object) -> bool:
     return True
 
 
-def _fits(value: object, limit_bytes: int) -> bool:
+def _error_of(value: object, limit_bytes: int) -> Exception | None:
+    """Return why a value cannot be pickled. Exceeding the limit is an `OverflowError`."""
     try:
         Pickler(BoundedFile(limit_bytes, OverflowError), "").dump(value)
-    except Exception:  # noqa: BLE001 - a user's object may raise anything
-        return False
-    return True
+    except Exception as error:  # noqa: BLE001 - a user's object may raise anything
+        return error.with_traceback(None)
+    return None
+
+
+def _fits(value: object, limit_bytes: int) -> bool:
+    return _error_of(value, limit_bytes) is None
 
 
 def _fitting(values: dict[str, Any], limit_bytes: int) -> dict[str, Any]:

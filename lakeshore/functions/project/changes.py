@@ -139,10 +139,12 @@ def _add_unassigned(state: State, origin: Origin, place: Place) -> None:
     if is_borrowed:
         return
     if origin.has_other_parts(place):
-        if can_be_copied and not guesses.may_expose_credential(origin, place):
-            state.changed[path] = value
-        else:
+        if not can_be_copied or guesses.may_expose_credential(origin, place):
             state.withheld.add(path)
+        elif is_mutable or issubclass(type(value), tuple):
+            state.changed[path] = value
+        else:  # a library's object may differ merely because it was used
+            state.guessed[path] = value
         return
     if is_mutable and can_be_copied:
         state.objects[path] = value

@@ -13,8 +13,9 @@ import copyreg
 import enum
 import mmap
 import pickle
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextvars import ContextVar
+from functools import cached_property
 from itertools import chain
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
@@ -54,6 +55,8 @@ _OF_THE_PROCESS: Final = (
     "multiprocessing.", "threading.", "typing.", "weakref.ReferenceType.",
 )  # fmt: skip
 _SIGNS: Final[dict[str, Callable[[Any], object]]] = {
+    "_hashlib.HASH": lambda hasher: hasher.digest(),
+    "_struct.Struct": lambda layout: layout.format,
     "builtins.generator": lambda generator: generator.gi_frame and generator.gi_frame.f_lasti,
     "itertools.count": repr,
     "sqlite3.Connection": lambda connection: connection.total_changes,
@@ -191,9 +194,10 @@ class _Reader(pickle.Pickler):
         return self._reduced(obj), instance_dict(obj)  # the pickle of an array has only its items
 
     def _settings(self, client: object) -> object:
-        """Return the public numbers and strings of a client. Its other parts change whenever it is used."""
-        attributes = instance_dict(client).items()
-        return id(client), [each for each in attributes if type(each[1]) in ATOMS and each[0][:1] != "_"]
+        """Return the public numbers, strings and arrays of a client. Its other parts change with each use."""
+        public = [each for name, each in instance_dict(client).items() if not name.startswith("_")]
+        settings = [each for each in public if type(each) in ATOMS or hasattr(type(each), "__array__")]
+        return id(client), settings
 
     def _reduced(self, obj: Any) -> object:
         """Return the parts of a library's object."""
@@ -208,13 +212,17 @@ class _Reader(pickle.Pickler):
             return id(obj), self._stored(obj)
         if type(reduced) is str:
             return reduced
-        make, arguments, state, items, entries, *_ = *reduced, None, None, None
-        if CONTENTS.for_class(kind) is not None and type(state) is tuple:  # an array of Python objects
-            state = [self._apart(part) if _is_flat(part) else part for part in state]
-        return make, arguments, state, items and list(items), entries and list(entries)
+        make, arguments, state, items, entries = [*reduced, None, None, None][:5]
+        states = [self._state(kind, part) for part in (state if type(state) is tuple else [state])]
+        return make, arguments, states, list(items or ()), list(chain.from_iterable(entries or ()))
 
-    def _apart(self, value: object) -> int:
-        return _Reader(self._file).read(value).number
+    def _state(self, kind: type, part: object) -> object:
+        """Return a part of the state in the pickle of a library's object, without the object's caches."""
+        if _is_flat(part):  # such as the items of an array of strings
+            return _Reader(self._file).read(part).number
+        if type(part) is not dict:
+            return part
+        return {name: value for name, value in part.items() if not _is_cache(kind, name)}
 
     def _stored(self, obj: Any) -> object:
         """Return what an object stores, without asking the object."""
@@ -246,7 +254,7 @@ def _reduction_of(obj: Any) -> Any:
     layout = LAYOUTS.for_class(kind)
     as_buffer = None if layout is None else layout.as_buffer(obj, 1)
     if as_buffer is None:
-        registered = copyreg.dispatch_table.get(kind) if type(kind).__hash__ else None
+        registered = copyreg.dispatch_table.get(kind) if isinstance(kind, Hashable) else None
         return obj.__reduce_ex__(_PROTOCOL) if registered is None else registered(obj)
     owners = list(_owners_of(obj))
     interface = getattr(obj, "__array_interface__", None) if owners else None
@@ -275,6 +283,12 @@ def _maps_file(obj: object) -> bool:
     writes_through = any(instance_dict(each).get("mode") in ("r+", "w+") for each in layers)
     memory: Any = layers[-1]
     return writes_through or memory.closed or memoryview(memory).readonly
+
+
+def _is_cache(kind: type, attribute: str) -> bool:
+    if attribute == "_cache":
+        return hasattr(kind, "__array__")
+    return any(type(attributes_of_class(base).get(attribute)) is cached_property for base in kind.__mro__)
 
 
 def _is_flat(value: Any) -> bool:

@@ -96,7 +96,8 @@ def can_change(value: Any) -> bool:
     if issubclass(kind, (tuple, frozenset)):
         base: Any = tuple if issubclass(kind, tuple) else frozenset
         return any(map(can_change, base.__iter__(value)))
-    is_hashed_by_value = kind.__hash__ not in (None, object.__hash__)  # such as a path or a date
+    hasher: object = kind.__hash__
+    is_hashed_by_value = hasher not in (None, object.__hash__)  # such as a path or a date
     return not is_hashed_by_value or hasattr(kind, "__array__") or is_users_definition(kind)
 
 

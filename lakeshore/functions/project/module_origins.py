@@ -22,7 +22,7 @@ from lakeshore.analysis.editable import is_own_editable, loaded_editable_modules
 from lakeshore.analysis.module_source import modules_imported, plain_definitions
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, loaded_own_modules, location_of, namespace_of
 from lakeshore.analysis.parsing import compile_source
-from lakeshore.analysis.parts import container_base
+from lakeshore.analysis.parts import CONTAINERS
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations import libraries
 from lakeshore.base.patching import tolerating
@@ -190,7 +190,7 @@ class Origin:
     def _is_librarys(self, place: Place) -> bool:
         """Return whether a value is a library's own object, which changes whenever the library works."""
         kind = type(place.value)
-        is_table = container_base(kind) is not None or hasattr(kind, "__array__")
+        is_table = kind in CONTAINERS or hasattr(kind, "__array__")
         is_managed = not is_table and not survives_copying(place.owner, place.value)
         return is_managed or id(place.value) in self.borrowed
 

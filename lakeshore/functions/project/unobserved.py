@@ -73,30 +73,34 @@ class Gap:
 
     def __init__(self) -> None:
         self._statement = _statement
-        self._cells: list[str] = []
-        self._running: set[str] = set()
+        self._cells: tuple[str, ...] = ()
+        self._running: frozenset[str] = frozenset()
         self._uses: Uses | None = None
         if not _has_statements:
-            self._cells = _history() or [_script()]
-            self._running = set() if _history() else _functions_on(sys._getframe())
+            self._cells = _history() or (_script(),)
+            self._running = frozenset() if _history() else _functions_on(sys._getframe())
 
     def uses(self, sources: Iterable[bytes]) -> Uses:
         """Return the uses of that code, and of what it calls in the notebook and in these modules."""
         if self._uses is None:
-            cells = self._cells if self._statement is None else [_text_of(self._statement)]
-            uses = Uses(called=self._running)
-            for cell in cells:
-                uses.add(_read(cell).top)
-            if uses.called:
-                _follow_calls(uses, [*cells, *_history(), *sources])
-            self._uses = uses
+            cells = self._cells if self._statement is None else (_text_of(self._statement),)
+            self._uses = _uses_of(cells, self._running, (*_history(), *sources))
         return self._uses
 
 
-def _history() -> list[str]:
+@functools.lru_cache(maxsize=4)  # the modules of a package have the same gap
+def _uses_of(cells: tuple[str, ...], running: frozenset[str], sources: tuple[str | bytes, ...]) -> Uses:
+    uses = Uses(called=set(running))
+    for cell in cells:
+        uses.add(_read(cell).top)
+    _follow_calls(uses, [*cells, *sources])
+    return uses
+
+
+def _history() -> tuple[str, ...]:
     """Return the cells that the notebook has run, with their magics as calls."""
     cells = namespace_of(sys.modules.get("__main__")).get("_ih")
-    return list(cells) if type(cells) is list else []
+    return tuple(cells) if type(cells) is list else ()
 
 
 def _script() -> str:
@@ -114,16 +118,17 @@ def _content_of(file: str) -> str:
     return ""
 
 
-def _functions_on(frame: FrameType | None) -> set[str]:
+def _functions_on(frame: FrameType | None) -> frozenset[str]:
     """Return the names of the running functions. A library may have called one, as Hydra calls ``main``."""
     names = set()
     while frame is not None:
         if not str(frame.f_globals.get("__name__")).startswith("lakeshore."):
             names.add(frame.f_code.co_name)
         frame = frame.f_back
-    return names
+    return frozenset(names)
 
 
+@functools.lru_cache(maxsize=4)
 def _text_of(statement: CodeType) -> str:
     lines = linecache.getlines(statement.co_filename)
     numbers = {line for _, _, line in statement.co_lines() if line}
@@ -199,6 +204,9 @@ class _Source:
         texts = [each for each in values if isinstance(each, str)]
         if name == "setattr":
             uses.written.update(texts)
+        elif name in _MAGICS and texts[:1] == ["lakeshore"]:
+            tree = parse_cell(texts[-1]) if texts[1:] and texts[1].startswith("submit") else None
+            self.add(tree and ast.Module(tree.body[:-1], []), uses)  # any other code runs in a job
         elif name in _MAGICS and texts[:1] == ["run"]:
             for word in texts[-1].split():
                 self.add(parse_source(_content_of(word)) if word.endswith(".py") else None, uses)
