@@ -484,7 +484,11 @@ class Database:
         raw.prepared_max = 500
         raw.adapters.register_dumper(int, Int8Dumper)  # one type, so one prepared statement
         if not self.pooled and raw.info.server_version >= _IDLE_SESSIONS_END:
-            raw.execute(statements.load(writing=False)["stay"], prepare=False)
+            try:
+                raw.execute(statements.load(writing=False)["stay"], prepare=False)
+            except BaseException:
+                raw.close()  # the pool drops a connection whose set-up has failed, without closing it
+                raise
 
     def _behind_pooler(self) -> None:
         self.pooled = True
