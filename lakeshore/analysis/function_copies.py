@@ -4,7 +4,6 @@ from __future__ import annotations
 import __future__
 
 import ast
-import copy
 import dis
 import functools
 import inspect
@@ -17,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis.bytecode import nested_codes, suspends
 from lakeshore.analysis.parsing import compile_tree, try_to_compile, without_warnings
 from lakeshore.analysis.syntax import first_line_of, parsed
+from lakeshore.analysis.tree_copies import copy_of
 
 _FUTURES: Final = __future__.annotations.compiler_flag
 
@@ -89,7 +89,7 @@ def for_resuming(definition: Definition, variables: Collection[str], shared: Col
     The first parameter stays if ``super()`` may need it.
     """
     code = definition.code
-    node = copy.deepcopy(definition.node)
+    node = copy_of(definition.node)
     is_method = "__class__" in code.co_freevars
     node.args = _arguments([name for name in code.co_varnames[:is_method] if name in variables])
     _remove_annotations(node.body, shared)

@@ -9,7 +9,6 @@ import __future__
 
 import ast
 import builtins
-import copy
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -36,6 +35,7 @@ from lakeshore.analysis.scopes import (
     yields,
 )
 from lakeshore.analysis.syntax import last_name
+from lakeshore.analysis.tree_copies import copy_of
 from lakeshore.base.text import nearest, one_line, plural
 from lakeshore.notebook.submit.callees import Callee, Callees, is_function
 from lakeshore.notebook.submit.hints import assigned_names, local_work, may_change
@@ -420,7 +420,7 @@ def _elements(
 
 def _collected(calls: ast.expr) -> ast.expr:
     """Return a copy of a structure of calls, in which each passes its function to the collector instead."""
-    calls = copy.deepcopy(calls)
+    calls = copy_of(calls)
     for call, _ in _elements(calls):
         assert isinstance(call, ast.Call)
         call.args.insert(0, call.func)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ast
 import contextlib
-import copy
 import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
@@ -17,6 +16,7 @@ from typing import Any
 from IPython.core.error import UsageError
 
 from lakeshore.analysis.scopes import loads
+from lakeshore.analysis.tree_copies import copy_of
 from lakeshore.functions.thunk import result_of
 from lakeshore.notebook.submit.source import Source
 
@@ -34,7 +34,7 @@ def with_results(source: Source, namespace: Mapping[str, Any]) -> tuple[Source, 
     if "result_of" not in source.text:
         return source, {}, []
     rewriter = _Rewriter(source, namespace)
-    tree = rewriter.visit(copy.deepcopy(source.tree))
+    tree = rewriter.visit(copy_of(source.tree))
     return replace(source, tree=tree), rewriter.values, rewriter.hints
 
 

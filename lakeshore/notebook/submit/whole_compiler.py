@@ -14,6 +14,7 @@ from lakeshore.analysis.bytecode import inner_codes
 from lakeshore.analysis.known_syntax import is_known
 from lakeshore.analysis.parsing import compile_tree, future_flags, is_future_import
 from lakeshore.analysis.scopes import SCOPES, as_module, awaits, bindings, has_star_import, yields
+from lakeshore.analysis.tree_copies import copy_of
 from lakeshore.notebook.whole import RESULT, WATCH
 
 _ASSIGNED = "__lakeshore_assigned__"
@@ -39,7 +40,7 @@ def with_watched(tree: ast.Module, calls: Iterable[ast.Call]) -> ast.Module:
     """Return a copy of a cell that passes the values of the calls at these positions to `whole.WATCH`."""
     position = operator.attrgetter("lineno", "col_offset", "end_lineno", "end_col_offset")
     positions = set(map(position, calls))
-    tree = copy.deepcopy(tree)
+    tree = copy_of(tree)
     for node in list(ast.walk(tree)):
         if isinstance(node, ast.Call) and position(node) in positions:
             node.func, node.args, node.keywords = ast.Name(WATCH, ast.Load()), [copy.copy(node)], []
