@@ -65,6 +65,7 @@ _LONGEST = (
     "notebooks/",
 )
 """These files start first, so that their waits overlap other tests and no process works alone at the end."""
+_MANY_MODULES = 50
 _CPU_SECONDS = pytest.StashKey[float]()
 
 for _name in [name for name in os.environ if name.startswith("LAKESHORE_")]:
@@ -233,6 +234,16 @@ def _old_objects_frozen() -> None:
     """Exclude the tests, and the libraries that earlier files have imported, from garbage collection."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def _new_libraries_frozen() -> Iterator[None]:
+    """Do the same after a test that has imported a large library."""
+    n_before = len(sys.modules)
+    yield
+    if len(sys.modules) > n_before + _MANY_MODULES:
+        gc.collect()
+        gc.freeze()
 
 
 def pytest_runtest_setup() -> None:

@@ -18,6 +18,8 @@ from support.waiting import wait_until
 
 SECONDS = 240
 """How long a kernel may be silent before a test fails. The machine may be very busy."""
+_FREEZE = {"frozen": "__import__('gc').freeze()"}
+"""Hides what has survived a ``%reset`` from later garbage collections, which would scan all libraries."""
 
 
 class Kernel:
@@ -142,7 +144,7 @@ class Kernel:
     def ok(self, *cells: str) -> str | None:
         """Run cells that must not fail, and return the last one's value as text."""
         for code in cells:
-            seen = self.run(code)
+            seen = self.run(code, user_expressions=_FREEZE if code.lstrip().startswith("%reset -f") else {})
             assert seen.status == "ok", f"{code}\n{seen.error}: {seen.text}"
         return seen.value
 

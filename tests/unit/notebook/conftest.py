@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import builtins
+import gc
 import signal
 import sys
 import threading
@@ -100,6 +101,9 @@ def interrupt_inside(*functions: str) -> Iterator[None]:
 def bare_shell() -> Iterator[InteractiveShell]:
     """A shell without the extension."""
     InteractiveShell.clear_instance()
+    # IPython keeps much of each earlier shell alive, and a worker collects garbage after its first job.
+    gc.collect()
+    gc.freeze()
     builtins_before = set(vars(builtins))
     config = Config()
     config.HistoryManager.enabled = False
