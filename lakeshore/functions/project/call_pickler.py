@@ -325,10 +325,8 @@ class CallPickler(CopyingPickler):
             values |= {path: value for path, value in guessed.items() if _loads(value)}
             values |= _fitting_changes(name, required)
         for offered, unsent in ((required, self.left_out), (guessed, self.withheld)):
-            missed = (
-                path for path in offered.keys() - values.keys() if self._is_missed(name, path, offered[path])
-            )
-            unsent.update(f"{name}.{path}" for path in missed)
+            lost = offered.keys() - values.keys()
+            unsent.update(f"{name}.{path}" for path in lost if self._is_missed(name, path, offered[path]))
         self._note_unsent(name, (required.keys() | guessed.keys()) - values.keys())
         return values
 
@@ -399,7 +397,7 @@ class CallPickler(CopyingPickler):
     def _is_read(self, path: str) -> bool:
         """Return whether code that the call needs has the name of a place."""
         bundle = self.needs.bundle
-        name = next(each for each in reversed(path.split(".")) if each not in _OF_FUNCTIONS)
+        name = next((each for each in reversed(path.split(".")) if each not in _OF_FUNCTIONS), path)
         in_sources = (name in words_in(bundle.modules[each].source) for each in bundle.needed)
         return name in self._mentions.names or name in self.needs.strings or any(in_sources)
 

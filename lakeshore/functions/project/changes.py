@@ -50,7 +50,7 @@ class State(NamedTuple):
     digest : str
         Identifies `changed` and `guessed`. It is empty if both are.
     objects : dict
-        The unchanged containers and configurations, of which a job must not get a second copy.
+        The containers and configurations that are not `changed`, of which a job must not get a second copy.
     opaque : dict
         The arrays and tables among them, which an import may draw at random.
     unchecked : set of str
@@ -145,14 +145,13 @@ def _add_unassigned(state: State, origin: Origin, place: Place) -> None:
             state.changed[path] = value
         else:  # a library's object may differ merely because it was used
             state.guessed[path] = value
-        return
-    if is_mutable and can_be_copied:
-        state.objects[path] = value
-    if guesses.is_doubtful(origin, place):
+    elif guesses.is_doubtful(origin, place):
         if guesses.may_be_sent(origin, place):
             state.guessed[path] = value
         else:
             state.withheld.add(path)
+    if is_mutable and can_be_copied and path not in state.changed:
+        state.objects[path] = value
 
 
 def _is_mutable(value: object) -> bool:
