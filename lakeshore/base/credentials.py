@@ -47,6 +47,18 @@ def is_certain_credential(name: str, value: object) -> bool:
     return any(map(_is_certain, _texts_in(name, value)))
 
 
+def is_private_variable(name: str, value: str | None) -> bool:
+    """Return whether an environment variable must not be stored.
+
+    People keep their secrets there, so the name in ``APP_KEY=swordfish`` is reason enough. A variable that is
+    withheld still reaches the workers on the same machine.
+    """
+    if not value:
+        return False
+    is_setting = _SWITCH.fullmatch(value) or _MARKER.fullmatch(value) or value.isdecimal()
+    return is_possible_credential(name, value) or (suggests_credential(name) and not is_setting)
+
+
 def suggests_credential(name: str) -> bool:
     """Return whether a name gives any reason to doubt its value, as ``model_key`` does."""
     return _hint_of(name) >= _Hint.VAGUE

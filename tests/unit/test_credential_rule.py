@@ -37,7 +37,6 @@ def is_no_parameter(name, value):
 
 SENDERS = {
     "the rule": (is_possible_credential, lambda value: True),
-    "environment variables": (lambda name, value: name in of_notebook.split({name: value})[1], is_text),
     "parameters": (is_no_parameter, is_small),
     "labels of a sweep": (lambda name, value: axes._label(name, value) is NOT_SMALL, is_small),
     "set-up of libraries": (lambda name, value: has_credential(name, [value]), is_text),
@@ -50,6 +49,12 @@ def test_a_guess_withholds_exactly_the_credentials(sender):
     withholds, accepts = SENDERS[sender]
     cases = [case for case in CREDENTIALS + HARMLESS if accepts(case.value)]
     assert {case.name for case in cases if withholds(case.name, case.value)} == names(CREDENTIALS, accepts)
+
+
+def test_the_environment_also_withholds_words_under_doubtful_names():
+    variables = {case.name: case.value for case in CREDENTIALS + HARMLESS if is_text(case.value)}
+    _, private = of_notebook.split(variables | {"APP_KEY": "swordfish"})
+    assert private.keys() == names(CREDENTIALS, is_text) | {"APP_KEY", "KEY", "TEXT_KEY"}
 
 
 def test_only_unmistakable_credentials_are_certain():

@@ -11,7 +11,7 @@ from types import ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import namespace_of
-from lakeshore.base.credentials import is_possible_credential
+from lakeshore.base.credentials import is_private_variable
 from lakeshore.cells.settings import environment
 from lakeshore.cells.settings.environment import Changes
 
@@ -36,7 +36,7 @@ def split(values: Changes, allowed: Collection[str] = ()) -> tuple[Changes, Chan
     stored: Changes = {}
     private: Changes = {}
     for name, value in values.items():
-        if name not in allowed and is_possible_credential(name, value):
+        if name not in allowed and is_private_variable(name, value):
             private[name] = value
         else:
             stored[name] = value
