@@ -33,9 +33,12 @@ from environments import NEWEST, OLDEST, VERSIONS, WITH_HUB, WITH_OLD_LIBRARIES,
 
 REST = "not timing and not quick"
 ALL = "not timing"
-PROCESSES = min(2 * (os.cpu_count() or 1), 16)
-"""The number of processes in all. There are two for each core, so that waiting overlaps computing."""
-HALF = PROCESSES // 2
+HALF = min(os.cpu_count() or 1, 8)
+PROCESSES = 2 * HALF + 1
+"""The number of processes in all: two suites with one for each core, and a serial suite beside them.
+
+There are more processes than cores, so that waiting overlaps computing.
+"""
 PROGRAMS = {
     "LEGACY_PYTHON": "legacy/bin/python",
     "WINDOWS_PYTHON": "windows/python",
@@ -86,9 +89,9 @@ class Outcome:
 PLAN = (  # the longest come first, so that the short ones fill the gaps at the end
     Run("hosts", "3.14", processes=HALF),
     Run("cells", "3.14", processes=HALF),
+    Run("libraries", OLDEST),
     Run("quick", OLDEST, "quick", HALF),
     Run("stores", NEWEST, processes=HALF),
-    Run("libraries", OLDEST),
     Run("browser", "3.13"),
     Run("queue", NEWEST, processes=HALF),
     Run("versions", NEWEST),
