@@ -2,9 +2,9 @@
 
     python benchmarks/module_table.py --release COMMIT [--rounds N] [--table KIND] [--worker KIND]
 
-Each round starts a kernel and a worker, imports the module, and runs one job. It then times each way of
-sweeping, from the submitting cell to the last result. The CPU time is that of the kernel and the worker's
-processes. The last two rows are not sweeps: each separate submit must read the table again.
+Each version has a kernel and a worker, which have imported the module and run one job. The two then take
+turns at each way of sweeping, which is timed from the submitting cell to the last result. The CPU time is
+that of the kernel and the worker. The last two rows are not sweeps, so each submit reads the table again.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import statistics
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,7 +27,6 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 from support.submitting import Submitter
 
 N_CALLS = 200
-N_REPEATS = 3
 TABLES = {
     "array": "import numpy as np\nTABLE = np.arange(12_500_000.0)",
     "frame": "import numpy, pandas\nTABLE = pandas.DataFrame(numpy.arange(12_500_000.0).reshape(-1, 10))",
@@ -61,18 +61,19 @@ def cpu_seconds(notebook: Submitter) -> float:
 
 
 def timed(notebook: Submitter, cells: list[str]) -> Times:
-    """Run the cells of one way several times, and return the mean."""
+    """Run the cells of one way once."""
     cpu_before = cpu_seconds(notebook)
     began = time.perf_counter()
-    notebook.ok(*cells * N_REPEATS)
+    notebook.ok(*cells)
     elapsed = time.perf_counter() - began
     cpu = cpu_seconds(notebook) - cpu_before
     assert notebook.kernel.value("values") in ([0], list(range(N_CALLS)))
-    return Times(elapsed / N_REPEATS, cpu / N_REPEATS)
+    return Times(elapsed, cpu)
 
 
-def one_round(checkout: Path, module: str, options: argparse.Namespace) -> dict[str, Times]:
-    """Return the times of each way."""
+@contextlib.contextmanager
+def prepared(checkout: Path, module: str, options: argparse.Namespace) -> Iterator[Submitter]:
+    """Yield a notebook with one version of lakeshore."""
     with (
         tempfile.TemporaryDirectory() as folder,
         contextlib.closing(Submitter(Path(folder), options.worker, PYTHONPATH=str(checkout))) as notebook,
@@ -82,10 +83,16 @@ def one_round(checkout: Path, module: str, options: argparse.Namespace) -> dict[
         notebook.enter(files, f"import lakeshore, {module}", point, TRIAL.format(module=module))
         assert notebook.kernel.value("lakeshore.__file__").startswith(str(checkout))
         notebook.call("trial(0)")
-        return {
-            way: timed(notebook, [cell.format(module=module) for cell in cells])
-            for way, cells in WAYS.items()
-        }
+        yield notebook
+
+
+def row(notebooks: list[Submitter], cells: list[str], n_rounds: int) -> str:
+    """Return the columns with the times of one way."""
+    rounds = [[timed(notebook, cells) for notebook in notebooks] for _ in range(n_rounds)]
+    ours, theirs = zip(*rounds, strict=True)
+    elapsed = shown([each.elapsed for each in ours], [each.elapsed for each in theirs])
+    cpu = shown([each.cpu for each in ours], [each.cpu for each in theirs])
+    return f"{elapsed} | {cpu}"
 
 
 def shown(ours: list[float], theirs: list[float]) -> str:
@@ -98,22 +105,18 @@ def main() -> None:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--release", metavar="COMMIT", required=True, help="the commit to compare with")
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--table", choices=TABLES, default="array")
     parser.add_argument("--worker", choices=("thread", "process"), default="thread")
     options = parser.parse_args()
     print("| Module | Way | Elapsed time | CPU time |\n|---|---|---|---|")
     with checked_out(None) as present, checked_out(options.release) as release:
         for layout, module in LAYOUTS.items():
-            rounds = [
-                [one_round(each, module, options) for each in (present, release)]
-                for _ in range(options.rounds)
-            ]
-            for way in WAYS:
-                ours, theirs = ([pair[side][way] for pair in rounds] for side in (0, 1))
-                elapsed = shown([each.elapsed for each in ours], [each.elapsed for each in theirs])
-                cpu = shown([each.cpu for each in ours], [each.cpu for each in theirs])
-                print(f"| {layout} | {way} | {elapsed} | {cpu} |", flush=True)
+            with prepared(present, module, options) as ours, prepared(release, module, options) as theirs:
+                for way, cells in WAYS.items():
+                    code = [cell.format(module=module) for cell in cells]
+                    times = row([ours, theirs], code, options.rounds)
+                    print(f"| {layout} | {way} | {times} |", flush=True)
 
 
 if __name__ == "__main__":
