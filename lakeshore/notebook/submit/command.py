@@ -183,12 +183,12 @@ def _add_files(plan: planner.Plan, calls: list[Call], queue: str, plane: Plane) 
 
     used = [plan.code, *(part for call in calls for part in (call.fn, *call.args, *call.kwargs.values()))]
     if is_on_host:
-        option, shipment = "files", Shipment(Path.cwd(), used, plane=plane)
+        files: JobConfig = {"files": Shipment(Path.cwd(), used, plane=plane)}
     else:
         limits = limits_for(plane, queue, Path.cwd())
-        option, shipment = "standby", Shipment(Path.cwd(), used, standby=limits)
+        files = {"standby": Shipment(Path.cwd(), used, standby=limits)}
     for call in calls:
-        call.cfg[option] = shipment
+        call.cfg.update(files)
 
 
 def _run_rest(shell: Any, plan: planner.Plan, flags: int, *, shows_value: bool) -> None:
