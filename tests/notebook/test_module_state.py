@@ -165,6 +165,13 @@ PACKER = zlib.compressobj()
     assert "_LARGE" in shown and "_CONNECTION" not in shown
 
 
+def test_a_deleted_global_is_named(nb):
+    source = "GONE = KEPT = 1\nclass Box:\n    LOST = 1"
+    nb.ok(enter(nb, source, "hasattr(m, 'KEPT')"), "del m.GONE, m.Box.LOST")
+    shown = nb.submit("read()")
+    assert [name for name in ("GONE", "KEPT", "Box.LOST") if name in shown] == ["GONE", "Box.LOST"]
+
+
 def test_a_credential_is_not_sent_on_a_guess(nb):
     source = """
 import os, urllib.request

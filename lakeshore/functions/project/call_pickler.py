@@ -109,6 +109,7 @@ class CallPickler(CopyingPickler):
         self.needs = Needs()
         self.left_out: set[str] = set()
         self.withheld: set[str] = set()
+        self._deleted: set[str] = set()
         self._carried: set[str] = set()  # the full names of the places in `CHANGES`
         self._fingerprints: Known = {}
         self._mentions = Mentions()
@@ -137,6 +138,12 @@ class CallPickler(CopyingPickler):
                 f"the job lacks any changes to {names}. These values may differ from the import, but they "
                 "cannot be pickled, may contain a credential, may be specific to this machine, or exceed "
                 f"{size(CHANGE_BYTES)}. If you have changed them, make the changes in the job's function too",
+                EnvironmentWarning,
+            )
+        if self._deleted:
+            warn_user(
+                f"the job may still have {some(sorted(self._deleted), _MOST_NAMED)}, which you have deleted, "
+                "because the job imports the module again. Delete these in the job's function too",
                 EnvironmentWarning,
             )
         return self.needs
@@ -381,9 +388,11 @@ class CallPickler(CopyingPickler):
             # After an upgrade, the class of the state may be older.
             guessed: dict[str, Any] = getattr(state, "guessed", {})
             withheld: set[str] = getattr(state, "withheld", set())
+            deleted: set[str] = getattr(state, "deleted", set())
             if required or guessed or optional:
                 found[name] = _Offer(required, guessed, optional)
             self.withheld.update(f"{name}.{path}" for path in withheld if self._is_missed(name, path, None))
+            self._deleted.update(f"{name}.{path}" for path in deleted if self._is_read(path))
             self._note_state(name, state)
             self._note_unsent(name, state.unchecked | withheld | secrets)
         return found

@@ -16,7 +16,7 @@ from types import CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
-from lakeshore.analysis.modules import is_own, is_users_definition
+from lakeshore.analysis.modules import is_own, is_users_definition, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.source_scan import constants_in, depends_on_machine
 from lakeshore.base.integrations.libraries import attributes_of
@@ -55,6 +55,8 @@ class State(NamedTuple):
         The arrays and tables among them, which an import may draw at random.
     unchecked : set of str
         The mutable data that no copy can stand for.
+    deleted : set of str
+        The globals and the attributes of classes that no longer exist.
     """
 
     changed: dict[str, Any]
@@ -64,6 +66,7 @@ class State(NamedTuple):
     objects: dict[str, Any]
     opaque: dict[str, Any]
     unchecked: set[str]
+    deleted: set[str]
 
 
 class _Known(NamedTuple):
@@ -113,7 +116,7 @@ def _read_state(origin: Origin) -> State:
     literals = constants_in(origin.source)
     if not module_origins.n_statements and type(origin.spec.loader) is SourceFileLoader:
         _ = origin.has_older_code  # this makes the functions from before an edit count as changed
-    state = State({}, {}, set(), "", {}, {}, set())
+    state = State({}, {}, set(), "", {}, {}, set(), set(_deleted_paths(origin)))
     for place in _places_to_compare(origin):
         path, _, value = place
         was_changed = path in origin.changed_earlier or not is_same(literals.get(path, value), value)
@@ -126,6 +129,14 @@ def _read_state(origin: Origin) -> State:
     sent = state.changed | state.guessed
     texts = [f"{path} {fingerprint(value).number}" for path, value in sent.items()]
     return state._replace(digest=short_id(*sorted(texts)) if texts else "")
+
+
+def _deleted_paths(origin: Origin) -> Iterator[str]:
+    for path in origin.paths():
+        start, dot, name = path.rpartition(".")
+        owner = origin.owners.get(start + dot)
+        if issubclass(type(owner), (type, ModuleType)) and name not in (namespace_of(owner) or vars(owner)):
+            yield path
 
 
 def _add_unassigned(state: State, origin: Origin, place: Place) -> None:
