@@ -193,6 +193,8 @@ _POSSIBLE_FORM: Final = re.compile(
     | (?<![\w-]) eyJ [\w-]{8,}+ \. [\w-]{8,}+ \. [\w-]*
     | -----BEGIN\ [A-Z\ ]{0,20} PRIVATE\ KEY
     | (?: hooks\.slack\.com/services | discord(?:app)?\.com/api/webhooks ) / \w \S*
+    | (?<!\S) (?:-u|--user) \  [\w.@-]{1,200} : (?![{$%<]|\d+\b) \S+
+    | \b jdbc:oracle:\w+: \w{1,200} / (?![{$%<]) [^\s@]{1,200} @
     | \b Bearer\ (?=[a-z]{0,100}[\dA-Z._-]\w) [\w.+/=-]{8,}
     """,
     re.VERBOSE,
@@ -215,7 +217,8 @@ _SWITCH: Final = re.compile(r"(?i)\d{0,2}|true|false|yes|no|on|off|none|pass(ed)
 _MARKER: Final = re.compile(r"(?s)\s*+(<.*>|\[\w*\]|[A-Z]{2,5}|\W*+)\s*|.*(\\[wsdpb]|\[\^?\w-\w).*")
 """A special token of a tokenizer, or its regular expression."""
 _PLAIN: Final = re.compile(
-    r"(?:[^\W\d_]{1,15}\d{0,2}(?:[_./ ]+|$)){1,5}|-?\d{1,9}(\.\d+)?|[^\W\d_]+(,? [^\W\d_]+){3,}\W*"
+    r"(?:[^\W\d_]{1,15}\d{0,2}(?:[_./ ]+|$)){1,5}(?:(?<=_)\d{1,4}[a-z]?)?"
+    r"|-?\d{1,9}(\.\d+)?|[^\W\d_]+(,? [^\W\d_]+){3,}\W*"
 )
 """A word, the name of a column or a file, a small number, or a sentence."""
 _GENERATED: Final = re.compile(r"(?=.*[\d-])[\w+/=.:-]{8,}")
@@ -364,7 +367,10 @@ def _parts_of(part: _Part) -> Iterator[_Part]:
     if issubclass(kind, dict):
         entries = list(islice(dict.items(value), _MOST_ENTRIES))
         is_vocabulary = all(type(item) is int for _, item in entries) and len(entries) > 1
-        yield from _entries(entries, part, is_data=is_vocabulary or len(entries) > _FEW_ENTRIES)
+        has_verdicts = any(type(key) is str and key.lower() == "fail" for key, _ in entries)  # beside "pass"
+        yield from _entries(
+            entries, part, is_data=is_vocabulary or has_verdicts or len(entries) > _FEW_ENTRIES
+        )
         yield from (_Part(key, _Hint.NONE, is_data=True) for key, _ in entries if _may_be_address(key))
     for base in _SEQUENCES:
         if issubclass(kind, base):
@@ -388,8 +394,9 @@ def _entries(entries: Iterable[tuple[Any, Any]], owner: _Part, *, is_data: bool)
     for key, item in entries:
         name = key.decode("latin-1") if type(key) is bytes else key
         hint = _hint_of(name[-_LONGEST_NAME:]) if type(name) is str else _Hint.NONE
-        is_in_row = owner.is_data and hint is not _Hint.PASSWORD  # a row's `token` may be just a word
-        yield _Part(item, max(hint, _inherited(owner.hint)), is_data or is_in_row)
+        is_in_row = owner.is_data and hint is not _Hint.PASSWORD
+        is_column = type(name) is str and name == "token"  # nobody issues a plain word as a token
+        yield _Part(item, max(hint, _inherited(owner.hint)), is_data or is_in_row or is_column)
 
 
 def _items(items: list[Any], owner: _Part) -> Iterator[_Part]:

@@ -188,6 +188,24 @@ NOTES = list()
     assert_not_stored(nb.kernel.home, nb.kernel.value("m.CFG['password']"), control="a-sent-note")
 
 
+def test_a_copied_module_has_a_credential_only_if_the_call_reads_it(nb):
+    source = "import os\nNAME = 'a-sent-' + 'name'\nAPI_KEY = os.urandom(8).hex()\nDB_PASS = None"
+    nb.enter({"site_config.py": source}, "import operator, site_config as c\nc.DB_PASS = os.urandom(8).hex()")
+    secrets = nb.kernel.value("(c.API_KEY, c.DB_PASS)")
+    nb.ok(
+        "def name(): return c.NAME",
+        "def key(): return c.API_KEY",
+        "def listed(): return vars(c)['db_pass'.upper()]",
+    )
+    nb.ok("def computed(): return operator.attrgetter('api_key'.upper())(c)")
+    assert nb.call("name()") == "a-sent-name"
+    shown = nb.kernel.run("%%lakeshore submit q -w\ncomputed()").text
+    assert "`site_config.API_KEY` was not sent to the worker" in shown
+    for secret in secrets:
+        assert_not_stored(nb.kernel.home, secret, control="a-sent-name")
+    assert (nb.call("key()"), nb.call("listed()")) == secrets
+
+
 def test_a_module_from_before_the_extension_gets_what_earlier_cells_have_used(tmp_path, home):
     (tmp_path / "tables.py").write_text(f"{TABLE}UNUSED = np.arange(2e6)\nRATE = 2 * 3")
     read = "def read():\n    import tables as m\n    return float(m.TABLE.sum() + m.UNUSED[5]), m.RATE"

@@ -54,7 +54,7 @@ def test_a_guess_withholds_exactly_the_credentials(sender):
 def test_the_environment_also_withholds_words_under_doubtful_names():
     variables = {case.name: case.value for case in CREDENTIALS + HARMLESS if is_text(case.value)}
     _, private = of_notebook.split(variables | {"APP_KEY": "swordfish"})
-    assert private.keys() == names(CREDENTIALS, is_text) | {"APP_KEY", "KEY", "TEXT_KEY"}
+    assert private.keys() == names(CREDENTIALS, is_text) | {"APP_KEY", "BATCH_KEY", "KEY", "TEXT_KEY"}
 
 
 def test_only_unmistakable_credentials_are_certain():

@@ -41,6 +41,7 @@ from lakeshore.functions.project.mentions import (
 from lakeshore.functions.project.module_origins import origin_of, recorded_origins
 from lakeshore.functions.project.module_places import is_data
 from lakeshore.functions.project.needs import Needs
+from lakeshore.functions.project.plain_data import is_small_data
 from lakeshore.functions.project.record import CHANGES, WHOLE
 from lakeshore.functions.project.spares import SPARE_BYTES, spares_for
 from lakeshore.functions.uses import third_party
@@ -53,6 +54,7 @@ CHANGE_BYTES: Final = 64 * 1024 * 1024
 
 
 _COMPUTES_NAMES: Final = IMPORTS_BY_NAME | {"getattr", "vars"}
+_LISTS_NAMES: Final = _COMPUTES_NAMES | {"dir", "__dict__", "getmembers", "hasattr", "eval", "exec"}
 _MOST_NAMED: Final = 20
 _OF_FUNCTIONS: Final = ("cell_contents", "__defaults__", "__kwdefaults__")
 
@@ -109,6 +111,7 @@ class CallPickler(CopyingPickler):
         self.needs = Needs()
         self.left_out: set[str] = set()
         self.withheld: set[str] = set()
+        self._held_back: dict[str, set[str]] = {}  # the credentials in each module that is copied whole
         self._deleted: set[str] = set()
         self._carried: set[str] = set()  # the full names of the places in `CHANGES`
         self._fingerprints: Known = {}
@@ -166,10 +169,15 @@ class CallPickler(CopyingPickler):
         return super()._dynamic_function_reduce(func)
 
     def _state_of(self, name: str, names: dict[str, Any]) -> dict[str, Any]:
-        if self.manner.has_whole_modules:
-            return super()._state_of(name, names)
-        self._partial.add(name)
-        return {}
+        if not self.manner.has_whole_modules:
+            self._partial.add(name)
+            return {}
+        state = super()._state_of(name, names)
+        # `config.LR` sends all of `config`, but a credential there follows only if some code reads it.
+        secrets = {key for key, value in state.items() if is_small_data(value) and _is_secret(key, value)}
+        if secrets:
+            self._held_back[name] = secrets
+        return {key: value for key, value in state.items() if key not in secrets}
 
     def _next_steps(self) -> list[Step]:
         """Return further steps. Those may contain functions, which may need more in their turn."""
@@ -180,6 +188,7 @@ class CallPickler(CopyingPickler):
             if values := self._unsent(name, self._mentions.names | self.needs.strings):
                 self.add_globals(name, values)
         self._choose_bundle()
+        self._add_read_secrets()
         if self.manner.has_extras:
             self._add_open_modules()
             self._add_imported_globals()
@@ -187,6 +196,13 @@ class CallPickler(CopyingPickler):
         if not steps:
             self._finish()
         return steps
+
+    def _add_read_secrets(self) -> None:
+        """Add the credentials that the copies of whole modules lack, if the call may read them."""
+        reads_all = not _LISTS_NAMES.isdisjoint(self._mentions.names)
+        for name, keys in self._held_back.items():
+            if values := self._unsent(name, keys if reads_all else filter(self._is_read, keys)):
+                self.add_globals(name, values)
 
     def _read_functions(self) -> None:
         for function in self.functions[self._n_read :]:
@@ -398,10 +414,7 @@ class CallPickler(CopyingPickler):
         return found
 
     def _is_unread_secret(self, path: str, value: object) -> bool:
-        """Return whether an assigned value stays behind. A mere suspicion must not cost a job its value."""
-        if self._is_read(path) or not is_possible_credential(path, value):
-            return False
-        return is_credential_name(path) or is_certain_credential(path, value)
+        return not self._is_read(path) and _is_secret(path, value)
 
     def _is_read(self, path: str) -> bool:
         """Return whether code that the call needs has the name of a place."""
@@ -440,6 +453,9 @@ class CallPickler(CopyingPickler):
                 fields.setdefault("withheld", {}).update(spares.withheld)
                 copied.add("__main__")  # its copy reports the lookups
             fields["reads_globals"] = reads_globals
+        for name, keys in self._held_back.items():
+            for key in sorted(keys - self.sent[name]):
+                fields.setdefault("withheld", {})[f"{name}.{key}"] = [f"{name}.{key}"]
         if copied:
             fields["copied"] = sorted(copied)
         if self.needs.bundle.modules and self._mentions.assigned:
@@ -475,6 +491,13 @@ def _is_submodule(name: str, value: object) -> bool:
 
 def _first_name(path: str) -> str:
     return path.partition(".")[0]
+
+
+def _is_secret(path: str, value: object) -> bool:
+    """Return whether a module's value stays behind unless it is read. A mere suspicion is not enough."""
+    if not is_possible_credential(path, value):
+        return False
+    return is_credential_name(path) or is_certain_credential(path, value)
 
 
 def _is_private_and_starts_empty(name: str, path: str) -> bool:
