@@ -52,6 +52,8 @@ def _values_of_function(function: FunctionType) -> Iterator[_Named]:
     yield "", function.__kwdefaults__
     yield "", vars(function)
     for name, cell in zip(bytecode.closure_variables(code), function.__closure__ or (), strict=False):
+        if name == "__classdict__":  # the annotations of Python 3.14 refer to a class that is judged itself
+            continue
         with contextlib.suppress(ValueError):  # the variable has no value yet
             yield name, cell.cell_contents
 

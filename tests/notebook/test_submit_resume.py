@@ -7,7 +7,7 @@ import pytest
 from support.job_curves import curves_of
 from support.long_form import LONG
 from support.resumed_calls import DIRECTLY, assert_same_despite_kills, notes_of, queue_of, same_as_direct
-from support.resuming import ALWAYS, CRASH, times_run
+from support.resuming import ALWAYS, CRASH, WAIT_UNSAVED, times_run
 from support.submitting import Submitter
 from support.waiting import wait_until
 
@@ -413,7 +413,7 @@ def test_workers_that_are_killed_at_random_change_no_result_and_no_stream(tmp_pa
 
 def test_a_job_on_a_thread_worker_continues_after_a_restart_of_the_kernel(tmp_path):
     with contextlib.closing(Submitter(tmp_path, "thread", **ALWAYS)) as notebook:
-        notebook.enter({}, CRASH, DIRECTLY)
+        notebook.enter({}, CRASH, DIRECTLY, WAIT_UNSAVED)
         notebook.ok(
             """
 def train():

@@ -5,7 +5,7 @@ import contextlib
 import pytest
 from support.long_form import LONG
 from support.resumed_calls import assert_same_despite_kills, notes_of
-from support.resuming import ALWAYS, CRASH, times_run
+from support.resuming import ALWAYS, CRASH, WAIT_UNSAVED, times_run
 from support.submitting import Submitter
 from support.waiting import wait_until
 
@@ -29,7 +29,7 @@ def notebook(tmp_path_factory):
 
 def interrupt(notebook, function):
     """Cancel ``train("A")`` in its step 2."""
-    notebook.enter({}, CRASH, SET_UP, function)
+    notebook.enter({}, CRASH, WAIT_UNSAVED, SET_UP, function)
     notebook.submit("train('A')", flags="-q --resume")
     wait_until(lambda: times_run(notebook, "A2"))
     notebook.ok("q.cancel(job)")

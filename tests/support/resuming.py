@@ -18,6 +18,13 @@ def reached(step, *crash_at):
         os.kill(os.getpid(), signal.SIGKILL)
 """
 """Defines `reached`. It kills only the job's process, which is much faster than replacing a worker."""
+WAIT_UNSAVED = """
+def wait_for(file):
+    import math, os
+    from lakeshore.base.retry import poll_until
+    poll_until(lambda: os.path.exists(file), math.inf, 0.01)
+"""
+"""Defines a `wait_for` whose loop is in a library. A loop of the notebook would be saved while it waits."""
 RETRIED = RUN.replace("\n", " --retries 5 --fresh\n")
 """The header for a cell that calls `reached`."""
 ALWAYS = {"LAKESHORE_SNAPSHOT_EVERY": "0"}

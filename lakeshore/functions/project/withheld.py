@@ -26,7 +26,9 @@ def note_for(spare: str, names: list[str]) -> str:
 
 def explain(error: BaseException, withheld: Mapping[str, list[str]]) -> None:
     """Add a note to a job's error for each withheld name that the error or one of its causes quotes."""
-    with contextlib.suppress(Exception):  # a user's exception may raise anything
+    if not withheld:
+        return
+    with contextlib.suppress(Exception, SystemExit):  # a user's exception may raise anything
         quoted = {word for each in _chain_of(error) for word in re.findall(r"'(\w+)['.]", str(each))}
         for name in sorted({name for names in withheld.values() for name in names}):
             if name.rpartition(".")[2] in quoted:
