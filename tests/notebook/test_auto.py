@@ -119,6 +119,7 @@ def test_only_the_cells_of_a_client_are_redirected(k):
     assert k.ok("inspected == silent == kernel != cell") == "True"
 
 
+@pytest.mark.long
 def test_a_whole_notebook_runs_on_the_workers_gpu(tmp_path):
     pytest.importorskip("torch")
     with project(tmp_path) as start:

@@ -97,6 +97,7 @@ def test_each_job_of_a_sweep_starts_from_the_variable_that_stayed_with_the_worke
     assert k.ok("lr, float(big[0]), alias is big") == "(-1, 3.0, True)"
 
 
+@pytest.mark.long
 def test_every_way_to_a_large_variable_sees_its_new_value(k, far):
     k.ok(
         f"import sys, pandas as pd\nbig = {BIG}\n"

@@ -170,6 +170,7 @@ def test_arrays_and_containers(kernels, far):
         _compare(kernels, far, seed, TOOLS, 40)
 
 
+@pytest.mark.variants(first=1)
 @pytest.mark.parametrize(
     "views",
     [

@@ -27,6 +27,7 @@ def test_jobs_and_plain_cells_take_turns(start):
         assert k.ok(set_up, *mixed, CHECK) == expected
 
 
+@pytest.mark.long
 def test_which_of_two_equal_parts_a_variable_is_counts(start):
     def run_all(index):
         set_up = f"import os; rows = [[0] for _ in range(1000)]; row = rows[{index}]"
