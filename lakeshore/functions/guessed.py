@@ -47,7 +47,7 @@ def _any_credential(values: Iterator[_Named]) -> bool:
 
 def _values_of_function(function: FunctionType) -> Iterator[_Named]:
     code = function.__code__
-    parameters = code.co_varnames[: code.co_argcount]
+    parameters = bytecode.positional_parameters(code)
     yield from zip(reversed(parameters), reversed(function.__defaults__ or ()), strict=False)
     yield "", function.__kwdefaults__
     yield "", vars(function)

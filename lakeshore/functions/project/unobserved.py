@@ -18,6 +18,7 @@ from pathlib import Path
 from types import CodeType, FrameType
 from typing import Final
 
+from lakeshore.analysis.code_lines import line_numbers
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import parse_cell, parse_source
 from lakeshore.tracking import accesses
@@ -131,7 +132,7 @@ def _functions_on(frame: FrameType | None) -> frozenset[str]:
 @functools.lru_cache(maxsize=4)
 def _text_of(statement: CodeType) -> str:
     lines = linecache.getlines(statement.co_filename)
-    numbers = {line for _, _, line in statement.co_lines() if line}
+    numbers = line_numbers(statement)
     tree = parse_cell("".join(lines))
     nodes = [] if tree is None else tree.body
     return "\n".join(ast.unparse(node) for node in nodes if _covers(node, numbers))

@@ -26,11 +26,6 @@ from lakeshore.planes.store.engine import CLOSED, Migration, Version, closed_err
 APPLICATION_ID = 0x6C6B7368
 """The bytes ``"lksh"``, which identify a plane in the file header."""
 _ENGINE = "sqlite"
-_OBJECTS_ON_TABLES = """
-SELECT type, name, sql FROM sqlite_schema
-WHERE lower(tbl_name) IN (SELECT value FROM json_each(:tables))
-    AND (name IN (SELECT value FROM json_each(:names)) OR sql NOT GLOB 'CREATE INDEX *')
-"""
 _LEGACY_TABLES = "SELECT count(*) FROM sqlite_schema WHERE name IN ('invocations', 'frames')"
 """dreamlake-lakeshore creates these two tables, and its default file has the same path as lakeshore's."""
 
@@ -66,7 +61,8 @@ def _has_schema(raw: apsw.Connection, expected: frozenset[tuple[Any, ...]]) -> b
     """
     tables = [name for kind, name, _ in expected if kind == "table"]
     names = [name for _, name, _ in expected]
-    rows = raw.execute(_OBJECTS_ON_TABLES, {"tables": json.dumps(tables), "names": json.dumps(names)})
+    statement = engine.load("sqlite_objects.sql")["objects_on_tables"]
+    rows = raw.execute(statement, {"tables": json.dumps(tables), "names": json.dumps(names)})
     return _normalized(rows) == expected
 
 

@@ -70,7 +70,7 @@ VALUES = {  # the statement that makes `x`, a use of it, and a change
     "an array": ("x = np.zeros(200_000)", "x.sum()", "x[100_001] = 1"),
     "a strided array": ("x = np.zeros((500, 500))[::2, 1::2]", "x.sum()", "x[99, 99] = 1"),
     "a vast broadcast": ("x = np.broadcast_to(np.zeros(9), (10**11, 9))", "x[5]", "x.base[4] = 1"),
-    "dates": ("x = np.zeros(999, 'M8[s]')", "x.max()", "x[500] += 1"),
+    "dates": ("x = np.zeros(999, 'M8[s]')", "x.max()", "x[500] += np.timedelta64(1, 's')"),
     "an array of objects": ("x = np.array(['a'] * 999, object)", "x[5]", "x[500] = 'b'"),
     "an array's attribute": ("x = np.zeros(9).view(Tagged)", "x.sum()", "x.unit = 'm'"),
     "a masked array": ("x = np.ma.zeros(999)", "x.sum()", "x[500] = np.ma.masked"),
