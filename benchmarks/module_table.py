@@ -96,9 +96,10 @@ def row(notebooks: list[Submitter], cells: list[str], n_rounds: int) -> str:
 
 
 def shown(ours: list[float], theirs: list[float]) -> str:
-    """Return the ratio of the medians, and both of them."""
+    """Return the median of the rounds' ratios, since a machine's speed drifts, and both median times."""
+    ratio = statistics.median(new / max(old, 0.001) for new, old in zip(ours, theirs, strict=True))
     new, old = statistics.median(ours), statistics.median(theirs)
-    return f"{new / old:.2f} ({1000 * new:.0f} ms against {1000 * old:.0f} ms)"
+    return f"{ratio:.2f} ({1000 * new:.0f} ms against {1000 * old:.0f} ms)"
 
 
 def main() -> None:
@@ -108,12 +109,14 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--table", choices=TABLES, default="array")
     parser.add_argument("--worker", choices=("thread", "process"), default="thread")
+    parser.add_argument("--only-sweeps", action="store_true", help="leave out the last two rows")
     options = parser.parse_args()
+    ways = list(WAYS.items())[: -2 if options.only_sweeps else None]
     print("| Module | Way | Elapsed time | CPU time |\n|---|---|---|---|")
     with checked_out(None) as present, checked_out(options.release) as release:
         for layout, module in LAYOUTS.items():
             with prepared(present, module, options) as ours, prepared(release, module, options) as theirs:
-                for way, cells in WAYS.items():
+                for way, cells in ways:
                     code = [cell.format(module=module) for cell in cells]
                     times = row([ours, theirs], code, options.rounds)
                     print(f"| {layout} | {way} | {times} |", flush=True)

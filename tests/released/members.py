@@ -16,7 +16,6 @@ import os
 import shutil
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 
 from lakeshore import HttpDispatch, SyncQueue, run_worker
@@ -55,8 +54,8 @@ def finish_owned(team, job, tokens):
 if __name__ == "__main__":
     [folder] = sys.argv[1:]
     shutil.rmtree(TOP, ignore_errors=True)  # an interrupted run leaves it behind
-    with tarfile.open(Path(folder, "members.tar.gz")) as archive:
-        archive.extractall(TOP, filter="data")
+    TOP.mkdir(parents=True)
+    subprocess.run(["tar", "-xf", Path(folder, "members.tar.gz"), "--no-same-owner", "-C", TOP], check=True)
     (TOP / "home").chmod(0o700)
     os.chdir(TOP / "project")
     os.environ.update(LAKESHORE_HOME=str(TOP / "home"), LAKESHORE_SNAPSHOT_EVERY="0")
