@@ -170,15 +170,16 @@ class Contents:
         self._objects = objects if len(objects) <= _MOST_APART else [objects]
         self._are_same = True
         self._fingerprints = list(map(fingerprint, self._objects))
-        # The first reading may have loaded an integration, or used known fingerprints.
-        self._pause(sum(each.size_bytes for each in self._fingerprints) / _BYTES_PER_SECOND)
+        # A measured time misleads if a reading has loaded an integration, or has used known fingerprints.
+        self._least_seconds = sum(each.size_bytes for each in self._fingerprints) / _BYTES_PER_SECOND
+        self._pause(self._least_seconds)
 
     def are_same(self) -> bool:
         """Return whether no object has changed."""
         if self._are_same and self._objects:
             began = time.thread_time()
             self._are_same = list(map(fingerprint, self._objects)) == self._fingerprints
-            self._pause(time.thread_time() - began)
+            self._pause(max(time.thread_time() - began, self._least_seconds))
         return self._are_same
 
     def seem_same(self) -> bool:
