@@ -172,6 +172,54 @@ def test_a_deleted_global_is_named(nb):
     assert [name for name in ("GONE", "KEPT", "Box.LOST") if name in shown] == ["GONE", "Box.LOST"]
 
 
+CACHES = """
+import functools, types
+def create():
+    result = types.SimpleNamespace(rows=[], lr=1)
+    result.rows.append(0)
+    return result
+@functools.lru_cache(maxsize=1)
+def directly(): return create()
+@functools.cache
+def by_variable(): return create()
+@functools.cache
+def by_part(): return create()
+@functools.cache
+def by_function(): return create()
+@functools.cache
+def only_read(): return create()
+def tune():
+    kept = by_function()
+    kept.lr = 2
+"""
+CACHED = ["directly", "by_variable", "by_part", "by_function", "only_read"]
+CHANGE_CACHES = """
+{m}directly().lr = 2
+settings, rows, result = {m}by_variable(), {m}by_part().rows, {m}only_read()
+settings.rows.append(result.lr)
+rows += [1]
+{m}tune()
+"""
+
+
+@pytest.mark.parametrize("home_of_caches", ["package", "module", "notebook"])
+def test_a_change_to_a_cached_result_is_named(nb, home_of_caches):
+    nb.ok("del In[1:]")  # the other variants have changed functions of the same names
+    m = "" if home_of_caches == "notebook" else "m."
+    calls = ", ".join(f"{m}{name}().lr" for name in CACHED)
+    if home_of_caches == "notebook":
+        nb.enter({}, CACHES, f"def read(): return {calls}")
+    elif home_of_caches == "module":
+        nb.enter({"caches.py": CACHES}, "import caches as m", f"def read(): return {calls}")
+    else:
+        nb.ok(enter(nb, CACHES, calls))
+    nb.ok("read()")
+    assert "cached" not in nb.submit("read()")
+    nb.ok(CHANGE_CACHES.format(m=m))
+    for shown in (nb.submit("read()"), nb.kernel.run("%%lakeshore run q\nseen = read()").text):
+        assert [name for name in CACHED if name in shown] == CACHED[:-1], shown
+
+
 def test_a_credential_is_not_sent_on_a_guess(nb):
     source = """
 import os, urllib.request

@@ -24,7 +24,7 @@ from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.client.collector import Collector
 from lakeshore.cell_jobs.client.editable import EditableUse
 from lakeshore.cell_jobs.client.hashes import kernel_seed
-from lakeshore.cell_jobs.client.modules import Modules
+from lakeshore.cell_jobs.client.modules import Modules, cache_notes
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.held.job_inputs import JobInputs, base_name
 from lakeshore.cell_jobs.held.placeholder import Placeholder
@@ -273,6 +273,7 @@ def collect(
     notes += unread.take_notes("notebook", "job")
     notes += collector.notes
     notes += own.notes(collector.modules, table, packer)
+    notes += cache_notes(collector.modules, map(namespace.get, names))
     sent = list(dict.fromkeys(name for name in (*names, *job_inputs.claims) if name not in left))
     return Inputs(
         table=table,

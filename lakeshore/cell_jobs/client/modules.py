@@ -7,7 +7,7 @@ import functools
 import importlib
 import os
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -23,6 +23,7 @@ from lakeshore.cells.parcel import Packer
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import CellIdentity
+from lakeshore.functions.project import cached_results
 from lakeshore.functions.project.module_origins import Origin, current_origin, origin_of
 from lakeshore.functions.project.module_versions import source_of
 from lakeshore.notebook.notes import listed
@@ -127,6 +128,13 @@ class Modules:
                 "changes that the notebook has made there"
             )
         return notes
+
+
+def cache_notes(used: Iterable[str], variables: Iterable[object]) -> list[str]:
+    """Return a sentence about the changed caches among some variables and in the `used` modules, if any."""
+    names = {function for name in used for function in cached_results.changed_in(name)}
+    names.update(cached_results.changed_among(variables))
+    return [cached_results.note_for(names)] if names else []
 
 
 def _reload_for(code: Code, namespace: dict[str, Any]) -> None:

@@ -27,7 +27,7 @@ from lakeshore.base.credentials import is_certain_credential, is_credential_name
 from lakeshore.base.text import size, some
 from lakeshore.base.warning import warn_user
 from lakeshore.functions.pickler import BoundedFile, Pickler, try_load
-from lakeshore.functions.project import changes, guesses, running, sources
+from lakeshore.functions.project import cached_results, changes, guesses, running, sources
 from lakeshore.functions.project.copying import CopyingPickler, Step
 from lakeshore.functions.project.fingerprints import Known, remembering
 from lakeshore.functions.project.mentions import (
@@ -113,6 +113,7 @@ class CallPickler(CopyingPickler):
         self.withheld: set[str] = set()
         self._held_back: dict[str, set[str]] = {}  # the credentials in each module that is copied whole
         self._deleted: set[str] = set()
+        self._changed_caches: set[str] = set()
         self._carried: set[str] = set()  # the full names of the places in `CHANGES`
         self._fingerprints: Known = {}
         self._mentions = Mentions()
@@ -149,6 +150,11 @@ class CallPickler(CopyingPickler):
                 "because the job imports the module again. Delete these in the job's function too",
                 EnvironmentWarning,
             )
+        # A cached function is copied as the function that it wraps, which has the same name.
+        copied = (function.__globals__.get(function.__name__) for function in self.functions)
+        self._changed_caches.update(cached_results.changed_among(copied))
+        if caches := set(filter(self._is_called, self._changed_caches)):
+            warn_user(cached_results.note_for(caches), EnvironmentWarning)
         return self.needs
 
     def _is_missing(self, full_name: str) -> bool:
@@ -409,6 +415,7 @@ class CallPickler(CopyingPickler):
                 found[name] = _Offer(required, guessed, optional)
             self.withheld.update(f"{name}.{path}" for path in withheld if self._is_missed(name, path, None))
             self._deleted.update(f"{name}.{path}" for path in deleted if self._is_read(path))
+            self._changed_caches.update(cached_results.changed_in(name))
             self._note_state(name, state)
             self._note_unsent(name, state.unchecked | withheld | secrets)
         return found
@@ -422,6 +429,14 @@ class CallPickler(CopyingPickler):
         name = next((each for each in reversed(path.split(".")) if each not in _OF_FUNCTIONS), path)
         in_sources = (name in words_in(bundle.modules[each].source) for each in bundle.needed)
         return name in self._mentions.names or name in self.needs.strings or any(in_sources)
+
+    def _is_called(self, full_name: str) -> bool:
+        """Return whether code that the call needs may call a function of a module."""
+        bundle = self.needs.bundle
+        is_named = full_name.rpartition(".")[2] in self._mentions.names
+        return is_named or cached_results.is_called_in(
+            (bundle.modules[each].source for each in bundle.needed), full_name
+        )
 
     def _note_state(self, name: str, state: changes.State) -> None:
         """Record what tells a thread whether the job can share a module with its process."""

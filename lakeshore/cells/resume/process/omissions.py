@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import gc
-import itertools
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from lakeshore.analysis import bytecode
+from lakeshore.analysis.caches import results_in
 from lakeshore.analysis.parts import CACHED_FUNCTION
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.base.integrations import libraries
@@ -151,24 +151,11 @@ def check_cache(cached: Any) -> None:
         return
     functions = [layer for layer in layers_of(cached) if hasattr(layer, "__code__")]
     code = UserCode([Code(function.__code__, function.__globals__) for function in functions])
-    if any(map(_UNREPEATABLE.search, code.identifiers)) or any(map(_may_change, _results_in(cached))):
+    if any(map(_UNREPEATABLE.search, code.identifiers)) or any(map(_may_change, results_in(cached))):
         raise Obstacle(
             f"the results that `lru_cache` keeps for `{cached.__name__}` cannot be saved, and may differ if "
             "they are computed again. Keep them in a dict instead"
         )
-
-
-def _results_in(cached: Any) -> Iterator[Any]:
-    """Yield the results in a cache. The garbage collector's view is the only access to them."""
-    parts = [part for part in gc.get_referents(cached) if part is not vars(cached)]
-    if cached.cache_info().maxsize is None:
-        for part in parts:
-            if type(part) is dict:
-                yield from part.values()
-    else:  # each entry gives its key, its result and its class, in this order
-        entries = 3 * cached.cache_info().currsize
-        start = 1 if parts[0] is type(cached) else 0
-        yield from itertools.islice(parts, start + 1, start + entries, 3)
 
 
 def _may_change(result: Any) -> bool:
