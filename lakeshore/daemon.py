@@ -26,6 +26,7 @@ from lakeshore.base import posix
 from lakeshore.base.gpus import with_assignment
 from lakeshore.base.gpus.pool import Pool
 from lakeshore.base.retry import Backoff, poll_until
+from lakeshore.base.start_up import lasting_imports
 from lakeshore.base.text import nearest, parse_duration
 from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.planes.contract import check_name
@@ -374,7 +375,8 @@ def _open(
 
     With `once`, or if the store was moved, return None instead of retrying.
     """
-    from lakeshore.worker.heartbeat import is_permanent
+    with lasting_imports():
+        from lakeshore.worker.heartbeat import is_permanent
 
     backoff = Backoff(0.5, 30.0)
     logged = ""
@@ -393,7 +395,8 @@ def _open(
 
 def _open_file(file: Path, namespace: str) -> Plane:
     """Open an existing SQLite file. A missing file is not created, because nobody would submit to it."""
-    from lakeshore.planes.sqlite import Dispatch
+    with lasting_imports():
+        from lakeshore.planes.sqlite import Dispatch
 
     if not file.expanduser().is_file():
         raise ValueError(
@@ -411,8 +414,9 @@ def _work(
     pool: Pool | None,
 ) -> int:
     """Run the worker until it has drained, and return the exit code."""
-    from lakeshore.queues.sync import SyncQueue
-    from lakeshore.worker.loop import Worker, expire_leases_of
+    with lasting_imports():
+        from lakeshore.queues.sync import SyncQueue
+        from lakeshore.worker.loop import Worker, expire_leases_of
 
     os_process.reuse_memory()
     q = SyncQueue(flags.queue, dispatch=plane, kind=FAIR if flags.fair else "fifo")

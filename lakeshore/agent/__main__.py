@@ -9,6 +9,7 @@ from pathlib import Path
 
 from lakeshore.agent import control
 from lakeshore.agent.layout import Layout
+from lakeshore.base.start_up import lasting_imports
 from lakeshore.errors import LakeshoreError
 from lakeshore.planes.ssh.login import undo_launcher
 from lakeshore.planes.ssh.protocol import NOT_STARTED
@@ -31,11 +32,13 @@ def main() -> int:
     undo_launcher(os.environ)
     try:
         if options.command == "serve":
-            from lakeshore.agent.serve import serve  # a relay starts faster without the server
+            with lasting_imports():
+                from lakeshore.agent.serve import serve  # a relay starts faster without the server
 
             return serve(layout, depose=options.depose)
         if options.command == "node":
-            from lakeshore.agent.slurm.node import run
+            with lasting_imports():
+                from lakeshore.agent.slurm.node import run
 
             return run(layout, options.namespace, options.queue, options.request)
         if options.command == "stop":

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import sys
 from collections.abc import Sequence
 
+from lakeshore.base.start_up import lasting_imports
+
 
 def main(argv: Sequence[str] | None = None) -> None:
     """Run the command line `argv` (default: `sys.argv`), and exit with its exit code."""
+    # A caller that passes arguments is a program with objects of its own.
+    importing = lasting_imports() if argv is None else contextlib.nullcontext()
     try:
-        code = _run(list(sys.argv[1:] if argv is None else argv))
+        code = _run(list(sys.argv[1:] if argv is None else argv), importing)
     except (KeyboardInterrupt, RuntimeError) as exc:
         # Python 3.11 wraps a Ctrl-C in a RuntimeError if it arrives while a class is being defined.
         if not isinstance(exc, KeyboardInterrupt) and not isinstance(exc.__cause__, KeyboardInterrupt):
@@ -20,14 +25,16 @@ def main(argv: Sequence[str] | None = None) -> None:
     sys.exit(code)
 
 
-def _run(argv: list[str]) -> int:
+def _run(argv: list[str], importing: contextlib.AbstractContextManager[None]) -> int:
     # A short command spends most of its time on this import, so `main` must handle Ctrl-C during it.
     if argv[:2] == ["kernel", "run"] and hasattr(os, "fork"):  # it starts faster without the other commands
-        from lakeshore.cli.kernel_run import run_alone
+        with importing:
+            from lakeshore.cli.kernel_run import run_alone
 
         code = run_alone(argv[2:])
     else:
-        from lakeshore.cli.app import run
+        with importing:
+            from lakeshore.cli.app import run
 
         code = run(argv)
     try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import io
 import re
 import sys
@@ -39,6 +40,8 @@ _EXIT_CODES: tuple[tuple[type[Exception] | tuple[type[Exception], ...], int], ..
     (LakeshoreError, FAILED),
 )
 
+_command_of = functools.lru_cache(maxsize=1)(typer.main.get_command)  # it inspects all commands
+
 
 def invoke(app: typer.Typer, name: str, argv: list[str]) -> int:
     """Run the command `name` with its arguments, and return the exit code."""
@@ -46,7 +49,7 @@ def invoke(app: typer.Typer, name: str, argv: list[str]) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper) and not has_unicode():
         sys.stdout.reconfigure(errors="backslashreplace")  # as Python does for stderr
     try:
-        code = typer.main.get_command(app).main(argv, prog_name=name, standalone_mode=False)
+        code = _command_of(app).main(argv, prog_name=name, standalone_mode=False)
     except _ClickError as exc:
         if type(exc).__name__ == "NoArgsIsHelpError":  # its message is the help
             typer.echo(exc.format_message())

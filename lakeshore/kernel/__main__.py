@@ -6,6 +6,8 @@ import os
 import sys
 from importlib import import_module
 
+from lakeshore.base.start_up import lasting_imports
+
 _ROLES = {
     "relay": "client.main",
     "shell": "shell.relay",
@@ -19,4 +21,6 @@ _ROLES = {
 
 if __name__ == "__main__":
     role = _ROLES[sys.argv[1]] if hasattr(os, "fork") else "refusal"
-    import_module(f"lakeshore.kernel.{role}").main(*sys.argv[2:])
+    with lasting_imports():
+        module = import_module(f"lakeshore.kernel.{role}")
+    module.main(*sys.argv[2:])

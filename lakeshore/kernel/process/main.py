@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import os
 import sys
 import traceback
 
+from lakeshore.base.start_up import lasting_imports
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.packets import Start
 from lakeshore.kernel.process import conda, watched_start
@@ -26,14 +26,13 @@ def main(connection_file: str, socket_path: str, wakeup: str, stop: str, hang_up
     options, fields = keeper.call("start")
     start = Start(*fields)
 
-    import ipykernel_launcher
-    from ipykernel.kernelapp import IPKernelApp
+    with lasting_imports():
+        import ipykernel_launcher
+        from ipykernel.kernelapp import IPKernelApp
 
-    gc.freeze()  # the modules loaded so far are permanent, so collections can skip them
-    from lakeshore.kernel.process.kernel import DurableKernel
+        from lakeshore.kernel.process.kernel import DurableKernel
 
     sys.argv = [ipykernel_launcher.__file__, "-f", connection_file]  # libraries recognize a notebook by these
-    gc.freeze()  # and so are those of lakeshore
     asyncio.set_event_loop(asyncio.new_event_loop())  # `prepare` needs the loop before ipykernel starts it
     app = IPKernelApp.instance(kernel_class=DurableKernel)
     until_ready = contextlib.ExitStack()
