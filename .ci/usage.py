@@ -19,6 +19,7 @@ from pathlib import Path
 
 SAMPLE_SECONDS = 0.25
 PROC = Path("/proc")
+TICKS_PER_SECOND = 100  # USER_HZ
 TEST_FILE = re.compile(rb"(?:^|\0)PYTEST_CURRENT_TEST=([^\0]+?)::")
 
 
@@ -39,6 +40,15 @@ class Process:
     is_python: bool = False
 
 
+def stat_of(pid: int) -> bytes:
+    """Return the file `stat` of a process. With pathlib, the sampling would take 1 % of the whole run."""
+    file = os.open(f"/proc/{pid}/stat", os.O_RDONLY)
+    try:
+        return os.read(file, 1024)
+    finally:
+        os.close(file)
+
+
 class Sampler:
     """Follows the processes of the tests. `files` has the result."""
 
@@ -57,15 +67,15 @@ class Sampler:
                 self._read(pid)
 
     def _read(self, pid: int) -> None:
-        name, _, rest = (PROC / f"{pid}/stat").read_bytes().rpartition(b")")
-        fields = rest.split()
+        name, _, rest = stat_of(pid).rpartition(b")")
+        fields = rest.split(maxsplit=13)
         process = self._of_tests.get(pid) or self._identify(pid, parent=int(fields[1]))
         if process is None:
             self._others.add(pid)
             return
         self._of_tests[pid] = process
         usage = self.files[process.file]
-        cpu_seconds = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        cpu_seconds = (int(fields[11]) + int(fields[12])) / TICKS_PER_SECOND
         usage.cpu_seconds += cpu_seconds - process.cpu_seconds
         process.cpu_seconds = cpu_seconds
         if not process.is_python and name.partition(b"(")[2].startswith((b"python", b"lakeshore")):

@@ -12,8 +12,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
-import os
-import shutil
 import statistics
 import sys
 import tempfile
@@ -27,7 +25,7 @@ ROOT = Path(__file__).parents[1]
 sys.path[:0] = [str(ROOT), str(ROOT / "tests")]
 from support.waiting import wait_until  # noqa: E402 - these need the path
 
-from tests.browser.conftest import CHROMIUM_ARGS, SETTINGS  # noqa: E402
+from tests.browser.conftest import CHROMIUM_ARGS, SETTINGS, chromium  # noqa: E402
 from tests.browser.reopening import Jupyter, Tab, gate  # noqa: E402
 
 N_CELLS = 200
@@ -112,8 +110,7 @@ def main() -> None:
     del SETTINGS["@jupyterlab/notebook-extension:tracker"]
     expect.set_options(timeout=120_000)
     with sync_playwright() as driver:
-        program = os.environ.get("CHROMIUM") or shutil.which("chromium")
-        browser = driver.chromium.launch(executable_path=program, args=CHROMIUM_ARGS)
+        browser = driver.chromium.launch(executable_path=chromium(), args=CHROMIUM_ARGS)
         for kind in options.kinds:
             with (
                 tempfile.TemporaryDirectory() as root,

@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import shutil
 import sys
 import tempfile
 from pathlib import Path
@@ -23,7 +22,7 @@ sys.path[:0] = [str(DOCS.parent), str(DOCS.parent / "tests")]
 from support.lab_machine import SYSTEM_PYTHON, LabMachine  # noqa: E402 - these need the path
 
 from lakeshore.kernel.client.specs import Spec  # noqa: E402
-from tests.browser.conftest import CHROMIUM_ARGS, Front, jupyter_server  # noqa: E402
+from tests.browser.conftest import CHROMIUM_ARGS, Front, chromium, jupyter_server  # noqa: E402
 from tests.browser.reopening import Jupyter  # noqa: E402
 
 TRAIN = """\
@@ -132,8 +131,7 @@ def main() -> None:
         tempfile.TemporaryDirectory() as home,
         sync_playwright() as driver,
     ):
-        path = os.environ.get("CHROMIUM") or shutil.which("chromium")
-        browser = driver.chromium.launch(executable_path=path, args=CHROMIUM_ARGS)
+        browser = driver.chromium.launch(executable_path=chromium(), args=CHROMIUM_ARGS)
         page = browser.new_page(viewport={"width": 996, "height": 1000}, device_scale_factor=2)
         page.set_default_timeout(120_000)
         expect.set_options(timeout=120_000)

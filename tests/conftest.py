@@ -7,8 +7,10 @@ this file is imported, so this also holds for code at the top level of a test mo
 from __future__ import annotations
 
 import gc
+import itertools
 import logging
 import os
+import re
 import shutil
 import signal
 import socket
@@ -24,6 +26,7 @@ import pytest
 import suites
 from released.test_pickled_names import LOOKED_UP, PICKLED, pairs
 from support import long_form, outcomes
+from support.chromium import chromium
 
 _HOME = Path(tempfile.mkdtemp(prefix="lakeshore-tests-"))
 _FOLDERS = {
@@ -66,6 +69,7 @@ _LONGEST = (
 )
 """These files start first, so that their waits overlap other tests and no process works alone at the end."""
 _MANY_MODULES = 50
+_TESTS_PER_FOLDER = 50
 _CPU_SECONDS = pytest.StashKey[float]()
 
 for _name in [name for name in os.environ if name.startswith("LAKESHORE_")]:
@@ -114,12 +118,6 @@ def absent_port() -> Iterator[int]:
 def absent_url(absent_port: int) -> str:
     """The URL of `absent_port`."""
     return f"http://127.0.0.1:{absent_port}"
-
-
-def chromium() -> str | None:
-    """Return the browser that the browser tests drive: $CHROMIUM, else the first one on the PATH."""
-    names = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
-    return os.environ.get("CHROMIUM") or next((path for path in map(shutil.which, names) if path), None)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -309,6 +307,26 @@ def _pickled_names_are_listed(_unlisted_names: set[tuple[str, str]]) -> Iterator
     _unlisted_names.clear()
     yield
     assert not _unlisted_names, f"add {_unlisted_names} to tests/released/test_pickled_names.py"
+
+
+@pytest.fixture(scope="session")
+def _test_folders(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """The parent directory for each test in turn."""
+    parents = (tmp_path_factory.mktemp("t") for _ in itertools.count())
+    return itertools.chain.from_iterable(itertools.repeat(each, _TESTS_PER_FOLDER) for each in parents)
+
+
+@pytest.fixture
+def tmp_path(request: pytest.FixtureRequest, _test_folders: Iterator[Path]) -> Path:
+    """Like pytest's fixture, but with few neighbors.
+
+    pytest lists all neighbors to choose a name, and each job of a sweep creates a link to each of them.
+    """
+    parent = next(_test_folders)
+    name = re.sub(r"\W", "_", request.node.name)[:26]  # the paths of sockets must stay short
+    folder = parent / f"{name}{len(os.listdir(parent))}"
+    folder.mkdir(mode=0o700)
+    return folder
 
 
 @pytest.fixture

@@ -11,7 +11,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -24,6 +23,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.chromium import chromium
 
 both_fronts = pytest.mark.parametrize("shared_front", ["lab", "notebook"], indirect=True)
 """Also runs a test in Notebook 7. With LONG_TESTS=1, all tests that use `front` run there."""
@@ -242,11 +242,9 @@ def browser() -> Iterator[Any]:
     """Headless Chromium, driven by Playwright."""
     from playwright.sync_api import expect, sync_playwright
 
-    names = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
-    path = os.environ.get("CHROMIUM") or next(filter(None, map(shutil.which, names)), None)
     expect.set_options(timeout=90_000)
     with sync_playwright() as driver:
-        browser = driver.chromium.launch(executable_path=path, args=CHROMIUM_ARGS)
+        browser = driver.chromium.launch(executable_path=chromium(), args=CHROMIUM_ARGS)
         yield browser
         browser.close()
 

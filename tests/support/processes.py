@@ -19,8 +19,8 @@ def processes_of(home):
     found = []
     for process in psutil.process_iter():
         with contextlib.suppress(psutil.Error, SystemError):  # macOS: psutil issue 2854
-            if process.pid != os.getpid() and process.environ().get("LAKESHORE_HOME") == str(home):
-                if "lakeshore." in " ".join(process.cmdline()):
+            if process.pid != os.getpid() and "lakeshore." in " ".join(process.cmdline()):
+                if process.environ().get("LAKESHORE_HOME") == str(home):
                     found.append(process)
     return found
 

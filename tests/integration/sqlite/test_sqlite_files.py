@@ -350,7 +350,7 @@ def test_the_mount_decides_whether_a_wal_is_safe(
 @as_root
 def test_no_permission_names_the_file(tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
-    for folder in tmp_path.parents[:3]:
+    for folder in tmp_path.parents[:4]:
         if folder != Path("/tmp"):  # noqa: S108 - pytest's own folders above this test's
             folder.chmod(0o755)
     path = tmp_path / "p.sqlite"

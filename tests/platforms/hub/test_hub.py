@@ -3,13 +3,13 @@
 import os
 import re
 import shlex
-import shutil
 import subprocess
 import sys
 import time
 from pathlib import Path
 
 import pytest
+from support.chromium import chromium
 from support.guide import guide_page
 from support.waiting import wait_until
 
@@ -149,7 +149,7 @@ def test_the_toolbar_describes_the_hub(hub):
     page = hub.open(kernel="lakeshore")
     page.ok("import socket, time")
     with sync_playwright() as driver:
-        browser = driver.chromium.launch(executable_path=shutil.which("chromium"), args=CHROMIUM_ARGS)
+        browser = driver.chromium.launch(executable_path=chromium(), args=CHROMIUM_ARGS)
         tab = browser.new_page(viewport={"width": 1400, "height": 900})
         tab.goto(f"{hub.url}/user/ada/lab/tree/train.ipynb")
         tab.fill("[name=username]", "ada")
