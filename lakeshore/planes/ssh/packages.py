@@ -77,9 +77,13 @@ class Package:
         """Whether the package is imported from its source directory."""
         return self.source is not None and bool(self.source.get("dir_info", {}).get("editable"))
 
+    @functools.cached_property
+    def _required(self) -> list[str]:
+        return self.distribution.requires or []  # each use parses the metadata, which has the whole README
+
     def requirements(self) -> Iterator[Requirement]:
         """Yield the package's requirements, including those of extras and other platforms."""
-        for line in self.distribution.requires or ():
+        for line in self._required:
             with contextlib.suppress(InvalidRequirement):  # old packages have lines that installers ignore
                 yield Requirement(line)
 
