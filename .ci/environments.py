@@ -25,13 +25,13 @@ WITH_HUB = "3.12"  # not the Python of the browser's tests, whose servers would 
 INSTALLERS = ("micromamba", "mamba", "conda")
 COMMON_MODULES = "ipykernel.kernelapp, ipywidgets, matplotlib.pyplot, nbconvert, pandas, sklearn.ensemble"
 LARGE_MODULES = "jax, lightning, torch._dynamo, transformers.trainer"
-RARE_FULL_COLLECTIONS = (
-    "import gc, os; os.environ.get('LONG_TESTS') or gc.set_threshold(*gc.get_threshold()[:2], 1000)\n"
-)
+IS_TUNED = not os.environ.get("LONG_TESTS")
+"""The Pythons of the ordinary run start faster. The long form tests them as users have them."""
+RARE_FULL_COLLECTIONS = "import gc; gc.set_threshold(*gc.get_threshold()[:2], 1000)\n"
 """A line for a .pth file. Repeated full garbage collections add a third to the import of a large library.
 
 Young objects are collected as usual. A test that memory is freed only gets stricter, since it cannot pass by
-the luck of a full collection. The README's tests and the long form keep Python's default.
+the luck of a full collection.
 """
 
 
@@ -66,12 +66,13 @@ def interpreter(folder: Path, version: str) -> Path:
         sys.exit(f"Python {version} is missing. Put {installed.name} or micromamba on the PATH.")
     options = ["--quiet", "--yes", "--prefix", prefix, "--override-channels", "--channel", "conda-forge"]
     subprocess.run([installer, "create", *options, f"python={version}"], check=True)
-    add_compiler_cache(prefix, version)
+    if IS_TUNED:
+        add_compiler_cache(prefix, version)
     return installed
 
 
 def add_compiler_cache(prefix: Path, version: str) -> None:
-    """Let all environments of an interpreter that belongs to this run share their compiled sources."""
+    """Install compiler_cache.py in an interpreter that belongs to this run."""
     source = (ROOT / ".ci" / "compiler_cache.py").read_text("utf-8")
     source = source.replace('"{package}"', repr(f"{ROOT}/lakeshore/"))
     (prefix / "lib" / f"python{version}" / "sitecustomize.py").write_text(source, "utf-8")
@@ -123,8 +124,9 @@ def prepare(python: Path, modules: str) -> None:
     """Make the processes of an environment start quickly. Compiling all its packages would take minutes."""
     # jsonschema imports this optional package if it can, which adds two seconds to `import nbformat`.
     uv_pip(python, "uninstall", "rfc3987-syntax")
-    packages = next(python.parents[1].glob("lib/python*/site-packages"))
-    (packages / "rare_full_collections.pth").write_text(RARE_FULL_COLLECTIONS, "utf-8")
+    if IS_TUNED:
+        packages = next(python.parents[1].glob("lib/python*/site-packages"))
+        (packages / "rare_full_collections.pth").write_text(RARE_FULL_COLLECTIONS, "utf-8")
     subprocess.run([python, "-m", "compileall", "-q", "lakeshore"], cwd=ROOT, check=True)
     subprocess.run([python, "-E", "-c", f"import {modules}"], check=True)
 
