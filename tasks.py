@@ -50,7 +50,8 @@ NBVAL = ("--nbval", "--nbval-current-env", "--nbval-sanitize-with", "notebooks/s
 # Sorting the files by size would undo the order that tests/conftest.py gives them.
 BY_FILE = ("--dist", "loadfile", "--no-loadscope-reorder")
 PROGRAMS = {  # each program that some tests use, with its Debian packages
-    "chromium-headless-shell": ["chromium-headless-shell", "fonts-dejavu-core"],
+    "chromium": ["chromium", "fonts-dejavu-core"],
+    "chromium-headless-shell": ["chromium-headless-shell"],
     "nginx": ["nginx-light"],
     "pgbouncer": ["pgbouncer"],
     "/usr/sbin/sshd": ["openssh-server", "openssh-client"],

@@ -1,7 +1,7 @@
 """Let Python compile each text only once, however many processes and environments need it.
 
 Each of the tests' thousands of processes would compile the same dataclass methods and regular expressions.
-Each of their environments, on lab machines and for upgrades, would compile the same packages.
+Each of their environments, on lab machines and for earlier releases, would compile the same packages.
 
 environments.py installs this file as `sitecustomize` of the interpreters that it has installed itself. The
 system's Python, and all Pythons in the long form, stay as users have them. An entry is found by the hash of
@@ -23,8 +23,6 @@ from re import DEBUG, Pattern, _compiler, _parser
 from types import CodeType
 
 CACHE = os.path.join(sys.base_prefix, "lib", "__pycache__")
-PACKAGE = "{package}"
-"""The directory of lakeshore in the checkout, which environments.py inserts."""
 
 plain_source_to_code = SourceFileLoader.source_to_code
 plain_compile_pattern = _compiler.compile
@@ -57,8 +55,8 @@ def source_to_code(loader: SourceFileLoader, data: bytes, path: str, *rest: str,
     def create() -> CodeType:
         return plain_source_to_code(loader, data, path, *rest, **options)
 
-    is_installed = type(path) is str and ("/site-packages/" in path or path.startswith(PACKAGE))
-    if not is_installed or type(data) is not bytes or options.get("_optimize", 0) > 0:
+    has_copies = type(path) is str and ("/site-packages/" in path or "/lakeshore/" in path)
+    if not has_copies or type(data) is not bytes or options.get("_optimize", 0) > 0:
         return create()
     code = cached("module", data, create)
     return code if code.co_filename == path else with_file(code, path)

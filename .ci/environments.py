@@ -73,9 +73,7 @@ def interpreter(folder: Path, version: str) -> Path:
 
 def add_compiler_cache(prefix: Path, version: str) -> None:
     """Install compiler_cache.py in an interpreter that belongs to this run."""
-    source = (ROOT / ".ci" / "compiler_cache.py").read_text("utf-8")
-    source = source.replace('"{package}"', repr(f"{ROOT}/lakeshore/"))
-    (prefix / "lib" / f"python{version}" / "sitecustomize.py").write_text(source, "utf-8")
+    shutil.copy(ROOT / ".ci" / "compiler_cache.py", prefix / "lib" / f"python{version}" / "sitecustomize.py")
     (prefix / "lib" / "__pycache__").mkdir(mode=0o755, exist_ok=True)
 
 

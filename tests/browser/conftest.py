@@ -60,6 +60,8 @@ SETTINGS: dict[str, dict[str, Any]] = {
     "@jupyterlab/apputils-extension:notification": {"fetchNews": "false", "checkForUpdates": False},
     "@jupyterlab/notebook-extension:tracker": {"windowingMode": "none"},
 }
+POLLING_MS = 50
+"""By default, Playwright polls in each animation frame, which makes the browser draw them all."""
 KERNEL_READY = """() => {
     const panel = window.jupyterapp?.shell.currentWidget, kernel = panel?.sessionContext?.session?.kernel;
     return kernel && kernel.status === 'idle' && panel.context.isReady }"""
@@ -118,7 +120,7 @@ class Front:
         self.page.goto(f"{self.url}/{place if self.app == 'lab' else f'notebooks/{name}'}")
         self.page.wait_for_selector(".jp-Notebook .jp-Cell", timeout=60_000)
         if kernel:
-            self.page.wait_for_function(KERNEL_READY, timeout=60_000)
+            self.page.wait_for_function(KERNEL_READY, polling=POLLING_MS, timeout=60_000)
 
     def command(self, name: str) -> None:
         """Execute a command of the front end and wait for what it returns."""
@@ -165,7 +167,7 @@ class Front:
 
     def wait_idle(self, timeout: float = 60.0) -> None:
         """Wait until the kernel is idle."""
-        self.page.wait_for_function(KERNEL_IDLE, timeout=timeout * 1000)
+        self.page.wait_for_function(KERNEL_IDLE, polling=POLLING_MS, timeout=timeout * 1000)
 
 
 def wait_for_text(area: Any, text: str) -> None:
@@ -238,15 +240,31 @@ def lab_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, 
 
 
 @pytest.fixture(scope="package")
-def browser() -> Iterator[Any]:
-    """Headless Chromium, driven by Playwright."""
+def driver() -> Iterator[Any]:
     from playwright.sync_api import expect, sync_playwright
 
     expect.set_options(timeout=90_000)
-    with sync_playwright() as driver:
-        browser = driver.chromium.launch(executable_path=chromium(), args=CHROMIUM_ARGS)
-        yield browser
-        browser.close()
+    with sync_playwright() as started:
+        yield started
+
+
+@pytest.fixture(scope="package")
+def browser(driver: Any) -> Iterator[Any]:
+    """Headless Chromium, driven by Playwright."""
+    with contextlib.closing(
+        driver.chromium.launch(executable_path=chromium(), args=CHROMIUM_ARGS)
+    ) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def complete_browser(driver: Any) -> Iterator[Any]:
+    """Like `browser`, but it can show notifications."""
+    program = chromium(is_complete=True)
+    if program is None:
+        pytest.skip("no Chromium: its headless shell refuses all notifications")
+    with contextlib.closing(driver.chromium.launch(executable_path=program, args=CHROMIUM_ARGS)) as started:
+        yield started
 
 
 def _page(browser: Any) -> Any:
@@ -267,23 +285,36 @@ def lab(lab_server: tuple[str, Path], browser: Any) -> Iterator[Front]:
 _SETUP = (Path(__file__).parent / "setup_cell.py").read_text()
 
 
-@pytest.fixture(scope="package", params=["lab", pytest.param("notebook", marks=pytest.mark.long)])
+FRONT_ENDS = ["lab", pytest.param("notebook", marks=pytest.mark.long)]
+
+
+def open_front(browser: Any, lab_server: tuple[str, Path], app: str, name: str) -> Front:
+    """Open a new page with an empty notebook."""
+    front = Front(_page(browser), *lab_server, app)
+    front.write(name, "")
+    front.open(name)
+    return front
+
+
+def reset(front: Front) -> None:
+    """Remove the cells, jobs and live panels of a page."""
+    front.clear()
+    front.execute(_SETUP)
+
+
+@pytest.fixture(scope="package", params=FRONT_ENDS)
 def shared_front(
     request: pytest.FixtureRequest, lab_server: tuple[str, Path], browser: Any
 ) -> Iterator[Front]:
     """A page that stays open, with one notebook and one kernel."""
-    url, root = lab_server
-    front = Front(_page(browser), url, root, request.param)
-    front.write(f"{request.param}.ipynb", "")
-    front.open(f"{request.param}.ipynb")
+    front = open_front(browser, lab_server, request.param, f"{request.param}.ipynb")
     yield front
     front.page.context.close()
 
 
 @pytest.fixture
 def front(shared_front: Front) -> Iterator[Front]:
-    """The shared page, reset to have no cells, no jobs and no live panels."""
-    shared_front.clear()
-    shared_front.execute(_SETUP)
+    """The shared page, after a `reset`."""
+    reset(shared_front)
     yield shared_front
     shared_front.page.set_viewport_size({"width": 1100, "height": 900})

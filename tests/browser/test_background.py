@@ -16,6 +16,11 @@ from tests.browser.test_run import DATA, EVALUATION, MODEL, TRAINING, Project, p
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
 
+@pytest.fixture
+def browser(complete_browser):
+    return complete_browser
+
+
 @pytest.mark.skipif(find_spec("torch") is None, reason="PyTorch is not installed")
 @pytest.mark.long
 def test_a_training_runs_in_the_background_through_a_restart_and_a_click_loads_it(project: Project) -> None:

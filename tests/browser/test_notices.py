@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.browser.conftest import wait_for_text
+from tests.browser.conftest import FRONT_ENDS, open_front, reset, wait_for_text
 
 if TYPE_CHECKING:
     from conftest import Front
@@ -21,9 +21,15 @@ RECORD = """() => {
         constructor(title, options) { super(title, options); window.shown.push([title, options.body]) } } }"""
 
 
+@pytest.fixture(scope="module", params=FRONT_ENDS)
+def front(request, complete_browser, lab_server) -> Front:
+    return open_front(complete_browser, lab_server, request.param, f"notices-{request.param}.ipynb")
+
+
 @pytest.fixture
 def noticed(front: Front) -> Iterator[Front]:
     """A notebook with the magics, whose page records the notifications that the browser shows."""
+    reset(front)
     front.execute("from lakeshore.planes.default import set_default_plane\nset_default_plane(plane)")
     front.execute("%load_ext lakeshore\nfrom lakeshore import run_worker")
     front.page.context.grant_permissions(["notifications"])

@@ -3,10 +3,12 @@
 import os
 import shutil
 
-NAMES = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
-"""The headless shell has the same engine as the others, without the browser's own pages and services."""
+NAMES = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
+SHELL = "chromium-headless-shell"
+"""This has the same engine without the browser's own pages and services, and needs a third less CPU time."""
 
 
-def chromium() -> str | None:
-    """Return $CHROMIUM, or else the first of `NAMES` on the PATH."""
-    return os.environ.get("CHROMIUM") or next(filter(None, map(shutil.which, NAMES)), None)
+def chromium(*, is_complete: bool = False) -> str | None:
+    """Return $CHROMIUM, or else a browser on the PATH. Only one that `is_complete` shows notifications."""
+    names = NAMES if is_complete else (SHELL, *NAMES)
+    return os.environ.get("CHROMIUM") or next(filter(None, map(shutil.which, names)), None)

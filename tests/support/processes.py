@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import signal
 import time
 from pathlib import Path
 
@@ -36,26 +35,26 @@ def let_coverage_report(processes):
 
 
 def stop_workers(home):
-    """End the workers of a LAKESHORE_HOME as `lakeshore worker stop --now` does, without a new Python."""
-    asked = set()
-    deadline = time.monotonic() + 45
+    """Kill the workers of a LAKESHORE_HOME after a test. An orderly exit would cost a tenth of their time."""
+    let_coverage_report(_workers_of(home))
 
     def have_ended():
-        workers = []
-        for process in processes_of(home):
+        workers = _workers_of(home)
+        for process in workers:
             with contextlib.suppress(psutil.Error):
-                if not is_stoppable(process.cmdline()):
-                    continue
-                workers.append(process)
-                if time.monotonic() > deadline:
-                    process.kill()
-                elif process not in asked:
-                    process.send_signal(signal.SIGTERM)
-                    process.send_signal(signal.SIGINT)
-        asked.update(workers)
+                process.kill()  # its children and their programs end with it
         return not workers
 
     wait_until(have_ended, 120)
+
+
+def _workers_of(home):
+    workers = []
+    for process in processes_of(home):
+        with contextlib.suppress(psutil.Error):
+            if is_stoppable(process.cmdline()):
+                workers.append(process)
+    return workers
 
 
 def wait_until_blocked(process: psutil.Process) -> None:
