@@ -31,6 +31,7 @@ def setup(home: Path) -> Iterator[str]:
     stop_workers(home)
 
 
+@pytest.mark.long
 def test_the_runs_of_a_cell_are_compared(lab: Front, setup: str) -> None:
     lab.write("compare.ipynb", setup, TRAIN, TRAIN)
     lab.open("compare.ipynb")

@@ -49,6 +49,7 @@ ALIGNED = """() => {
 
 
 @pytest.mark.skipif(find_spec("torch") is None, reason="PyTorch is not installed")
+@pytest.mark.long
 def test_a_sweep_shows_its_live_table_is_extended_and_gives_its_best_model(project: Project) -> None:
     front = project.front
     patience = under_load(120_000)

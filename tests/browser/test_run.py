@@ -136,6 +136,7 @@ def expect_buttons(output: Any, *labels: str) -> None:
 
 
 @pytest.mark.skipif(find_spec("torch") is None, reason="PyTorch is not installed")
+@pytest.mark.long
 def test_a_training_survives_its_kernel_and_runs_once(project: Project) -> None:
     lab = project.front
     project.open(DATA, MODEL, TRAINING, EVALUATION)

@@ -87,6 +87,7 @@ def test_sqlite_keeps_its_rows_and_its_set_up(notebook):
     assert nb.ok("db.execute('commit')\ndb.execute('select count(*) from city').fetchone()[0]") == "2"
 
 
+@pytest.mark.long
 def test_duckdb_keeps_its_data_and_its_set_up(notebook):
     pytest.importorskip("duckdb")
     nb = notebook()

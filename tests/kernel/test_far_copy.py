@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 ADD = "from lakeshore.kernel.client.specs import Spec; Spec('lakeshore-copy', 'gpubox').install()"
 
 
-@pytest.mark.variants("wheel")
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["wheel", "editable"])
 def test_figures_widgets_and_pip_work_in_a_copied_environment(lab, folder, home, tmp_path, kind):
     python = make_laptop(tmp_path / "laptop", "matplotlib")

@@ -72,7 +72,7 @@ def kernel(tmp_path_factory):
         yield kernel
 
 
-@pytest.mark.variants("torchrun")
+@pytest.mark.long
 @pytest.mark.parametrize("launcher", CELLS)
 def test_cancelling_a_cell_ends_its_ranks(kernel, launcher):
     kernel.ok(FREE_PORT)

@@ -68,7 +68,7 @@ def k(tmp_path_factory):
         yield start(KERAS_BACKEND=os.environ.get("KERAS_BACKEND", "jax"), JAX_DISABLE_MOST_OPTIMIZATIONS="1")
 
 
-@pytest.mark.variants("standard")
+@pytest.mark.long
 @pytest.mark.parametrize("case", CASES)
 def test_training_gives_the_plain_weights(k, case):
     cells = [*CASES[case], FIT, FIT]

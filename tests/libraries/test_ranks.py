@@ -84,6 +84,7 @@ def free_worker(notebook):
     notebook.kernel.ok(START_WORKER)
 
 
+@pytest.mark.long
 def test_ddp_gives_the_loss_of_one_process_after_its_worker_was_killed(notebook):
     expected = notebook.kernel.literal(DDP, "[each['loss'] for each in train()]")
     id = notebook.submit("train(at_third_epoch=wait_to_be_killed)", "")

@@ -43,7 +43,7 @@ def long(tmp_path_factory):
         yield compare
 
 
-@pytest.mark.variants(first=1)
+@pytest.mark.long
 @pytest.mark.parametrize(
     "cell",
     [

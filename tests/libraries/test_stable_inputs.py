@@ -29,6 +29,7 @@ search = GridSearchCV(make_pipeline(TfidfVectorizer(), LogisticRegression()), {'
 CELL = "token = os.urandom(8).hex(); used = len(sets), len(by_address), vectorizer.transform(words).nnz, search.predict(words)"
 
 
+@pytest.mark.long
 def test_only_an_edit_starts_a_new_job(tmp_path):
     pytest.importorskip("sklearn")
     with project(tmp_path) as start:

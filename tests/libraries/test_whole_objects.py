@@ -159,6 +159,7 @@ def test_an_episode_of_box2d_stays_with_the_worker(kernel):
     assert kernel.literal(RUN + "n_bodies = world.bodyCount", "n_bodies") == 0
 
 
+@pytest.mark.long
 def test_a_durable_kernel_keeps_them(durable):
     durable.ok(MOLECULE, "mols = [molecule(6.5)]", "%load_ext cython", COMPILED, PROBLEM)
     durable.ok("point = Point(2)\nseen.append(1)")

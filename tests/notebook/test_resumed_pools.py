@@ -41,6 +41,7 @@ def test_a_thread_pool_outlasts_its_worker(long):
     assert "`ThreadPoolExecutor` kept" in long(START, cell, victim="worker").text
 
 
+@pytest.mark.long
 def test_threads(long):
     submitted = "lambda pool: as_completed([pool.submit(lambda n=n: work(n)) for n in items])"
     long.keeps_all(

@@ -30,6 +30,7 @@ def run_all(tmp_path):
         yield run_all
 
 
+@pytest.mark.long
 def test_a_checkpoint_belongs_to_the_reused_job(run_all):
     pytest.importorskip("torch")
     job = RUN + "torch.save({'lr': lr}, 'model.pt')"

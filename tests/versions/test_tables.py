@@ -25,6 +25,7 @@ def notes_in(seen):
 
 
 @without_copy_on_write
+@pytest.mark.variants("32MiB")
 @pytest.mark.parametrize("large_bytes", ["32MiB", "600"])
 def test_views_follow_writes_in_and_after_jobs(kernel, large_bytes):
     k = kernel(LAKESHORE_LARGE_VARIABLE=large_bytes)

@@ -62,6 +62,7 @@ def resumed(k, cell):
     return k.ok("out")
 
 
+@mainly_on(MINORS[-1])
 def test_a_kernel_that_cannot_start_says_why(notebook):
     startup = Path(os.environ["IPYTHONDIR"], "profile_default", "startup")
     startup.mkdir(parents=True)

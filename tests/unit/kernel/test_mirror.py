@@ -10,7 +10,7 @@ import sys
 from collections import Counter
 
 import pytest
-from support.pythons import MINORS, mainly_on
+from support.pythons import mainly_on
 from support.unusual_names import UNUSUAL
 
 from lakeshore.kernel.files import pruning
@@ -26,7 +26,7 @@ from lakeshore.shipping.kernel_copies import UNLISTED, KernelCopies
 from lakeshore.shipping.shipment import Shipment
 from lakeshore.tracking import inotify
 
-pytestmark = mainly_on(MINORS[-1])
+pytestmark = mainly_on()
 
 
 def write(folder, files):
