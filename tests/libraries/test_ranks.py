@@ -334,9 +334,10 @@ def devices():
         return storage
     torch.serialization.register_package(-1, lambda storage: "cuda:0", restore)
     torch.cuda.device_count = lambda: 2
-    dist.init_process_group("gloo")
     net = Net()
+    # The first optimizer imports modules whose default arguments would keep an existing process group alive.
     optimizer = torch.optim.Adam(net.parameters())
+    dist.init_process_group("gloo")
     net(**points[0])["loss"].backward()
     optimizer.step()
     large = torch.ones(2000, 2000).t()  # like a tensor on a GPU, it cannot be stored as a plain buffer
