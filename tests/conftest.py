@@ -310,21 +310,21 @@ def _pickled_names_are_listed(_unlisted_names: set[tuple[str, str]]) -> Iterator
 
 
 @pytest.fixture(scope="session")
-def _test_folders(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """The parent directory for each test in turn."""
+def _test_places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, int]]:
+    """A parent directory and a number within it, for each test in turn."""
     parents = (tmp_path_factory.mktemp("t") for _ in itertools.count())
-    return itertools.chain.from_iterable(itertools.repeat(each, _TESTS_PER_FOLDER) for each in parents)
+    return ((parent, number) for parent in parents for number in range(_TESTS_PER_FOLDER))
 
 
 @pytest.fixture
-def tmp_path(request: pytest.FixtureRequest, _test_folders: Iterator[Path]) -> Path:
+def tmp_path(request: pytest.FixtureRequest, _test_places: Iterator[tuple[Path, int]]) -> Path:
     """Like pytest's fixture, but with few neighbors.
 
     pytest lists all neighbors to choose a name, and each job of a sweep creates a link to each of them.
     """
-    parent = next(_test_folders)
+    parent, number = next(_test_places)
     name = re.sub(r"\W", "_", request.node.name)[:26]  # the paths of sockets must stay short
-    folder = parent / f"{name}{len(os.listdir(parent))}"
+    folder = parent / f"{name}{number:02}"
     folder.mkdir(mode=0o700)
     return folder
 
