@@ -186,15 +186,19 @@ def by_variable(): return create()
 def by_part(): return create()
 @functools.cache
 def by_function(): return create()
+class Holder:
+    @staticmethod
+    @functools.cache
+    def method(): return create()
 @functools.cache
 def only_read(): return create()
 def tune():
     kept = by_function()
     kept.lr = 2
 """
-CACHED = ["directly", "by_variable", "by_part", "by_function", "only_read"]
+CACHED = ["directly", "by_variable", "by_part", "by_function", "Holder.method", "only_read"]
 CHANGE_CACHES = """
-{m}directly().lr = 2
+{m}directly().lr = {m}Holder.method().lr = 2
 settings, rows, result = {m}by_variable(), {m}by_part().rows, {m}only_read()
 settings.rows.append(result.lr)
 rows += [1]

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from lakeshore.analysis.caches import results_in
 from lakeshore.analysis.modules import is_users_definition, namespace_of
-from lakeshore.analysis.parts import CACHED_FUNCTION
+from lakeshore.analysis.parts import CACHED_FUNCTION, attributes_of_class
 from lakeshore.base.text import some
 from lakeshore.functions.project import unobserved
 from lakeshore.functions.project.guesses import can_change
@@ -33,8 +33,11 @@ def changed_in(name: str) -> list[str]:
 
 
 def changed_among(values: Iterable[Any]) -> list[str]:
-    """Return the full names of such functions among some values."""
-    functions = (each.__func__ if type(each) in (staticmethod, classmethod) else each for each in values)
+    """Return the full names of such functions among some values, and in the classes among them."""
+    found = list({id(each): each for each in values}.values())
+    classes = [each for each in found if issubclass(type(each), type)]
+    found += [member for each in classes for member in list(attributes_of_class(each).values())]
+    functions = (each.__func__ if type(each) in (staticmethod, classmethod) else each for each in found)
     changed = filter(_seems_changed, filter(_is_users_cached_function, functions))
     return [f"{each.__module__}.{each.__qualname__}".removeprefix("__main__.") for each in changed]
 

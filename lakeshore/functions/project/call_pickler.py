@@ -150,8 +150,8 @@ class CallPickler(CopyingPickler):
                 "because the job imports the module again. Delete these in the job's function too",
                 EnvironmentWarning,
             )
-        # A cached function is copied as the function that it wraps, which has the same name.
-        copied = (function.__globals__.get(function.__name__) for function in self.functions)
+        # A cached function is copied as the function that it wraps, whose name leads to it or to its class.
+        copied = (each.__globals__.get(each.__qualname__.partition(".")[0]) for each in self.functions)
         self._changed_caches.update(cached_results.changed_among(copied))
         if caches := set(filter(self._is_called, self._changed_caches)):
             warn_user(cached_results.note_for(caches), EnvironmentWarning)
