@@ -4,8 +4,8 @@ Each of the tests' thousands of processes would compile the same dataclass metho
 Each of their environments, on lab machines and for earlier releases, would compile the same packages.
 
 environments.py installs this file as `sitecustomize` of the interpreters that it has installed itself. The
-system's Python, and all Pythons in the long form, stay as users have them. An entry is found by the hash of
-the compiler's input, and only the interpreter's owner can add one.
+system's Python and the long form have no cache. An entry is found by the hash of the compiler's input, and
+only the interpreter's owner can add one.
 """
 
 # ruff: noqa: PTH105, PTH118, PTH123 - every process would have to import pathlib

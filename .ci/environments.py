@@ -28,7 +28,7 @@ LARGE_MODULES = "jax, lightning, torch._dynamo, transformers.trainer"
 IS_TUNED = not os.environ.get("LONG_TESTS")
 """The Pythons of the ordinary run start faster. The long form tests them as users have them."""
 RARE_FULL_COLLECTIONS = "import gc; gc.set_threshold(*gc.get_threshold()[:2], 1000)\n"
-"""A line for a .pth file. Repeated full garbage collections add a third to the import of a large library.
+"""A line for a .pth file. Repeated full garbage collections add about a fifth to the import of PyTorch.
 
 Young objects are collected as usual. A test that memory is freed only gets stricter, since it cannot pass by
 the luck of a full collection.

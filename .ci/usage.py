@@ -41,7 +41,7 @@ class Process:
 
 
 def stat_of(pid: int) -> bytes:
-    """Return the file `stat` of a process. With pathlib, the sampling would take 1 % of the whole run."""
+    """Return the file `stat` of a process. This is called too often to use pathlib."""
     file = os.open(f"/proc/{pid}/stat", os.O_RDONLY)
     try:
         return os.read(file, 1024)

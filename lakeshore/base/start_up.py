@@ -11,8 +11,8 @@ from collections.abc import Iterator
 def lasting_imports() -> Iterator[None]:
     """Import modules without garbage collections, and exclude everything so far from later ones.
 
-    Modules last as long as the process, so scanning them frees nothing. It would add a tenth to the time of
-    the imports, and about as much again at the exit. Use this only before a process has any data of a user.
+    Modules last as long as the process, so scanning them frees nothing. It would add about a tenth to the
+    time of the imports, and delay the exit. Use this only before a process has any data of a user.
     """
     was_enabled = gc.isenabled()
     gc.disable()

@@ -5,7 +5,7 @@ import shutil
 
 NAMES = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
 SHELL = "chromium-headless-shell"
-"""This has the same engine without the browser's own pages and services, and needs a third less CPU time."""
+"""This has the same engine without the browser's own pages and services, so it needs less CPU time."""
 
 
 def chromium(*, is_complete: bool = False) -> str | None:

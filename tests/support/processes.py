@@ -35,7 +35,7 @@ def let_coverage_report(processes):
 
 
 def stop_workers(home):
-    """Kill the workers of a LAKESHORE_HOME after a test. An orderly exit would cost a tenth of their time."""
+    """Kill the workers of a LAKESHORE_HOME after a test. An orderly exit would take more CPU time."""
     let_coverage_report(_workers_of(home))
 
     def have_ended():
