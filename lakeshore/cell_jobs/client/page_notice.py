@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import time
 
-from lakeshore.notebook.panels.surface import NO_NOTICES, publish, shows_notices
+from lakeshore.notebook.panels.displays import publish
+from lakeshore.notebook.panels.surface import NO_NOTICES, shows_notices
 from lakeshore.operations.summary import name_of, run_time
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.queues.notice import text_of_ending

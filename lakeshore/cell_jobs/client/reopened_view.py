@@ -17,7 +17,8 @@ from lakeshore.base.locks import Lock
 from lakeshore.cell_jobs.client.transcript import Transcript
 from lakeshore.charts.controls import has_controls, script
 from lakeshore.notebook.panels.busy_kernel import answer_new_pages, page_id
-from lakeshore.notebook.panels.surface import ENDED_VIEWS, Display, can_ask, shows_notices, widget_bundle
+from lakeshore.notebook.panels.displays import Display
+from lakeshore.notebook.panels.surface import ENDED_VIEWS, can_ask, shows_notices, widget_bundle
 from lakeshore.notebook.render.panel import BLANK
 from lakeshore.notebook.render.status_line import remark_html
 from lakeshore.notebook.requests import current_request

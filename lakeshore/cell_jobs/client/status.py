@@ -17,7 +17,8 @@ from lakeshore.cell_jobs.variables import load_on_click
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.notes import Remark
 from lakeshore.notebook.panels.busy_kernel import page_id
-from lakeshore.notebook.panels.surface import Display, WidgetSurface, publish, surface
+from lakeshore.notebook.panels.displays import Display, publish
+from lakeshore.notebook.panels.surface import WidgetSurface, surface
 from lakeshore.notebook.render.panel import cell_html
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.status_line import block_html, line_html, note_html, remark_html, stale_html

@@ -24,6 +24,7 @@ from lakeshore.base.quiet import Quiet
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.errors import Detached, DispatchError, PlaneUnavailable, WaitTimeout
 from lakeshore.notebook.panels.busy_kernel import clicks_wait
+from lakeshore.notebook.panels.displays import cell_header, publish
 from lakeshore.notebook.panels.job_feeds import Feed, GroupFeed, JobFeed, queue_state
 from lakeshore.notebook.panels.reader import recover, thread_of
 from lakeshore.notebook.panels.surface import (
@@ -31,9 +32,7 @@ from lakeshore.notebook.panels.surface import (
     ReplacedSurface,
     Surface,
     WidgetSurface,
-    cell_header,
     is_colab,
-    publish,
     surface,
 )
 from lakeshore.notebook.render.queue import queue_html, queue_text

@@ -23,9 +23,9 @@ from IPython.core.getipython import get_ipython
 from lakeshore.base.locks import Lock
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.notebook.panels import busy_kernel
-from lakeshore.notebook.panels.plot_script import PlotScript
+from lakeshore.notebook.panels.displays import Display as Display
+from lakeshore.notebook.panels.displays import publish as publish
 from lakeshore.notebook.render.panel import BLANK, STYLE, hiding, report_html, stand_in_html
-from lakeshore.notebook.requests import current_request, is_execution
 from lakeshore.states import State
 from lakeshore.worker import output
 
@@ -204,68 +204,6 @@ def _quick_switches() -> Iterator[None]:
 
 UI_THREAD = UiThread()
 atexit.register(UI_THREAD.shutdown)
-
-
-def publish(bundle: dict[str, Any], display_id: str | None = None, *, update: bool = False) -> None:
-    """Publish a display, or update the one with this display id. Without IPython, print its text."""
-    shell = get_ipython()
-    if shell is None:
-        sys.stdout.write(f"{bundle['text/plain']}\n")
-        return
-    transient = {} if display_id is None else {"display_id": display_id}
-    bundle = PlotScript().added(bundle)
-    shell.display_pub.publish(data=bundle, metadata={}, transient=transient, update=update)
-
-
-def cell_header() -> dict[str, Any] | None:
-    """Return the request header of the latest known cell, or None outside ipykernel."""
-    global _cell_header
-    request = current_request(get_ipython())
-    # Ignore the code that VS Code runs itself, which it keeps out of the history.
-    if is_execution(request) and request["content"].get("store_history", True):
-        _cell_header = request["header"]
-    return _cell_header
-
-
-_cell_header: dict[str, Any] | None = None
-
-
-class Display:
-    """A display that can be replaced, even after its cell has finished.
-
-    A front end may drop an update whose parent request it does not expect. Runners such as nbclient accept
-    updates from the running cell. VS Code accepts them from any cell still in the notebook, but not from a
-    completion request. Updates are therefore sent for the latest cell, and the final update also for the
-    display's own cell.
-    """
-
-    def __init__(self) -> None:
-        self.id = f"lakeshore-{uuid.uuid4().hex}"  # `kernel run` recognizes the prefix
-        self._header: dict[str, Any] | None = None
-        self._script = PlotScript()
-
-    def show(self, bundle: dict[str, Any]) -> None:
-        """Add the display to the current cell."""
-        self._header = cell_header()
-        publish(bundle, self.id)
-
-    def replace(self, bundle: dict[str, Any], *, last: bool = False) -> None:
-        """Replace the content of the display. `last` marks the final update."""
-        header = cell_header()
-        if header is None:
-            publish(bundle, self.id, update=True)
-            return
-        # Bypass the shell's publisher, which uses any request as the parent and which `%%capture` replaces.
-        kernel = get_ipython().kernel
-        bundle = self._script.added(bundle, last=last)
-        content = {"data": bundle, "metadata": {}, "transient": {"display_id": self.id}}
-        parents: list[dict[str, Any] | None] = [header]
-        if last and header != self._header:
-            parents.append(self._header)
-        for parent in parents:
-            kernel.session.send(
-                kernel.iopub_socket, "update_display_data", content, parent=parent, ident=b"display_data"
-            )
 
 
 def widget_bundle(widget: Any) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from IPython.utils.capture import capture_output
 
 from lakeshore import Dispatch, SyncQueue
 from lakeshore.notebook.kernel_workers import WorkerPanel, show_worker
-from lakeshore.notebook.panels import surface
+from lakeshore.notebook.panels import displays
 from tests.unit.notebook.conftest import Notebook
 
 
@@ -31,11 +31,11 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, bool]]:
     """Records the text of each published display, and whether it is an update."""
     out: list[tuple[str, bool]] = []
 
-    def publish(bundle: dict[str, Any], display_id: str, *, update: bool = False) -> None:
+    def publish(bundle: dict[str, Any], display_id: str, *, update: bool = False, **_: Any) -> None:
         assert bundle["text/html"].startswith("<div")
         out.append((bundle["text/plain"], update))
 
-    monkeypatch.setattr(surface, "publish", publish)
+    monkeypatch.setattr(displays, "publish", publish)
     return out
 
 
@@ -57,7 +57,7 @@ def test_it_is_sent_when_something_changed_and_at_most_once_a_second(sent: list[
 
 def test_a_line_with_a_job_says_when_it_was_true(monkeypatch: pytest.MonkeyPatch) -> None:
     out: list[str] = []
-    monkeypatch.setattr(surface, "publish", lambda bundle, *_, **__: out.append(bundle["text/html"]))
+    monkeypatch.setattr(displays, "publish", lambda bundle, *_, **__: out.append(bundle["text/html"]))
     worker = Fake()
     panel = WorkerPanel(worker, None, "thread")
     panel.show()
