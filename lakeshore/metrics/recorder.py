@@ -105,6 +105,10 @@ class Recorder:
         self._usage = usage
         self._has_usage_news = True
 
+    def renew_status(self) -> None:
+        """Make the next `take` return a status, even if nothing has changed."""
+        self._has_usage_news = True
+
     def wait(self, text: str | None) -> None:
         """Set why the job is waiting for disk space, or None if it is not."""
         self._waiting = text

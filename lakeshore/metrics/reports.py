@@ -12,6 +12,7 @@ only the last frames. A status may also have these keys:
 - ``waiting``: a sentence that says how much disk space the job is waiting for.
 - ``unplotted``: why the job's printed numbers give no curve, as a key of `HINTS`.
 - ``logged``: whether the job has called `run.log`, which discards the captured metrics.
+- ``stack``: where the job's code is. `lakeshore.metrics.stacks` describes it, and the value ``places``.
 
 Four other values may precede a status. The key that marks them comes first:
 

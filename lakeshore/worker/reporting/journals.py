@@ -37,6 +37,7 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.queues.stream import Stream
 from lakeshore.wire.large import cut
+from lakeshore.worker.display import log_item
 from lakeshore.worker.full_disk import retry_unless_full
 from lakeshore.worker.heartbeat import RunningJob, retry_while_unavailable
 from lakeshore.worker.output import COMMIT_BYTES
@@ -51,6 +52,8 @@ if TYPE_CHECKING:
     from lakeshore.metrics.usage import Usage
     from lakeshore.worker.cancel import CancelScope
     from lakeshore.worker.content import JobContent
+    from lakeshore.worker.reporting.stack_probes import StackPipes
+    from lakeshore.worker.reporting.stack_reports import StackReports
 
 GATHER: Final = 0.001
 """The batching window for frames, in seconds after the last commit."""
@@ -147,12 +150,14 @@ class Journals:
     tee : callable, optional
         Receives a copy of everything that the function prints.
     exact : bool
-        Keep every display and the order of all output, at any rate. Used if the log is a cell's output.
+        Keep the order of all output, at any rate. Used if the log is a cell's output.
 
     Attributes
     ----------
     measured : tuple or None
         The id of the function's process and whether this is its first job, or None for this process.
+    probed : sequence of tuple
+        The id and the `StackPipes` of each of the function's processes, unless it runs in this one.
     pause : float
         The seconds after a commit for which `flush_soon` gathers values.
     has_own_checkpoints : bool
@@ -160,10 +165,12 @@ class Journals:
     """
 
     measured: tuple[int, bool] | None = None
+    probed: Sequence[tuple[int, StackPipes]] = ()
     pause = 0.0
     has_own_checkpoints = False
     _recorder: Recorder | None = None
     _meter: Meter | None = None
+    _stacks: StackReports | None = None
     _is_watched = False  # whether the job has run for long enough to be measured
     _can_measure = True
     _has_remembered = False
@@ -196,6 +203,7 @@ class Journals:
         self._error: DispatchError | None = None
         self._output: LogBuffer | None = None
         self._closed = self._has_lost_variables = False
+        self._thread = threading.get_ident()
         job.on_check = self._watch
 
     @cached_property
@@ -648,9 +656,12 @@ class Journals:
             change(output)
         self._flusher.at(self, max(output.next_at, time.monotonic() + LOG_GATHER))
 
-    def display(self, bundle: dict[str, Any], id: str | None = None) -> None:
-        """Buffer a ``{mime: data}`` display of up to 1 MiB. It replaces an earlier one with the same `id`."""
-        self.output({"display": bundle} if id is None else {"display": bundle, "id": id})
+    def display(
+        self, bundle: dict[str, Any], id: str | None = None, metadata: dict[str, Any] | None = None
+    ) -> None:
+        """Buffer a ``{mime: data}`` display. It replaces an earlier one with the same `id`."""
+        if bundle:
+            self.output(log_item(bundle, id, metadata))
 
     def output(self, item: dict[str, Any]) -> None:
         """Buffer a display that is already in the form of a log item."""
@@ -703,6 +714,25 @@ class Journals:
         if not self._closed:
             self._is_watched = True
             self._flusher.at(self, time.monotonic())
+            if self._stacks is not None:
+                self._stacks.begin_round()
+
+    def _begin_stacks(self) -> None:
+        """Start sampling the job's stack. The flusher calls this, since no import may delay a heartbeat."""
+        from lakeshore.worker.reporting.stack_probes import ChildProbe, Probe, ThreadProbe
+        from lakeshore.worker.reporting.stack_reports import StackReports
+
+        probes: list[Probe] = [ChildProbe(pid, pipes) for pid, pipes in self.probed]
+        if self.measured is None:
+            probes = [ThreadProbe(self._thread)]
+        with self._lock:
+            if not self._closed:
+                self._stacks = StackReports(self._job, probes, self._flusher.at, self._write_status)
+                self._stacks.begin_round()
+
+    def _write_status(self) -> None:
+        self._reports.renew_status()
+        self._flusher.at(self, time.monotonic())
 
     def _measure(self, *, last: bool) -> None:
         """Measure the job if that is due. At its end, measure it only if it has been measured before."""
@@ -723,14 +753,20 @@ class Journals:
     def _report(self, *, last: bool = False, mark: dict[str, Any] | None = None) -> None:
         """Commit the new progress, metrics and resource use. The caller must hold `_order`."""
         reports = self._reports.take(last=last, mark=mark)
+        is_measurement = len(reports) == 1 and reports[0]["done"] is None and "latest" not in reports[0]
+        confirm_stack = self._stacks.add_to(reports) if reports and self._stacks is not None else None
         frames = [frame for report in reports for frame in wire.value_frames(report)]
-        if len(reports) == 1 and reports[0]["done"] is None and "latest" not in reports[0]:
-            job = self._job  # a measurement alone is no reason to wait for the plane
-            with suppress(DispatchError):
-                journal = job.claimed.id + PROGRESS_SUFFIX
+        if is_measurement:  # which is no reason to wait for the plane
+            job = self._job
+            journal = job.claimed.id + PROGRESS_SUFFIX
+            try:
                 self._plane.journal_extend(journal, frames, worker_id=job.worker_id, fence=job.claimed.fence)
+            except DispatchError:
+                return
         else:
             self._append(frames, PROGRESS_SUFFIX)
+        if confirm_stack is not None:
+            confirm_stack()
 
     def flush_due(self) -> None:
         """Commit whatever is due. The flusher calls this."""
@@ -740,6 +776,8 @@ class Journals:
             elif self._pending or self._checkpoint:
                 self.flush_values()
             self._flush_side(time.monotonic(), last=False)
+            if self._is_watched and self._stacks is None:
+                self._begin_stacks()
         except DispatchError as exc:  # raised in the job function's thread at its next yield or at its end
             self._error = exc
 
@@ -794,6 +832,10 @@ class Journals:
         """
         self._closed = True
         self._flusher.forget(self)
+        if self._is_watched:
+            with self._lock:
+                if self._stacks is not None:
+                    self._stacks.close()
         if self._pending or self._checkpoint or self._flushed_at:  # otherwise the job yielded nothing
             self.flush_values()
         if has_result:

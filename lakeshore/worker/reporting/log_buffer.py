@@ -7,6 +7,8 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final, TypedDict
 
+from lakeshore import wire
+
 LOG_FRAMES_A_SECOND: Final = 20
 LOG_LIMIT: Final = 4 * 1024 * 1024
 """The maximum bytes of output that are written to a job's log while the job runs."""
@@ -14,7 +16,8 @@ LOG_TAIL: Final = 1024 * 1024
 """Beyond `LOG_LIMIT`, this many bytes of the latest output are written when the job finishes."""
 DISPLAYS_LIMIT: Final = 64 * 1024 * 1024
 """The maximum bytes of displays in one job's log."""
-DISPLAYS_WAITING: Final = 20
+_ITEM_BYTES: Final = 100
+"""What a display counts at least, so that the limit also bounds their number."""
 
 
 class BufferState(TypedDict):
@@ -69,7 +72,7 @@ class LogBuffer:
         self._bytes = state["text_bytes"]
         self._displays = state["display_bytes"]
         self._clears_next = state["clears_next"]
-        self._last_updates = {item["id"]: item for item in state["last_updates"]}
+        self._last_updates = {item.get("id", ""): item for item in state["last_updates"]}
         self.dropped = state["dropped"]
         self.undisplayed = state["undisplayed"]
         for item in state["tail"]:
@@ -127,12 +130,12 @@ class LogBuffer:
         bundle, id = item["display"], item.get("id")
         if self._clears_next:
             self.clear(wait=False)
-        size = sum(len(data) for data in bundle.values() if isinstance(data, (str, bytes)))
+        size = max(_ITEM_BYTES, sum(map(_data_size, bundle.values())))
         if self._displays + size > DISPLAYS_LIMIT:
-            if id is None:
+            if id is None and "result" not in item:
                 self.undisplayed += 1
             else:
-                self._last_updates[id] = item
+                self._last_updates[id or ""] = item
             return
         self._displays += size
         is_new = not id or item.get("update") is False
@@ -142,10 +145,6 @@ class LogBuffer:
         if earlier is not None:
             self._items[earlier] = {**self._items[earlier], "display": bundle}
             return
-        waiting = [] if self._exact else [other for other in self._items if "display" in other]
-        if len(waiting) >= DISPLAYS_WAITING:  # drop the oldest, because readers want the latest
-            self._items.remove(waiting[0])
-            self.undisplayed += 1
         self._items.append(item)
 
     def take(self, now: float, *, last: bool) -> list[dict[str, Any]]:
@@ -156,13 +155,13 @@ class LogBuffer:
         self._shown_from = now
         items, self._items = self._items, []
         if self._exact:  # all items together count as one commit
-            self._tokens = len(items) + min(self._tokens, LOG_FRAMES_A_SECOND) - 1
-        elif len(items) > self._tokens:
-            items = _merged(items)
-        if len(items) > self._tokens and not (last or self._exact):  # the displays alone exceed the rate
-            room = max(1, int(self._tokens))
-            items, self._items = items[:room], items[room:]
-        self._tokens -= len(items)
+            self._tokens -= 1
+        else:
+            if len(items) > self._tokens:
+                items = _merged(items)
+            # All displays together count as one, so that a burst of them neither waits nor is dropped.
+            n_texts = sum("stream" in item for item in items)
+            self._tokens -= n_texts + (n_texts < len(items))
         self.next_at = now + (0.02 if self._tokens >= 2 else (2 - self._tokens) / LOG_FRAMES_A_SECOND)
         taken = [
             {**item, "text": "".join(item["text"]).encode("utf-8", "replace").decode()}
@@ -176,16 +175,16 @@ class LogBuffer:
             taken += self._last_updates.values()
             taken += self._tail_items()
         if last and self.undisplayed:
-            taken.append(
-                note_item(
-                    f"{self.undisplayed:,} displays dropped; the limit is 20 per second and 64 MiB per job"
-                )
-            )
+            taken.append(note_item(f"{self.undisplayed:,} displays dropped; the limit is 64 MiB per job"))
         return taken
 
 
 def _size(text: str) -> int:
     return len(text) if text.isascii() else len(text.encode("utf-8", "replace"))
+
+
+def _data_size(data: Any) -> int:
+    return len(data if isinstance(data, (str, bytes)) else wire.pack(data))
 
 
 def note_item(text: str) -> dict[str, Any]:
