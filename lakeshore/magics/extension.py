@@ -27,6 +27,7 @@ from lakeshore.notebook import detached_workers, first_line
 from lakeshore.notebook.arguments import HelpWanted
 from lakeshore.notebook.disturbances.watch import WATCH
 from lakeshore.notebook.interrupts import repeating_lost_interrupts
+from lakeshore.notebook.panels import renewal
 from lakeshore.notebook.planes import TAB_SECONDS, impatient, plane_of
 from lakeshore.notebook.syntax_errors import restore_syntax_errors, show_syntax_error
 from lakeshore.notebook.tables import say
@@ -219,6 +220,7 @@ def load(ipython: Any) -> None:
     watch_debugger(ipython, LakeshoreMagics.lakeshore.__code__)
     first_line.add_transformers(ipython)  # before that of `auto`, which reads the first line
     auto_of(ipython).load()
+    renewal.start(ipython)
     Detached.command = "%lakeshore cancel"
 
 
@@ -243,6 +245,7 @@ def _remove(ipython: Any) -> None:
         ipython.configurables.remove(magics)
     restore_syntax_errors()
     restore_debugger()
+    renewal.stop(ipython)
     first_line.remove_transformers(ipython)
     auto_of(ipython).unload()
     session_of(ipython).hashes.stop()

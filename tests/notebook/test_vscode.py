@@ -23,6 +23,7 @@ class VSCode:
     def __init__(self, kernel: Kernel) -> None:
         self.client = kernel.client
         self.cells: dict[str, dict[str, Any]] = {}
+        self.metadata: dict[str | None, Any] = {}
 
     def run(self, code: str) -> str:
         """Run a cell to its end; return its id."""
@@ -50,9 +51,10 @@ class VSCode:
         outputs = self.cells.get(message["parent_header"].get("msg_id", ""))
         if outputs is not None and message["msg_type"] in ("display_data", "update_display_data"):
             # Images get extra metadata. If an update changes the metadata, the cell's outputs may be lost.
-            assert not message["content"]["metadata"]
-            assert not any(mime.startswith("image/") for mime in message["content"]["data"])
             id = message["content"]["transient"].get("display_id")
+            metadata = message["content"]["metadata"]
+            assert self.metadata.setdefault(id, metadata) == metadata
+            assert not any(mime.startswith("image/") for mime in message["content"]["data"])
             if message["msg_type"] == "display_data":
                 outputs[id] = message["content"]["data"]
             for outputs in self.cells.values():

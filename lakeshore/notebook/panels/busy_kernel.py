@@ -11,11 +11,14 @@ lists the widgets and asks each of them: see ``_loadFromKernel`` in ipywidgets' 
 from __future__ import annotations
 
 import contextlib
+import sys
 from typing import Any
 
+from lakeshore.notebook.panels.pages import PAGES
 from lakeshore.notebook.requests import current_request
 
 _answers_new_pages = False
+_has_panels = False
 
 
 def page_id(shell: Any) -> str | None:
@@ -29,6 +32,12 @@ def answer_new_pages(kernel: Any, *, is_on: bool) -> None:
     global _answers_new_pages
     _answers_new_pages = is_on
     listen(kernel)
+
+
+def answer_for_panels() -> None:
+    """Answer new pages during all later cells, since the notebook has the widget of a panel."""
+    global _has_panels
+    _has_panels = True
 
 
 def clicks_wait(shell: Any) -> bool:
@@ -63,15 +72,18 @@ def _answer(kernel: Any, frames: list[Any]) -> None:
     message = session.deserialize(parts, content=False, copy=False)
     if message["msg_type"] not in ("comm_msg", "comm_info_request"):
         return
+    content = session.unpack(message["content"])
+    if PAGES.answer_early(message["header"], content) or "lakeshore_widgets" not in sys.modules:
+        return
     import comm
     from ipywidgets.widgets import widget
     from lakeshore_widgets.button import click_early
 
-    content = session.unpack(message["content"])
     data = content.get("data", {})
     if data.get("content") == {"event": "click"}:
         click_early(content["comm_id"], message["msg_id"])
-    if not _answers_new_pages or message["header"].get("subshell_id"):
+    is_awaited = _answers_new_pages or (_has_panels and kernel.shell.displayhook.exec_result is not None)
+    if not is_awaited or message["header"].get("subshell_id"):
         return
     if data.get("method") == "request_states":
         widget.Widget._control_comm = comm.create_comm(comm_id=content["comm_id"], primary=False)

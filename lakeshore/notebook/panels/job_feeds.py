@@ -383,7 +383,7 @@ class JobFeed:
 
     def opening(self) -> str:
         """Return one line of HTML for front ends that cannot show widgets."""
-        return job_panel.opening_html(self.panel)
+        return job_panel.opening_html(self.panel, self._clock())
 
     def record(self) -> str:
         """Return the static HTML record."""
@@ -726,7 +726,7 @@ class GroupFeed:
     def end(self, how: str) -> None:
         """Record why the panel stopped following the jobs: ``"ended"``, ``"frozen"`` or ``"detached"``."""
         self._is_polled = False
-        if how != "ended":
+        if how in ("frozen", "detached"):
             self.panel.notes = [*self.panel.notes, f"{how}; the jobs continue"]
 
     def cancel(self) -> None:

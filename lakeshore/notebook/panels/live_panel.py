@@ -23,9 +23,11 @@ from lakeshore.base.locks import Lock
 from lakeshore.base.quiet import Quiet
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.errors import Detached, DispatchError, PlaneUnavailable, WaitTimeout
-from lakeshore.notebook.panels.busy_kernel import clicks_wait
+from lakeshore.notebook.panels.busy_kernel import answer_for_panels, clicks_wait
 from lakeshore.notebook.panels.displays import cell_header, publish
 from lakeshore.notebook.panels.job_feeds import Feed, GroupFeed, JobFeed, queue_state
+from lakeshore.notebook.panels.outputs import PanelOutputs, Subject
+from lakeshore.notebook.panels.pages import PAGES
 from lakeshore.notebook.panels.reader import recover, thread_of
 from lakeshore.notebook.panels.surface import (
     UI_THREAD,
@@ -33,6 +35,8 @@ from lakeshore.notebook.panels.surface import (
     Surface,
     WidgetSurface,
     is_colab,
+    page_surface,
+    shows_notices,
     surface,
 )
 from lakeshore.notebook.render.queue import queue_html, queue_text
@@ -83,8 +87,11 @@ class Panel:
         The most recently read state: queued, running, succeeded, failed or cancelled.
     """
 
-    def __init__(self, feed: Feed, surface: Surface, *, notify: str | None = None) -> None:
+    def __init__(
+        self, feed: Feed, surface: Surface, *, notify: str | None = None, outputs: PanelOutputs | None = None
+    ) -> None:
         self._feed = feed
+        self._outputs = outputs
         self._surface = surface
         self._notify = notify
         self._gestures: deque[str] = deque()
@@ -299,9 +306,11 @@ class Panel:
             return 1
 
     def close(self) -> None:
-        """Freeze the panel without reading the plane. Called by the UI thread when the kernel exits."""
+        """Show the record without reading the plane. Called by the UI thread when the kernel exits."""
         if not self._settled.is_set():
-            self._settle("frozen")
+            self._settle("live")  # unlike a frozen panel, it is renewed by the next kernel
+            if self._outputs is not None:
+                self._outputs.forget()
         self._reports.clear()
         self._repeat_until = 0.0
 
@@ -488,12 +497,29 @@ def show_jobs(
         say([hint])
     place = place or surface(text=text)
     place.waits = waits
-    if len(ids) == 1:
+    return _open(plane, place, PanelOutputs(Subject(tuple(ids), name, since, rank, text)), notify)
+
+
+def renew_panel(plane: Plane, outputs: PanelOutputs) -> Panel:
+    """Open a panel in the place of one that a page shows from an earlier kernel."""
+    recover(plane)
+    place = ReplacedSurface(text=True) if outputs.subject.text else page_surface()
+    return _open(plane, place, outputs, None)
+
+
+def _open(plane: Plane, place: Surface, outputs: PanelOutputs, notify: str | None) -> Panel:
+    subject = outputs.subject
+    if len(subject.ids) == 1:
         has_buttons = isinstance(place, WidgetSurface)
-        feed: Feed = JobFeed(plane, ids[0], name=name, since=since, offers_load=has_buttons)
+        (id,) = subject.ids
+        feed: Feed = JobFeed(plane, id, name=subject.name, since=subject.since, offers_load=has_buttons)
     else:
-        feed = GroupFeed(plane, ids, name=name, rank=rank)
-    return Panel(feed, place, notify=notify).show()
+        feed = GroupFeed(plane, subject.ids, name=subject.name, rank=subject.rank)
+    if place.live and PAGES.serve(get_ipython().kernel):
+        place.record_in(outputs)
+    if isinstance(place, WidgetSurface) and shows_notices():  # as in JupyterLab, and unlike in VS Code
+        answer_for_panels()
+    return Panel(feed, place, notify=notify, outputs=outputs).show()
 
 
 def show_stream(stream: Any) -> Panel:

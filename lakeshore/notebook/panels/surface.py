@@ -25,6 +25,7 @@ from lakeshore.base.short_ids import shorten_ids
 from lakeshore.notebook.panels import busy_kernel
 from lakeshore.notebook.panels.displays import Display as Display
 from lakeshore.notebook.panels.displays import publish as publish
+from lakeshore.notebook.panels.outputs import PanelOutputs
 from lakeshore.notebook.render.panel import BLANK, STYLE, hiding, report_html, stand_in_html
 from lakeshore.states import State
 from lakeshore.worker import output
@@ -228,6 +229,12 @@ class Surface:
     """Whether the UI thread can update this surface."""
     waits = False
     """Whether the cell waits for the job."""
+    _display: Display | None = None
+
+    def record_in(self, outputs: PanelOutputs) -> None:
+        """Mark and record the panel's outputs, so that a page can ask for them. Call it before `open`."""
+        if self._display is not None:
+            self._display.outputs = outputs
 
     def open(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         """Display the panel for the first time. `on_gesture` is called with the name of a clicked button."""
@@ -261,13 +268,15 @@ class Surface:
 
     def open_ended(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         """Display a job that has already finished."""
-        publish(record_bundle(feed))
+        show = publish if self._display is None else self._display.show
+        show(record_bundle(feed))
 
 
 class ReplacedSurface(Surface):
     """A display that is replaced once per second: HTML without ipywidgets, or text with ``--text``."""
 
     live = True
+    _display: Display
 
     def __init__(self, *, text: bool = False) -> None:
         self._bundle = _text_bundle if text else record_bundle
@@ -312,12 +321,13 @@ class WidgetSurface(Surface):
     """
 
     live = True
+    _display: Display
     _stand_ins_at = 0.0
 
     def __init__(self, widgets: Any) -> None:
         self._widgets = widgets
         self._display = Display()
-        self._stand_in = Display()
+        self._stand_in = self._display.sibling()
         self._key = uuid.uuid4().hex[:8]
         """Connects the view with its own stand-in, so that the view hides no other."""
         self._view: Any = None
@@ -441,7 +451,7 @@ _ENDED: deque[WidgetSurface] = deque()
 
 
 def shutdown() -> None:
-    """Freeze all live panels, stop the UI thread (waiting up to 2 seconds), and close finished widgets."""
+    """Stop all live panels and the UI thread (waiting up to 2 seconds), and close finished widgets."""
     UI_THREAD.shutdown()
     while _ENDED:
         _ENDED.popleft().close()
@@ -477,8 +487,11 @@ def surface(*, text: bool = False) -> Surface:
         return ReplacedSurface(text=True)
     # Voila runs a notebook like a headless runner, but shows the widgets to a user.
     has_page = can_ask(shell) or os.environ.get("SERVER_SOFTWARE", "").startswith("voila")
-    if not has_page:
-        return ReplacedSurface()
+    return page_surface() if has_page else ReplacedSurface()
+
+
+def page_surface() -> Surface:
+    """Return the best surface for a page that a user looks at."""
     try:
         import lakeshore_widgets
     except ImportError:

@@ -13,7 +13,7 @@ from itertools import groupby
 from typing import Final
 
 from lakeshore.base.short_ids import shorten_ids
-from lakeshore.base.text import one_line
+from lakeshore.base.text import one_line, zoned_timestamp
 from lakeshore.charts import style as chart_style
 from lakeshore.charts.plot import grouped, groups_html, has_curve
 from lakeshore.metrics.numbers import Metric
@@ -72,7 +72,7 @@ def panel_html(state: PanelState, now: float) -> str:
         # With aria-live on, a screen reader would announce ten updates per second.
         return (
             f'<div class="{PANEL} lk-live{layout}" role="status" aria-live="off" {_data(state)}>'
-            f'<div class="lk-top">{_head(state, now)}{_bar(state, now, live=True)}'
+            f'<div class="lk-top">{_head(state, now, state.state)}{_bar(state, now, live=True)}'
             f"{_numbers(numbers, share)}{notes_html(state.notes)}</div>"
             f"{outcome}{_body(state, values, LIVE_LINES, share)}</div>"
         )
@@ -132,7 +132,7 @@ def record_html(state: PanelState, now: float) -> str:
         body = _body(state, _newest_values(state, rows, share), lines, share)
         return (
             f'<style>{STYLE}</style><div class="{PANEL} lk-record" role="status" {_data(state)}>'
-            f"{_head(state, now)}{_bar(state, now, live=False)}"
+            f"{_head(state, now, state.recorded)}{_bar(state, now, live=False)}"
             f"{_result(state, share, live=False)}{_error(state, share)}"
             f"{_numbers(plots.rest, share)}{notes}{_side_by_side(body, pictures, width)}"
             f"{fold_html(state.id, details_html(state))}</div>"
@@ -174,18 +174,19 @@ def cell_html(state: PanelState, now: float) -> str:
     return f'<style>{STYLE}</style><div class="{PANEL}">{shown}</div>' if shown else ""
 
 
-def opening_html(state: PanelState) -> str:
+def opening_html(state: PanelState, now: float) -> str:
     """Return the line that replaces a live panel if the front end cannot show widgets."""
     return (
         f'<div class="{PANEL}" {_data(state)}><b>{escape(clip(state.name or "job", 80))}</b> · '
-        f"{escape(state.state)}; {code_spans(f'follow it with `%lakeshore stream {state.id}`')}</div>"
+        f"{escape(state.recorded)} at {zoned_timestamp(now)}; "
+        f"{code_spans(f'follow it with `%lakeshore stream {state.id}`')}</div>"
     )
 
 
-def state_html(state: str) -> str:
-    """Return a state as a coloured dot followed by its name."""
+def state_html(state: str, label: str = "") -> str:
+    """Return a state as a coloured dot followed by `label`, or else by its name."""
     dot = f'<span aria-hidden="true" style="color:{STATE_COLOURS.get(state, DIM)}">\u25cf</span>'
-    return f'<span class="lk-state">{dot}{NO_BREAK}<b>{escape(state)}</b></span>'
+    return f'<span class="lk-state">{dot}{NO_BREAK}<b>{escape(label or state)}</b></span>'
 
 
 def counts_html(counts: dict[str, int]) -> list[str]:
@@ -197,8 +198,8 @@ def _data(state: PanelState) -> str:
     return f'data-id="{escape(state.id)}" data-state="{escape(state.state)}"'
 
 
-def _head(state: PanelState, now: float) -> str:
-    parts = [state_html(state.state)]
+def _head(state: PanelState, now: float, label: str) -> str:
+    parts = [state_html(state.state, label)]
     if state.name:
         parts.append(f'<b class="lk-name">{escape(one_line(state.name, 80))}</b>')
     if words := " · ".join(escape(fact) for fact in facts(state, now)):

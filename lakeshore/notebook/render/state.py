@@ -100,6 +100,11 @@ class PanelState:
         """Whether the job has succeeded, failed or been cancelled."""
         return self.state in TERMINAL
 
+    @property
+    def recorded(self) -> str:
+        """The state as a record words it, which may be read long after an unfinished job has moved on."""
+        return f"was {self.state}" if self.state in (State.QUEUED, State.RUNNING) else self.state
+
     def run_time(self, now: float) -> float | None:
         """Return the job's `lakeshore.operations.summary.run_time`, with `earlier_seconds` added."""
         row = {

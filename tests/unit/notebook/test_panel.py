@@ -239,10 +239,10 @@ def test_a_panel_stops_following_and_the_job_continues(plane: Dispatch, job: str
     assert panel.state == "succeeded" and panel.wait(60) == "succeeded", "the handle still reads the plane"
 
 
-def test_shutdown_freezes_and_ends_the_thread(plane: Dispatch, job: str) -> None:
+def test_shutdown_leaves_dated_records_and_ends_the_thread(plane: Dispatch, job: str) -> None:
     panels = [live(plane, job) for _ in range(3)]
     shutdown()
-    assert all(recorder.records and "frozen" in recorder.records[0] for _, recorder in panels)
+    assert all(recorder.records and "as of " in recorder.records[0] for _, recorder in panels)
     panel, recorder = live(plane, job)
     plane.cancel(job)
     assert panel.wait(60) == "cancelled", "a later panel starts the thread again"

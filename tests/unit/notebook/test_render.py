@@ -377,7 +377,7 @@ def test_text_always_has_id_state_and_last_values() -> None:
 
 
 def test_the_opening_is_one_line() -> None:
-    html = render.opening_html(training())
+    html = render.opening_html(training(), NOW)
     assert "\n" not in html and ID in html and html.startswith('<div class="lakeshore-panel ')
 
 

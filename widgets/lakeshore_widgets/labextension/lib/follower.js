@@ -36,8 +36,10 @@ export class Follower {
   /**
    * @param {JupyterFrontEnd} app
    * @param {NotebookPanel} panel
+   * @param {{pause(): void, resume(): void}} panels They wait while the missed output is restored.
    */
-  constructor(app, panel) {
+  constructor(app, panel, panels) {
+    this.panels = panels;
     this.app = app;
     this.panel = panel;
     this.file = new LoadedFile(panel);
@@ -195,6 +197,7 @@ export class Follower {
     ];
     const notices = this.#newNotices();
     this.#recalling?.dispose();
+    this.panels.pause();
     this.#recalling = relay.recall(Object.fromEntries(shown), gap, async (missed) => {
       try {
         await this.#show(relay, missed, chosen, notices);
@@ -202,6 +205,7 @@ export class Follower {
         notices.noteFault(error);
       }
       notices.show(this.looking.isOnlyLooking);
+      this.panels.resume();
     });
   }
 

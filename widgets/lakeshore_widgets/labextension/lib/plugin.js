@@ -1,8 +1,10 @@
-// Gives each notebook that uses a lakeshore kernel its missed output and its item in the toolbar.
+// Keeps the panels of each notebook up to date. A notebook that uses a lakeshore kernel also gets its missed
+// output and its item in the toolbar.
 /** @import { JupyterFrontEnd, JupyterFrontEndPlugin } from "@jupyterlab/application" */
 /** @import { NotebookPanel } from "@jupyterlab/notebook" */
 /** @import { SharedModules } from "./protocol" */
 import { Follower } from "./follower.js";
+import { Panels } from "./panels.js";
 import { KIND, Relay } from "./relay.js";
 import { loadShared } from "./shared.js";
 import { showState } from "./toolbar.js";
@@ -15,7 +17,8 @@ export async function createPlugin(shared) {
   await loadShared(shared);
   return {
     id: "jupyter-lakeshore:reopen",
-    description: "Restores the output of a lakeshore kernel, and shows whether it is saved.",
+    description:
+      "Renews the panels of jobs, restores the output of a lakeshore kernel, and shows whether it is saved.",
     autoStart: true,
     activate(app) {
       const contexts = new WeakSet(); // a second view of a notebook shares its cells
@@ -36,16 +39,19 @@ export async function createPlugin(shared) {
 async function watch(app, panel) {
   await panel.context.ready;
   if (panel.isDisposed) return;
-  const follower = new Follower(app, panel);
+  const panels = new Panels(panel);
+  const follower = new Follower(app, panel, panels);
+  // Every page of a collaborative notebook would add the same output to the shared cells.
+  const isAlone = !panel.model?.collaborative;
 
   async function connect() {
     const kernel = panel.sessionContext.session?.kernel;
     if (!kernel) return;
+    if (isAlone) panels.connect(kernel); // a busy kernel may send its information much later
     const info = await kernel.info;
     if (!info.supported_features?.includes(KIND) || panel.isDisposed) return;
     const relay = new Relay(kernel);
-    // Every page of a collaborative notebook would add the same output to the shared cells.
-    if (relay.canInject && !panel.model?.collaborative) follower.connect(relay);
+    if (relay.canInject && isAlone) follower.connect(relay);
     showState(panel, relay, () => follower.recall());
   }
 

@@ -95,6 +95,40 @@ export interface Saving {
   failure: string | null;
 }
 
+/** What a panel shows. The kernel's side of this and the following types is in lakeshore/notebook/panels/. */
+export interface Subject {
+  /** The ids, separated by spaces. Further fields have the options of the panel. */
+  jobs: string;
+}
+
+/** The value of "lakeshore" in the metadata of each output of a panel. It never changes. */
+export interface Mark {
+  panel: string;
+  /** The outputs of a panel are numbered from 0, in the order in which they first appear. */
+  output: number;
+  /** Only the first output has it. */
+  subject?: Subject;
+}
+
+export interface Output {
+  data: Record<string, any>;
+  metadata: Record<string, any>;
+}
+
+/** Ask for panels by their keys. The kernel does not answer for a panel whose jobs it cannot find. */
+export interface PanelRequest {
+  method: "ask";
+  panels: Record<string, Subject | null>;
+}
+
+export type PanelNews =
+  /** The kernel has the comm. It may say so before a running cell lets it reply to `comm_info_request`. */
+  | { method: "present" }
+  /** The kernel may now have panels that it lacked before. */
+  | { method: "invite" }
+  /** All outputs of a panel. Later changes follow as ordinary displays with a `Mark`. */
+  | { method: "panel"; panel: string; outputs: Output[] };
+
 /** The packages that JupyterLab shares with its extensions, by name and version. */
 export type SharedModules = Record<string, Record<string, { get(): Promise<() => any> }>>;
 

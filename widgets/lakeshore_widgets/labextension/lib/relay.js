@@ -5,6 +5,7 @@
 export const KIND = "lakeshore_page_1";
 const MOST_HURRIED_MS = 3000;
 const decoder = new TextDecoder();
+let nSent = 0;
 
 /** @param {Message} message */
 export const runOf = (message) => message.parent_header.msg_id ?? "";
@@ -18,8 +19,30 @@ export const seqOf = (message) => message.metadata.lakeshore_seq ?? 0;
  */
 export const isShell = (session) => session?.startsWith("lakeshore-shell-") ?? false;
 
+/**
+ * Send a message on the shell channel.
+ * @param {Kernel.IKernelConnection} kernel
+ * @param {string} type
+ * @param {object} content
+ * @param {{id?: string, hasReply?: boolean, endsItself?: boolean}} options
+ * @returns {Kernel.IShellFuture<any, any>}
+ */
+export function sendShell(kernel, type, content, { id, hasReply = false, endsItself = false }) {
+  const { clientId: session, username } = kernel;
+  const date = new Date().toISOString();
+  const header = {
+    msg_id: id ?? `${session}-${nSent++}`,
+    msg_type: type,
+    session,
+    username,
+    date,
+    version: "5.3",
+  };
+  const message = { channel: "shell", header, parent_header: {}, metadata: {}, content };
+  return kernel.sendShellMessage(/** @type {any} */ (message), hasReply, endsItself);
+}
+
 export class Relay {
-  #nSent = 0;
   #session = "";
 
   /** @param {Kernel.IKernelConnection & {_handleMessage?: (message: Message) => Promise<void>}} kernel */
@@ -38,14 +61,10 @@ export class Relay {
   /**
    * Send a request. Its future gets all messages whose parent has that id, until it is disposed.
    * @param {Request} content
-   * @returns {Kernel.IShellFuture<any, any>}
+   * @param {string} [id]
    */
-  send(content, id = `${this.kernel.clientId}-${this.#nSent++}`) {
-    const { clientId: session, username } = this.kernel;
-    const date = new Date().toISOString();
-    const header = { msg_id: id, msg_type: KIND, session, username, date, version: "5.3" };
-    const message = { channel: "shell", header, parent_header: {}, metadata: {}, content };
-    return this.kernel.sendShellMessage(/** @type {any} */ (message), false, false);
+  send(content, id) {
+    return sendShell(this.kernel, KIND, content, { id });
   }
 
   /**

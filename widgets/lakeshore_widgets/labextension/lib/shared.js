@@ -5,6 +5,8 @@
 export let apputils;
 /** @type {typeof import("@lumino/widgets")} */
 export let lumino;
+/** @type {typeof import("@lumino/coreutils")} */
+export let coreutils;
 
 /** @param {SharedModules} scope */
 export async function loadShared(scope) {
@@ -14,5 +16,6 @@ export async function loadShared(scope) {
     const factory = await version.get();
     return factory();
   }
-  [apputils, lumino] = await Promise.all([load("@jupyterlab/apputils"), load("@lumino/widgets")]);
+  const names = ["@jupyterlab/apputils", "@lumino/widgets", "@lumino/coreutils"];
+  [apputils, lumino, coreutils] = await Promise.all(names.map(load));
 }
