@@ -131,6 +131,12 @@ def read(generator: GeneratorType[Any, Any, Any]) -> Frame:
     return Frame(function, position, variables, stack, handled)
 
 
+def variables_among(position: Position, values: list[Any]) -> dict[str, Any]:
+    """Return the `Frame.variables`, given the frame's position and the result of `Frame.values`."""
+    names = _variable_names(position.code)
+    return {names[slot]: value for slot, value in zip(position.slots, values, strict=False)}
+
+
 def _offset_of_yield(code: CodeType, last: int) -> int:
     """Return the offset of the `yield`. Since Python 3.13, a frame points at the instruction after it."""
     instructions = code.co_code

@@ -111,6 +111,11 @@ def _load_variables(
     if loaded.snapshot is not None or jobs.is_detached(id):
         jobs.note_loaded(id, {name: input_digest(value, namespace) for name, value in loaded.values.items()})
     lines = [line, *loaded.notes]
+    if left := getattr(loaded, "left_globals", None):  # after an upgrade, its class may be older
+        lines.append(
+            f"the job also has its own copy of the notebook's {listed(left)}. To load a copy, name it: "
+            f"%lakeshore load {shorten_ids(id)} {left[0]} --now"
+        )
     if background is not None:
         lines += background.finish(loaded.values, is_whole=not names)
     lines += [f"`{name}` is not available: {why}" for name, why in loaded.missing.items()]

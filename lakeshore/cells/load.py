@@ -1,4 +1,4 @@
-"""Load the variables that a cell's job assigned or changed, from any process and at any later time."""
+"""Load the variables that a cell's job assigned or changed, or those in the snapshot of a call."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import contextlib
 import sys
 from collections.abc import Callable, Collection
 from functools import partial
+from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from lakeshore import wire
@@ -24,12 +25,15 @@ from lakeshore.cells.request import FORMATS, Cell, cell_of
 from lakeshore.cells.resident.group_parcels import apply_group, read_parcel, table_of
 from lakeshore.cells.resident.request import is_value_name
 from lakeshore.cells.resume import inspection
+from lakeshore.cells.resume.calls.inspection import assign_locals
+from lakeshore.cells.resume.position import StoredFrame
 from lakeshore.cells.settings import process_settings
 from lakeshore.cells.stored import Stored, parcel_in
 from lakeshore.errors import DispatchError, PickleRefused, UnpackError
 from lakeshore.functions.transport import check_runtime
 from lakeshore.operations.saving import may_have_snapshots
 from lakeshore.operations.stored import Ending
+from lakeshore.operations.summary import is_resumable_call
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.space import check_variables
@@ -51,20 +55,24 @@ class Loaded(NamedTuple):
         If the values are those of a snapshot, a phrase that says how old it is.
     notes : list of str
         Sentences about the values that lack a part.
+    left_globals : list of str
+        The global variables of a call that were not asked for.
     """
 
     values: dict[str, Any]
     missing: dict[str, str]
     snapshot: str | None
     notes: list[str]
+    left_globals: list[str]
 
 
 class _Source(NamedTuple):
-    """The changes of a job. `snapshot` is that of `Loaded`."""
+    """The changes of a job. `snapshot` is that of `Loaded`. Only a call has `frames`."""
 
     ending: Ending
     parcel: Callable[[], Parcel]
     snapshot: str | None
+    frames: list[StoredFrame] | None = None
 
 
 class _Group(NamedTuple):
@@ -109,6 +117,11 @@ def _read(plane: Plane, id: str, *, now: bool) -> _Source:
     check_variables(row)
     if row["state"] in TERMINAL:
         return _read_finished(plane, row)
+    if not now and is_resumable_call(plane, id):
+        raise DispatchError(
+            f"job {id} is still {row['state']}, and a function keeps no variables once it has returned. Get "
+            "those of its latest snapshot with now=True (--now for %lakeshore load)."
+        )
     if not now:
         raise DispatchError(
             f"job {id} is still {row['state']}. Its variables are not stored until it finishes. Wait for "
@@ -130,7 +143,8 @@ def _envelope(plane: Plane, id: str) -> wire.Envelope:
 
 def _read_finished(plane: Plane, row: JobRow) -> _Source:
     stored = Stored(plane, row["id"])
-    stored.read_all(row)
+    if not is_resumable_call(plane, row["id"]):  # a cancelled cell may still be storing its variables
+        stored.read_all(row)
     if stored.is_complete:
         assert stored.ending is not None
         return _Source(stored.ending, stored.parcel, snapshot=None)
@@ -139,17 +153,19 @@ def _read_finished(plane: Plane, row: JobRow) -> _Source:
         raise DispatchError(
             f"job {row['id']} ({row['state']}) has no stored variables. A job stores variables only if it "
             "runs a single notebook cell, and only when that cell ends or takes a snapshot. A job that calls "
-            "a function stores a result instead."
+            "a function stores a result instead. With --resume, it also has snapshots until it succeeds."
         )
     return source
 
 
 def _read_snapshot(plane: Plane, row: JobRow) -> _Source | None:
-    found = inspection.download(plane, row["id"]) if may_have_snapshots(row) else None
+    is_call = is_resumable_call(plane, row["id"])
+    found = inspection.download(plane, row["id"]) if is_call or may_have_snapshots(row) else None
     if found is None:
         return None
     head, parcel = found
-    return _Source(head.ending, lambda: parcel, head.describe(row, with_age=True))
+    frames = head.state["frames"] if is_call else None
+    return _Source(head.ending, lambda: parcel, head.describe(row, with_age=True), frames)
 
 
 def load(
@@ -164,6 +180,7 @@ def load(
     """Return the variables of a job: those in `names`, or all of them if `names` is empty.
 
     A job that was killed has those of its latest snapshot. So has an unfinished job, if `now` is true.
+    A call has its local variables, and its copies of globals only if they are among the `names`.
 
     Loaded functions use `namespace` as their globals; it is not modified. `check_trust` is called after the
     variables have been read, and raises if they must not be unpickled.
@@ -187,6 +204,9 @@ def load(
         values = variables_in(inputs_of(plane, envelope, cell, table, is_input))
     with rebuild.keeping_modules():
         applied = apply(ending, source.parcel(), table, values)
+    if source.frames is not None:
+        assign_locals(source.frames, applied, values)
+        applied.assigned += [name for name in names if name in values and name not in applied.assigned]
     inspection.drop_live(applied, values)
     updated = list(ending.get("changed", ()))
     objects = list(table.objects)
@@ -214,7 +234,15 @@ def load(
     chosen = {name: values[name] for name in names or sorted(changed) if name not in missing}
     _use_own_classes(objects, namespace, chosen)
     notes = [] if source.snapshot is None else inspection.incomplete_notes(chosen, namespace)
-    return Loaded(chosen, {} if names else missing, source.snapshot, notes)
+    left = [] if source.frames is None or names else _globals_among(values, chosen)
+    return Loaded(chosen, {} if names else missing, source.snapshot, notes, left)
+
+
+def _globals_among(values: dict[str, Any], local: Collection[str]) -> list[str]:
+    """Return the globals of a call that hold data."""
+    code = (type, FunctionType, BuiltinFunctionType, ModuleType)
+    data = (name for name, value in variables_in(values).items() if not issubclass(type(value), code))
+    return sorted(name for name in data if name not in local)
 
 
 def _groups_of(ending: Ending, cell: Cell | None, table: Table) -> list[_Group]:

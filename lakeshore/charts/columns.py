@@ -63,9 +63,15 @@ def result_columns(value: Any) -> dict[str, Any]:
     for name, leaf in leaves[:MAX_KEYS]:
         if (number := number_of(leaf)) is not None:
             columns[unused_name(name, columns)] = number
-        elif leaf is not None and type(leaf) is not ExtType and (text := short_text(leaf)[:TEXT]):
+        elif leaf is not None and type(leaf) is not ExtType and (text := _text_of(leaf)):
             columns[unused_name(name, columns)] = text
     return columns
+
+
+def _text_of(value: Any) -> str:
+    is_described = isinstance(value, wire.Pickled | wire.LargeResult | wire.Stored) and value.text
+    text: str = value.text if is_described else short_text(value)
+    return text if len(text) <= TEXT else f"{text[: TEXT - 1]}\u2026"
 
 
 def differing(rows: Sequence[Mapping[str, Any]]) -> tuple[list[str], dict[str, Any]]:

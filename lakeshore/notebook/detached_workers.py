@@ -5,6 +5,7 @@ This module decides when a kernel starts one, and with which environment. `lakes
 
 from __future__ import annotations
 
+import functools
 import glob
 import os
 import shlex
@@ -37,6 +38,7 @@ _EXIT_SECONDS: Final = 60.0
 """How long a start waits for a killed worker to release its lock."""
 _OF_KERNEL: Final = ("JPY_", "KERNEL_", "PYDEVD_", "JUPYTERHUB_API_TOKEN", settings.RUNNING_NOTEBOOK)
 """Prefixes of the environment variables that are specific to one kernel."""
+_CONCURRENCY: Final = "--concurrency="
 _OF_PLANE: Final = ("LAKESHORE_URL", "LAKESHORE_CLIENT_TOKEN", "LAKESHORE_QUEUE")
 
 
@@ -92,7 +94,14 @@ def _is_possible(plane: Plane) -> bool:
     return hasattr(os, "fork") and bool(capabilities(plane).variables())
 
 
-def start(plane: Plane, queue: str, *, root: str | None, allow_pickled: bool) -> DetachedProcess:
+def concurrency_flags(concurrency: int) -> list[str]:
+    """Return the flags of a worker that runs this many jobs at once, each in a child process."""
+    return [f"{_CONCURRENCY}{concurrency}"] if concurrency > 1 else []
+
+
+def start(
+    plane: Plane, queue: str, *, root: str | None, allow_pickled: bool, concurrency: int = 1
+) -> DetachedProcess:
     """Start a worker that runs all jobs of a queue until it is stopped, or return the running one.
 
     Raises
@@ -112,7 +121,8 @@ def start(plane: Plane, queue: str, *, root: str | None, allow_pickled: bool) ->
     path = record.path_of(plane, queue, None)
     deadline = time.monotonic() + _FORK_SECONDS
     while time.monotonic() < deadline:
-        _start(plane, Record(queue=queue, started_at=time.time(), root=root, allow_pickled=allow_pickled))
+        wanted = Record(queue=queue, started_at=time.time(), root=root, allow_pickled=allow_pickled)
+        _start(plane, wanted, concurrency)
         found = record.read_at(path)
         if found is not None and found.pid:
             return DetachedProcess(path, found)
@@ -137,6 +147,20 @@ class DetachedProcess:
         self._record = found
         self.pid = found.pid
         self._stop_called = False
+
+    @functools.cached_property
+    def concurrency(self) -> int:
+        """The number of jobs that the worker runs at once, according to its command line."""
+        # A process has no command line while it replaces its program.
+        poll_until(lambda: bool(self._words()) or not self.running, time.monotonic() + 1, 0.01)
+        numbers = (word.removeprefix(_CONCURRENCY) for word in self._words() if word.startswith(_CONCURRENCY))
+        return next((int(number) for number in numbers if number.isdecimal()), 1)
+
+    def _words(self) -> list[str]:
+        try:
+            return list(psutil.Process(self.pid).cmdline())
+        except psutil.Error:
+            return []
 
     @property
     def record(self) -> Record:
@@ -181,7 +205,7 @@ class DetachedProcess:
             posix.send_signal(self.pid, signal.SIGTERM)
 
 
-def _start(plane: Plane, wanted: Record) -> bool:
+def _start(plane: Plane, wanted: Record, concurrency: int = 1) -> bool:
     """Start a worker unless another worker has locked the record. Return whether a worker was started."""
     is_automatic = wanted.environment is not None
     file = capabilities(plane).path
@@ -191,7 +215,7 @@ def _start(plane: Plane, wanted: Record) -> bool:
         path=path,
         log=log,
         wanted=wanted,
-        daemon=launch.Daemon(file=file),
+        daemon=launch.Daemon(file=file, arguments=concurrency_flags(concurrency)),
         variables=_variables(plane, is_automatic=is_automatic),
         folder=path.parent if is_automatic else None,  # an automatic worker belongs to no notebook
     )

@@ -18,12 +18,15 @@ import threading
 import time
 import weakref
 from collections.abc import Iterable
-from dataclasses import dataclass
-from typing import Any, NamedTuple
+from dataclasses import dataclass, replace
+from typing import Any, ClassVar, NamedTuple
+
+from IPython.core.getipython import get_ipython
 
 from lakeshore import settings
 from lakeshore.base import posix
 from lakeshore.base.locks import Lock
+from lakeshore.base.notebook_names import SESSION_VARIABLE, notebook_in
 from lakeshore.base.retry import poll_until
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import age, duration, zoned_timestamp
@@ -31,7 +34,8 @@ from lakeshore.errors import DispatchError
 from lakeshore.notebook import detached_workers
 from lakeshore.notebook.detached_workers import DetachedProcess
 from lakeshore.notebook.disturbances.cancels import StopTimer
-from lakeshore.notebook.panels.surface import UI_THREAD, Display, surface
+from lakeshore.notebook.panels.displays import Display
+from lakeshore.notebook.panels.surface import UI_THREAD, surface
 from lakeshore.notebook.planes import flag, named_planes
 from lakeshore.notebook.render.status_line import note_html
 from lakeshore.notebook.tables import NO_MATH, Table, say
@@ -71,7 +75,8 @@ _STYLE = (
 )
 
 
-class Options(NamedTuple):
+@dataclass(frozen=True)
+class Options:
     """The options of ``%lakeshore worker start``.
 
     Attributes
@@ -82,6 +87,8 @@ class Options(NamedTuple):
         Use a child process instead of threads.
     detach : bool
         Use a process that outlives the kernel, which an earlier kernel may have started.
+    workers : int, optional
+        The number of jobs that run concurrently, each in a process. It implies `process` or `detach`.
     root : str, optional
         The root directory of `run.write` and `run.read`. Defaults to the working directory.
     """
@@ -91,15 +98,44 @@ class Options(NamedTuple):
     detach: bool = False
     root: str | None = None
     allow_pickled: bool = False
+    workers: int | None = None
+
+    _fields: ClassVar = ("threads", "process", "detach", "root", "allow_pickled")
+    """The options that the parser of every release has. A kernel may be older than this module."""
+
+    def __post_init__(self) -> None:
+        if self.workers is not None and self.threads > 1:
+            raise ValueError(
+                "--workers starts processes, so it cannot be combined with --threads. Omit one of the two"
+            )
+
+    @property
+    def is_process(self) -> bool:
+        """Whether the worker is a process that exits with the kernel."""
+        return not self.detach and (self.process or self.workers is not None)
 
     @property
     def kind(self) -> str:
         """The `KernelWorker.kind` of such a worker."""
+        n_processes = self.workers or 1
         if self.detach:
-            return "detached"
-        if self.process:
-            return "process"
+            return "detached" if n_processes == 1 else f"{n_processes} detached processes"
+        if self.is_process:
+            return "process" if n_processes == 1 else f"{n_processes} processes"
         return "thread" if self.threads == 1 else f"{self.threads} threads"
+
+    def flags(self) -> list[str]:
+        """Return the flags that give these options."""
+        flags = [f"--{name}" for name in ("detach", "process") if getattr(self, name)]
+        if self.threads > 1:
+            flags.append(f"--threads {self.threads}")
+        if self.workers is not None:
+            flags.append(f"--workers {self.workers}")
+        if self.root is not None:
+            flags.append(f"--root {shlex.quote(self.root)}")
+        if self.allow_pickled:
+            flags.append("--allow-pickled")
+        return flags
 
 
 @dataclass(eq=False)
@@ -111,7 +147,10 @@ class KernelWorker:
     queue : str
         The queue that the worker takes jobs from.
     kind : str
-        ``"thread"``, ``"N threads"``, ``"process"``, ``"detached"`` or ``"automatic"``.
+        ``"thread"``, ``"N threads"``, ``"process"``, ``"N processes"``, ``"detached"``,
+        ``"N detached processes"`` or ``"automatic"``.
+    n_starts : int
+        How often this kernel was asked to start the worker.
     """
 
     plane: Plane
@@ -120,6 +159,7 @@ class KernelWorker:
     kind: str
     root: str | None
     allow_pickled: bool
+    n_starts: int = 0
 
     def __post_init__(self) -> None:
         self._has_asked = isinstance(self._runner, DetachedProcess) and not self._runner.record.starts
@@ -128,6 +168,11 @@ class KernelWorker:
     def is_detached(self) -> bool:
         """Whether the worker outlives this kernel."""
         return isinstance(self._runner, DetachedProcess)
+
+    @property
+    def n_processes(self) -> int:
+        """The number of jobs that it runs concurrently in processes, or 0 for a worker in threads."""
+        return 0 if isinstance(self._runner, WorkerThread) else self._runner.concurrency
 
     @property
     def pid(self) -> int:
@@ -214,7 +259,7 @@ def _error_text(error: BaseException | str | None) -> str | None:
 class _Process:
     """A worker in a child process, with the same attributes as a `WorkerThread`."""
 
-    def __init__(self, plane: Plane, queue: str, root: str | None, *, allow_pickled: bool) -> None:
+    def __init__(self, plane: Plane, queue: str, options: Options) -> None:
         posix.require("worker start --process", THREAD_INSTEAD)
         # The kernel holds the other end of the daemon's stdin, which closes no matter how the kernel exits.
         daemon = launch.Daemon(
@@ -222,15 +267,21 @@ class _Process:
             file=capabilities(plane).path,
             drain_on_eof=True,
             no_run_cells=True,
-            root=root,
-            allow_pickled=allow_pickled,
+            root=options.root,
+            allow_pickled=options.allow_pickled,
+            arguments=detached_workers.concurrency_flags(options.workers or 1),
         )
+        variables = _environment(plane)
+        shell = get_ipython()
+        notebook = None if shell is None else notebook_in(shell.user_ns)
+        if notebook is not None:  # panels then name this kernel
+            variables[SESSION_VARIABLE] = notebook
         self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
             daemon.command(),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            env=_environment(plane),
+            env=variables,
             text=True,
             errors="replace",
             # Ctrl-C goes to the kernel's process group; it must stop the cell, not the worker.
@@ -240,7 +291,8 @@ class _Process:
         self._stop_called = False
         self._last_line = "no output"
         self.executed = 0
-        self.current: str | None = None
+        self.concurrency = options.workers or 1
+        self._running: list[str] = []
         threading.Thread(target=self._read, name=f"lakeshore-process-{queue}", daemon=True).start()
 
     def _read(self) -> None:
@@ -256,10 +308,14 @@ class _Process:
         if match is None:
             return
         if match[1] == "start":
-            self.current = match[2]
-        elif match[2] == self.current:
+            self._running = [*self._running, match[2]]
+        elif match[2] in self._running:
             self.executed += 1
-            self.current = None
+            self._running = [id for id in self._running if id != match[2]]
+
+    @property
+    def current(self) -> str | None:
+        return next(iter(self._running), None)
 
     @property
     def running(self) -> bool:
@@ -319,7 +375,9 @@ def _detached(plane: Plane, process: DetachedProcess) -> KernelWorker:
     """Return the unique `KernelWorker` of a detached process. The caller must hold the lock."""
     if process.pid not in _found:
         found = process.record
-        kind = "detached" if found.environment is None else "automatic"
+        kind = Options(detach=True, workers=process.concurrency).kind
+        if found.environment is not None:
+            kind = "automatic"
         _found[process.pid] = KernelWorker(plane, found.queue, process, kind, found.root, found.allow_pickled)
     _found[process.pid].plane = plane  # the previous plane may have been closed
     return _found[process.pid]
@@ -330,11 +388,14 @@ def _launch(plane: Plane, queue: str, options: Options) -> KernelWorker:
     root = options.root
     allow_pickled = options.allow_pickled
     if options.detach:
-        return _detached(plane, detached_workers.start(plane, queue, root=root, allow_pickled=allow_pickled))
+        process = detached_workers.start(
+            plane, queue, root=root, allow_pickled=allow_pickled, concurrency=options.workers or 1
+        )
+        return _detached(plane, process)
     q = SyncQueue(queue, dispatch=plane)
     runner: WorkerThread | _Process
-    if options.process:
-        runner = _Process(plane, queue, root, allow_pickled=allow_pickled)
+    if options.is_process:
+        runner = _Process(plane, queue, options)
     else:
         allowed = {"allow_pickled": True} if allow_pickled else {}  # the default depends on the plane
         runner = WorkerThread(q, root=root, concurrency=options.threads, **allowed).start()
@@ -354,11 +415,14 @@ def start(plane: Plane, queue: str, **options: Any) -> KernelWorker:
         If another process cannot open this plane.
     """
     require_own_workers(plane)
+    wanted = Options(**options)
     with _lock:
         existing = _workers.get((id(plane), queue))
         if existing is not None and existing.running and not existing.stopping:
+            existing.n_starts += 1
             return existing
-        worker = _launch(plane, queue, Options(**options))
+        worker = _launch(plane, queue, wanted)
+        worker.n_starts += 1
         if existing is not None:
             _stopping.append(existing)
         _workers[id(plane), queue] = worker
@@ -423,8 +487,8 @@ def _unload_message(worker: KernelWorker) -> str:
     """Say what unloading the extension does to a worker and its job, and how to restart the worker."""
     arguments = shlex.quote(worker.queue) + flag(worker.plane)
     fate = "returns to the queue"
-    if worker.kind == "process":
-        arguments += " --process"
+    if worker.n_processes:
+        arguments += " --process" if worker.n_processes == 1 else f" --workers {worker.n_processes}"
         fate = "has a grace period to finish"
     sentence = f"the worker for {worker.queue!r} ({worker.kind}) was stopped along with the extension"
     id = worker.current
@@ -458,31 +522,31 @@ def _known() -> list[KernelWorker]:
 
 
 def difference(worker: KernelWorker, wanted: Options) -> str | None:
-    """Return a message if the running worker differs from the requested one, otherwise None."""
-    has_kind = wanted.kind in ("thread", worker.kind)  # if no kind was requested, any kind will do
-    if has_kind and wanted.root in (None, worker.root) and wanted.allow_pickled <= worker.allow_pickled:
+    """Return a message if the running worker is not the requested one, or the user may expect a second."""
+    is_process = wanted.process or wanted.detach
+    is_any_number = is_process and wanted.workers is None
+    kind = replace(wanted, workers=worker.n_processes or 1).kind if is_any_number else wanted.kind
+    has_kind = kind in ("thread", worker.kind)  # if no kind was requested, any kind will do
+    if not (has_kind and wanted.root in (None, worker.root) and wanted.allow_pickled <= worker.allow_pickled):
+        advice = " and was not changed. To change it"
+    elif is_any_number and worker.n_starts > 1:
+        wanted = replace(wanted, process=False, workers=worker.n_processes + 1)
+        advice = f", and no second one was started. To run {wanted.workers} jobs at once"
+    else:
         return None
-    flags = [f"--{name}" for name in ("detach", "process") if getattr(wanted, name)]
-    if wanted.threads > 1:
-        flags.append(f"--threads {wanted.threads}")
-    if wanted.root is not None:
-        flags.append(f"--root {shlex.quote(wanted.root)}")
-    if wanted.allow_pickled:
-        flags.append("--allow-pickled")
     queue = shlex.quote(worker.queue)
     return (
-        f"the worker for {worker.queue!r} is already running as {_running_as(worker)} and was not "
-        f"changed. To change it, run %lakeshore worker stop {queue}, then %lakeshore worker start "
-        f"{' '.join([queue, *flags])}"
+        f"the worker for {worker.queue!r} is already running as {_running_as(worker)}{advice}, run "
+        f"%lakeshore worker stop {queue}, then %lakeshore worker start {' '.join([queue, *wanted.flags()])}"
     )
 
 
 def _running_as(worker: KernelWorker) -> str:
     """Describe how a worker runs, such as "4 threads" or "a process in /data"."""
-    if worker.is_detached:
-        text = "a detached process"
-    elif worker.kind.endswith("threads"):
+    if worker.kind.endswith(("threads", "processes")):
         text = worker.kind
+    elif worker.is_detached:
+        text = "a detached process"
     else:
         text = f"a {worker.kind}"
     if worker.root is not None:

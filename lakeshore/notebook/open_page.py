@@ -15,7 +15,8 @@ from IPython.core.getipython import get_ipython
 
 from lakeshore.base.hub import hub_path
 from lakeshore.base.install import requiring
-from lakeshore.notebook.panels.surface import Display, is_colab, widget_bundle
+from lakeshore.notebook.panels.displays import Display
+from lakeshore.notebook.panels.surface import is_colab, widget_bundle
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.http import browser

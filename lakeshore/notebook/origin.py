@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import re
 from typing import Any
 
-from lakeshore import settings
-from lakeshore.base.file_names import is_usable_path
+from lakeshore.base.notebook_names import notebook_in
 from lakeshore.base.text import encodable
 from lakeshore.planes.place import environment_id, machine_id, working_folder
 
@@ -21,14 +19,7 @@ _ADDRESS = re.compile(r"(\w+://)[^\s'\"]+")
 
 def notebook_path(shell: Any) -> str | None:
     """Return the path of this kernel's notebook, or None if the front end does not provide it."""
-    names = shell.user_ns
-    path = (
-        settings.running_notebook()
-        or names.get("__vsc_ipynb_file__")  # VS Code
-        or names.get("__session__")  # ipykernel 6.22 and later
-        or os.environ.get("JPY_SESSION_NAME")  # Jupyter Server 2
-    )
-    return path if isinstance(path, str) and is_usable_path(path) and path.endswith(".ipynb") else None
+    return notebook_in(shell.user_ns)
 
 
 def origin(shell: Any, *, number: str, source: str, n_jobs: int = 1) -> dict[str, Any]:

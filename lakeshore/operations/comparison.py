@@ -15,7 +15,8 @@ from lakeshore.metrics.names import Goal
 from lakeshore.operations.best_values import Extremes
 from lakeshore.operations.code_changes import CodeChange, code_changes
 from lakeshore.operations.continuations import continuation_notes
-from lakeshore.operations.effects import effect_curves, numeric_arguments, settings_text
+from lakeshore.operations.effects import settings_text
+from lakeshore.operations.ranked_effects import Effects
 from lakeshore.operations.ranking import Column, Ranking, sorted_rows
 from lakeshore.operations.sweep import SweepJob
 from lakeshore.states import State
@@ -148,14 +149,12 @@ def compare(jobs: Sequence[SweepJob], wanted: Arrangement, extremes: Extremes | 
     numbers = [n for n, job in enumerate(jobs, 1) if job.row is not None]
     jobs = [job for job in jobs if job.row is not None]
     ranking = Ranking(jobs, wanted.metric, extremes)
-    varied = list(ranking.arguments)
-    arguments = [{name: ranking.arguments[name].values[n] for name in varied} for n in range(len(jobs))]
-
-    numeric = numeric_arguments(arguments, varied)
+    effects = Effects(ranking)
+    varied = effects.varied
     with_curves = ranking.with_curves()
     metrics = list(with_curves)
-    axes = list(numeric)
-    if numeric:  # a metric without a curve can only be plotted against an argument
+    axes = list(effects.axes)
+    if axes:  # a metric without a curve can only be plotted against an argument
         metrics += [key for key in ranking.with_numbers() if key not in with_curves]
     metric = wanted.metric
     if metric not in metrics:
@@ -181,14 +180,8 @@ def compare(jobs: Sequence[SweepJob], wanted: Arrangement, extremes: Extremes | 
     curves = {}
     for n, style in styles.items():
         if numbers[n] not in wanted.hidden:
-            label = f"#{numbers[n]} {settings_text(arguments[n], varied)}" if varied else names[n]
+            label = f"#{numbers[n]} {settings_text(effects.arguments[n], varied)}" if varied else names[n]
             curves[jobs[n].id] = Curve(jobs[n].metrics[metric], label, style, is_strong=n == ranking.best)
-    effects = []
-    if by:
-        succeeded = [n for n, job in enumerate(jobs) if job.state == State.SUCCEEDED]
-        effects = effect_curves(
-            [(arguments[n], jobs[n].latest(metric)) for n in succeeded], varied, by, metric
-        )
 
     runs = [
         Run(
@@ -214,7 +207,7 @@ def compare(jobs: Sequence[SweepJob], wanted: Arrangement, extremes: Extremes | 
         metrics=metrics,
         axes=axes,
         curves=curves,
-        effects=effects,
+        effects=effects.curves(metric, by) if by else [],
         can_rank=bool(ranking.goal) and ranking.metric in with_curves,
         changes=code_changes(jobs),
         names=names,

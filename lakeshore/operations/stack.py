@@ -94,13 +94,13 @@ def _text(row: JobRow, stack: Stack | None, usage: Usage | None) -> str:
     return "\n".join([f"{job} is running", *stack_lines(stack, usage, run_time(row, time.time()) or 0.0)])
 
 
-def stack_lines(stack: Stack, usage: Usage | None, seconds: float) -> list[str]:
+def stack_lines(stack: Stack, usage: Usage | None, seconds: float, *, with_age: bool = True) -> list[str]:
     """Describe the stack of an attempt that has run for `seconds`, and has last reported this `usage`."""
     # Each measurement would have brought a stack that has changed.
     confirmed = max(stack.seconds, 0 if usage is None else usage.seconds or 0)
     age = seconds - confirmed
     heading = "Stack (most recent call last)"
-    if age >= _NOTABLE_SECONDS:
+    if with_age and age >= _NOTABLE_SECONDS:
         heading += f", as of {duration(round(age))} ago"
     if confirmed - stack.seconds >= _NOTABLE_SECONDS:
         heading += f", unchanged for {duration(confirmed - stack.seconds)}"

@@ -19,6 +19,7 @@ from lakeshore.metrics.reports import Reported
 from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.ownership import typed_key
+from lakeshore.operations.packages import packages_text
 from lakeshore.operations.saving import CELL_TAG, Saving, saving_of
 from lakeshore.operations.status import limits_of, limits_text, needs_of, open_needs
 from lakeshore.planes.base import OUTLINED_BYTES
@@ -223,7 +224,7 @@ class JobDetails:
     origin : Origin
         The notebook and the cell. Unlike the summary's origin, it is also known for a very large job.
     call : dict
-        The ``function``, ``transport``, ``arguments`` and ``options`` of the job, where known.
+        The ``function``, ``transport``, ``arguments``, ``options`` and ``packages`` of the job, where known.
     function_source : str or None
         The source of the job function, if it was sent with the job.
     usage : Usage or None
@@ -307,6 +308,7 @@ def describe(plane: Plane, row: Mapping[str, Any]) -> JobDetails:
             "transport": resumable.to_load(fn).get("kind"),
             "arguments": envelope.arguments(),
             "options": {name: value for name, value in envelope.cfg.items() if name not in _INTERNAL_OPTIONS},
+            "packages": packages_text(fn),
         }
     reported = Reported() if row.get("started_at") is None else status_of(plane, row["id"])
     return JobDetails(

@@ -56,6 +56,7 @@ class Detached:
         record.write_pid(descriptor, os.getpid())  # in case the process that started this one has died
         self._busy_at = time.monotonic()
         self._worker: Worker | None = None
+        self._running: list[str | None] = []
         self._lock = Lock()  # several threads write the record
         self.share = None if found.environment is None else Share(found.environment)
 
@@ -75,8 +76,12 @@ class Detached:
         """Record that a job has started or finished."""
         self._busy_at = time.monotonic()
         self._record.executed += event.kind == "ended"
-        if event.kind == "started" or event.id == self._record.current:
-            self._record.current = event.id if event.kind == "started" else None
+        with self._lock:
+            if event.kind == "started":
+                self._running.append(event.id)
+            elif event.kind == "ended" and event.id in self._running:
+                self._running.remove(event.id)
+            self._record.current = next(iter(self._running), None)
         self._note_holders()
         self._write()
 

@@ -37,6 +37,7 @@ PICKLED = {
     "cells.rebuild": "attribute_dict cell closed_file function lock module module_global set_attributes "
     "set_cell set_dict sharing_instance thread_local weak",
     "cells.request": "CellSource",
+    "cells.resume.calls.stream": "Yielded",
     "cells.resume.files.csv_chunks": "_reopen",
     "cells.resume.files.csv_files": "_reader _writer",
     "cells.resume.files.handles": "_Raw _Text _closed_gzip _job_stream _open_buffered _open_gzip _open_raw "
@@ -100,6 +101,7 @@ PICKLED = {
     "functions.track": "track",
     "functions.udf": "UDF _find_or_load udf",
     "functions.windows": "PosixPathHere",
+    "functions.yields": "Yields",
     "integrations.boto3.clients": "new_client",
     "integrations.datasets.calls": "_Columns _Outcome",
     "integrations.duckdb.clients": "closed connect connect_to",

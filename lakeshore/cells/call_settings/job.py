@@ -17,6 +17,7 @@ from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.processes.identity import this_process
 from lakeshore.base.text import first_line
 from lakeshore.cells.call_settings import log_handlers, records, replay, values, variables, warning_filters
+from lakeshore.cells.call_settings.alike import ALIKE
 from lakeshore.cells.call_settings.records import Value
 from lakeshore.cells.settings import environment, process_settings
 from lakeshore.cells.settings.process_settings import is_equal
@@ -149,9 +150,17 @@ class _OnThread(_Job):
         names = []
         for value in loaded:
             with self._trying(f"the {value.name}"):
-                if value.module != "sys" and not self._is_present(value):  # IPython raises the limit itself
+                is_own = value.module == "sys"  # IPython raises the limit itself
+                if not (is_own or self._is_present(value) or self._is_alike(value)):
                     names.append(f"the {value.name}")
         return names
+
+    def _is_alike(self, value: Value) -> bool:
+        tests = ALIKE.for_module(value.module)
+        if not tests or records.has_code(value.pickled):
+            return False
+        own = values.of_module(value.module)[value.name].get(sys.modules[value.module])
+        return any(test(value.name, own, _loaded_once(value.pickled)) for test in tests)
 
     def _name_the_rest(self) -> None:
         """Name the differences in the libraries that the job may have imported by now."""

@@ -18,8 +18,9 @@ from lakeshore.cells.resume import snapshots
 from lakeshore.cells.resume.live import LeftInJob
 from lakeshore.cells.resume.snapshots import Snapshot, State
 from lakeshore.errors import ContentError, DispatchError, UnpackError
-from lakeshore.operations.saving import ago, saving_of, within_job
+from lakeshore.operations.saving import ago, is_cell, saving_of, within_job
 from lakeshore.operations.stored import Ending
+from lakeshore.operations.summary import is_resumable_call
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.content.kept import KeptContent
 from lakeshore.planes.content.progress import Bar
@@ -27,6 +28,7 @@ from lakeshore.planes.content.store import ContentStore
 from lakeshore.planes.contract import Plane
 from lakeshore.wire.content import size_of
 from lakeshore.worker.reporting import checkpoints
+from lakeshore.worker.reporting.beginnings import BEGINNING
 from lakeshore.worker.reporting.positions import has_snapshot
 
 _CHASE_SECONDS: Final = 60.0
@@ -52,10 +54,12 @@ class Latest(NamedTuple):
         return rest | self.state["ending"]
 
     def describe(self, row: Mapping[str, Any], *, with_age: bool = False) -> str:
-        """Return a phrase such as "snapshot of 2026-05-04 12:30:00 (line 3)"."""
+        """Return a phrase such as "snapshot of 2026-05-04 12:30:00 (line 3)". A call has no line."""
         saved_at = within_job(self.saved_at, row)
-        age = f"{ago(saved_at)}, " if with_age else ""
-        return f"snapshot of {timestamp(saved_at)} ({age}line {self.state['line']})"
+        facts = [ago(saved_at)] if with_age else []
+        if is_cell(row):
+            facts.append(f"line {self.state['line']}")
+        return f"snapshot of {timestamp(saved_at)} ({', '.join(facts)})".removesuffix(" ()")
 
 
 def _head(plane: Plane, id: str) -> Snapshot | None:
@@ -136,21 +140,29 @@ def _read(store: ContentStore, head: Latest) -> Parcel:
 
 def why_none(plane: Plane, row: Mapping[str, Any], cell: Cell | None) -> str:
     """Return why an unfinished job has no snapshot."""
-    if cell is None:
-        return "only the snapshots of cells under %%lakeshore run can be loaded"
-    if "snapshots" not in cell:
+    is_call = is_resumable_call(plane, row["id"])
+    if cell is None and not is_call:
+        return "a job takes snapshots only under %%lakeshore run, or if it is a call submitted with --resume"
+    if cell is not None and "snapshots" not in cell:
         return "it was submitted with --no-resume, or by an earlier version of lakeshore"
     if not row["fence"]:
         return "it has not started"
-    warnings = saving_of(plane, row).warnings()
+    warnings = saving_of(plane, row, is_resumable_call=is_call).warnings()
     if warnings:
         return "; ".join(warnings)
-    if checkpoints.last_attempt(plane, row["id"]):
+    if is_call and _has_own_checkpoint(plane, row["id"]):
+        return "the function saves checkpoints of its own"
+    if not is_call and checkpoints.last_attempt(plane, row["id"]):
         return "the cell saves checkpoints of its own"
     return (
         "it has not been saved yet. By default, the first snapshot is taken after a minute. To save later "
         "jobs sooner, set LAKESHORE_SNAPSHOT_EVERY"
     )
+
+
+def _has_own_checkpoint(plane: Plane, id: str) -> bool:
+    first = next((frame for _, frame in checkpoints.stored(plane, id)), BEGINNING)
+    return first != BEGINNING and not has_snapshot(plane, id)
 
 
 def drop_live(applied: Applied, variables: dict[str, Any]) -> None:

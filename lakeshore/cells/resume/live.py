@@ -18,7 +18,16 @@ is_trial: ContextVar[bool] = ContextVar("lakeshore_trial", default=False)
 
 
 class LeftInJob:
-    """What any other process gets instead of such an object."""
+    """What any other process gets instead of such an object.
+
+    Attributes
+    ----------
+    arguments, state
+        For a generator, those of its `aspects.Rebuild`, which contain its variables.
+    """
+
+    arguments: tuple[Any, ...] = ()
+    state: Any = ()
 
     def __init__(self, type_name: str) -> None:
         self.type_name = type_name
@@ -43,7 +52,10 @@ def rebuild(type_name: str, function: Callable[..., Any], arguments: tuple[Any, 
     """Return the object, or a placeholder if the snapshot is only inspected."""
     if is_resuming.get():
         return function(*arguments)
-    return LeftInJob(type_name)
+    left = LeftInJob(type_name)
+    if type_name == "generator":
+        left.arguments = arguments
+    return left
 
 
 def complete(obj: object, saved: tuple[Callable[[Any, Any], object], Any]) -> None:
@@ -51,3 +63,5 @@ def complete(obj: object, saved: tuple[Callable[[Any, Any], object], Any]) -> No
     set_state, state = saved
     if is_resuming.get():
         set_state(obj, state)
+    elif type(obj) is LeftInJob and obj.arguments:
+        obj.state = state

@@ -13,6 +13,8 @@ _WRAPPERS: Final = (
     "lakeshore.integrations.",
     "lakeshore.kernel.saving.",
     "lakeshore.tracking.",
+    "lakeshore.worker.cancel",
+    "lakeshore.worker.child",
 )
 
 

@@ -40,7 +40,7 @@ class RecentFeed:
     notes : list of str
         The notes above the rows.
     remarks : list of str
-        Further notes, which do not change.
+        Further lines, which are no warnings and do not change.
     confirming : str
         The key of the row whose "Cancel" button waits for a second click.
     reports : dict
@@ -75,7 +75,7 @@ class RecentFeed:
 
     def _read(self) -> None:
         listing, now = self._jobs.read(), time.time()
-        notes = [*self._obstacles(listing), *render.search_notes(listing), *self.remarks]
+        notes = [*self._obstacles(listing), *render.search_notes(listing)]
         self.listing, self.notes, self._read_at = listing, notes, now
 
     def _obstacles(self, listing: Listing) -> list[str]:
@@ -106,7 +106,7 @@ class RecentFeed:
 
     def record(self) -> str:
         """Return the static HTML record."""
-        return render.record_html(self.listing, self._title, self.notes, self._read_at)
+        return render.record_html(self.listing, self._title, self.notes, self._read_at, self.remarks)
 
     def opening(self) -> str:
         """Return the line above the saved record, for front ends that cannot show widgets."""
@@ -114,14 +114,14 @@ class RecentFeed:
 
     def text(self) -> str:
         """Return the record as plain text."""
-        return render.record_text(self.listing, self._title, self.notes, self._read_at)
+        return render.record_text(self.listing, self._title, [*self.notes, *self.remarks], self._read_at)
 
     @property
     def _title(self) -> str:
         return render.heading(self.listing, self._name)
 
     def _head(self) -> str:
-        return f"<style>{render.CSS}</style>{render.head_html(self._title, self.notes)}"
+        return f"<style>{render.CSS}</style>{render.head_html(self._title, self.notes, self.remarks)}"
 
     def _rows(self) -> list[tuple[str, str, Mapping[str, str], str, Any]]:
         listing = self.listing

@@ -7,21 +7,27 @@ from typing import Any
 
 import lakeshore_widgets
 
+from lakeshore.notebook.panels.displays import Display
 from lakeshore.notebook.panels.job_feeds import Feed, GroupFeed, JobFeed
 from lakeshore.notebook.panels.live_panel import Panel
 from lakeshore.notebook.panels.reader import recover
-from lakeshore.notebook.panels.surface import Display, Drawn, WidgetSurface
+from lakeshore.notebook.panels.surface import Drawn, WidgetSurface
 from lakeshore.planes.contract import Plane
 
 
 class _NoDisplay(Display):
     """A display that is not added to any cell."""
 
-    def show(self, bundle: dict[str, Any]) -> None:
+    def show(self, bundle: dict[str, Any], metadata: dict[str, Any] | None = None) -> None:
         pass
 
-    def replace(self, bundle: dict[str, Any], *, last: bool = False) -> None:
+    def replace(
+        self, bundle: dict[str, Any], metadata: dict[str, Any] | None = None, *, last: bool = False
+    ) -> None:
         pass
+
+    def sibling(self) -> Display:
+        return self
 
 
 class _InnerSurface(WidgetSurface):
@@ -30,6 +36,9 @@ class _InnerSurface(WidgetSurface):
     def __init__(self) -> None:
         super().__init__(lakeshore_widgets)
         self._display = self._stand_in = _NoDisplay()
+
+    def cell_outputs(self, *, has_ended: bool) -> None:
+        return None
 
     @property
     def view(self) -> Any:

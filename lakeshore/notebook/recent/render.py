@@ -57,9 +57,15 @@ def search_notes(listing: Listing) -> list[str]:
     return [] if listing.submissions else [_EMPTY]
 
 
-def head_html(title: str, notes: Sequence[str]) -> str:
-    """Return the title and the notes above the rows."""
-    return f'<div class="{PANEL}"><b class="lk-name">{escape(title)}</b>{notes_html(notes)}</div>'
+def head_html(title: str, notes: Sequence[str], remarks: Sequence[str] = ()) -> str:
+    """Return the title, the remarks and the notes above the rows."""
+    return f'<div class="{PANEL}"><b class="lk-name">{escape(title)}</b>{_lines_html(notes, remarks)}</div>'
+
+
+def _lines_html(notes: Sequence[str], remarks: Sequence[str]) -> str:
+    return "".join(f'<div class="lk-mute">{code_spans(remark)}</div>' for remark in remarks) + notes_html(
+        notes
+    )
 
 
 def foot_html() -> str:
@@ -83,7 +89,9 @@ def row_html(each: Submission, now: float, *, is_own: bool) -> str:
     )
 
 
-def record_html(listing: Listing, title: str, notes: Sequence[str], now: float) -> str:
+def record_html(
+    listing: Listing, title: str, notes: Sequence[str], now: float, remarks: Sequence[str] = ()
+) -> str:
     """Return the static record: a table without buttons."""
     rows = "".join(
         f"<tr><td{LEFT}>{state_html(row.pop('state'))}"
@@ -94,8 +102,8 @@ def record_html(listing: Listing, title: str, notes: Sequence[str], now: float) 
     table = f'<div class="lk-scroll" tabindex="0"><table><thead><tr>{head}<tbody>{rows}</table></div>'
     return (
         f'<style>{STYLE}</style><div class="{PANEL} lk-record"><b class="lk-name">{escape(title)}</b> '
-        f'<span class="lk-mute">as of {timestamp(now)[:-3]}</span>{notes_html(notes)}{table if rows else ""}'
-        f"</div>"
+        f'<span class="lk-mute">as of {timestamp(now)[:-3]}</span>{_lines_html(notes, remarks)}'
+        f"{table if rows else ''}</div>"
     )
 
 

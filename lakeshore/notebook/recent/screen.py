@@ -18,12 +18,12 @@ from lakeshore.base.quiet import Quiet
 from lakeshore.base.text import plural
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.origin import notebook_path
+from lakeshore.notebook.panels.displays import publish
 from lakeshore.notebook.panels.live_panel import CONFIRM_SECONDS
 from lakeshore.notebook.panels.reader import thread_of
 from lakeshore.notebook.panels.surface import (
     UI_THREAD,
     WidgetSurface,
-    publish,
     record_bundle,
     surface,
 )

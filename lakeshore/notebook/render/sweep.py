@@ -7,6 +7,7 @@ import shlex
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from html import escape
 from itertools import islice, zip_longest
 from typing import Any, Final, NamedTuple
@@ -28,6 +29,7 @@ from lakeshore.notebook.render.values import clip
 from lakeshore.operations.best_values import Extremes
 from lakeshore.operations.code_changes import CodeChange, code_changes
 from lakeshore.operations.continuations import continuation_notes
+from lakeshore.operations.ranked_effects import Effects
 from lakeshore.operations.ranking import Column, Ranking, sorted_rows
 from lakeshore.operations.saving import is_cell, may_have_snapshots
 from lakeshore.operations.summary import run_time_text
@@ -46,6 +48,10 @@ RECORD_BYTES = 32_000
 """Maximum size of the static record. A larger record shows fewer rows."""
 _GROUP_BYTES: Final = 9000
 """Further room for the local means of downsampled curves, which must not displace rows."""
+_AGAINST: Final = "\x1f"
+"""Separates the metric from the argument in the key of a plot."""
+_OFFERED_METRICS: Final = 8
+_OFFERED_AXES: Final = 6
 _URGENCY: Final = (State.FAILED, State.RUNNING, State.SUCCEEDED, State.CANCELLED, State.QUEUED)
 
 
@@ -88,6 +94,8 @@ class SweepState:
         The current page, starting at 0.
     chosen : str
         The metric that the user last chose or sorted by, or ``""``.
+    against : str
+        The argument that the user chose to plot that metric against, or ``""``.
     rank : str or None
         Unless a column is sorted, put the best job first by its ``"last"`` or its ``"best"`` value.
     extremes : mapping
@@ -103,10 +111,15 @@ class SweepState:
     chosen: str = ""
     rank: str | None = None
     extremes: Extremes = field(default_factory=dict)
+    against: str = ""
 
     def ranking(self) -> Ranking:
         """Return the ranking that the user has chosen."""
         return Ranking(self.jobs, self.chosen, self.extremes if self.rank == "best" else None)
+
+    def choose(self, key: str) -> None:
+        """Show a plot, given its key in `Parts.choices`."""
+        self.chosen, _, self.against = key.partition(_AGAINST)
 
     def switch_rank(self) -> None:
         """Rank by the best values instead of the last ones, or the other way round."""
@@ -142,6 +155,7 @@ class Parts(NamedTuple):
     columns: list[tuple[str, str, bool]]
     sort: tuple[str, bool]
     loads: list[tuple[str, bool]]
+    stops: list[tuple[str, bool]]
     rows: str
     page: tuple[int, int, int]
     has_failed: bool
@@ -154,26 +168,44 @@ def live_parts(state: SweepState, now: float) -> Parts:
     view = View(state, now)
     first = state.page * PAGE
     jobs = view.jobs[first : first + PAGE]
-    plot = _plot(view, jobs, view.plotted)
-    choices: tuple[list[tuple[str, str]], str] = ([], "")
-    if len(view.curves) > 1:
-        choices = ([(clip(key, 60), key) for key in view.curves], view.plotted[0])
+    plot = _plot(view, jobs, PLOTS)
     start = f'<div class="{PANEL} lk-live"'
     code = changes_html(view.changes, view.names)
     return Parts(
         # With aria-live on, a screen reader would announce an update every second.
         head=f'{start} role="status" aria-live="off">{_head(view)}</div>',
         plot=f"{start}>{plot}</div>" if plot else "",
-        choices=choices,
+        choices=_choices(view),
         columns=[(column.key, column.title, column.is_text) for column in view.columns],
         sort=(state.sort, state.is_descending),
         loads=_loads(state, jobs),
+        stops=_stops(jobs, now),
         rows=f"{start}>{_table(view, jobs, roles=True)}</div>",
         page=(first + 1, first + len(jobs), len(view.jobs)),
         has_failed=view.counts[State.FAILED] > 0,
         rank=view.rank,
         code=f"{start}>{code}</div>" if code else "",
     )
+
+
+def _choices(view: View) -> tuple[list[tuple[str, str]], str]:
+    """Return the label and the key of each plot, and the key of the first one that is shown."""
+    options = {key: clip(key, 60) for key in view.curves}
+    metrics = view.ranking.with_numbers()
+    for metric in dict.fromkeys([*metrics[:_OFFERED_METRICS], view.ranking.metric]):
+        for by in view.effects.axes[:_OFFERED_AXES] if metric in metrics else ():
+            options[metric + _AGAINST + by] = f"{clip(metric, 40)} against {clip(by, 40)}"
+    if len(options) < 2:
+        return [], ""
+    effect = view.ranking.metric + _AGAINST + view.against
+    is_effect = effect in options and (view.is_effect_first or not view.plotted)
+    key = effect if is_effect else next(iter([*view.plotted, *options]))
+    return [(label, key) for key, label in options.items()], key
+
+
+def _stops(shown: Sequence[SweepJob], now: float) -> list[tuple[str, bool]]:
+    """Return each shown job with whether it has an "Interrupt" button. That of a short job would flicker."""
+    return [(job.id, job.state == State.RUNNING and (job.seconds(now) or 0.0) >= 2) for job in shown]
 
 
 def _loads(state: SweepState, shown: Sequence[SweepJob]) -> list[tuple[str, bool]]:
@@ -194,7 +226,7 @@ def sweep_record(state: SweepState, now: float) -> str:
         rest += changes_html(view.latest_changes(share), view.names)
         return (
             f'<style>{STYLE}</style><div class="{PANEL} lk-record" role="status">{_head(view)}'
-            f'{_plot(view, jobs, view.plotted[:1])}<div class="lk-scroll" tabindex="0">'
+            f'{_plot(view, jobs, 1)}<div class="lk-scroll" tabindex="0">'
             f"{_table(view, jobs, roles=False)}</div>{rest}</div>"
         )
 
@@ -245,6 +277,10 @@ class View:
         The index of each job in submission order, by id.
     curves, plotted : list of str
         The metrics that have curves, and those of them that are plotted, starting with the main metric.
+    against : str
+        The argument that the main metric is plotted against, or ``""`` if no argument is a number.
+    is_effect_first : bool
+        Whether the user has chosen that plot. Otherwise it is shown if the curves leave room.
     names : list of str
         The name of each job in submission order, or its id if another job has the same name.
     changes : list of CodeChange
@@ -264,6 +300,9 @@ class View:
         self.jobs = [state.jobs[place] for place in self._order()]
         self.curves = ranking.with_curves()
         self.plotted = _plotted(self.curves, ranking.metric)
+        self.effects = Effects(ranking)
+        self.is_effect_first = state.against in self.effects.axes
+        self.against = state.against if self.is_effect_first else next(iter(self.effects.axes), "")
         n_named = Counter(job.title for job in state.jobs)
         self.names = [
             clip(job.title, 60) if n_named[job.title] == 1 else shorten_ids(job.id) for job in state.jobs
@@ -277,6 +316,15 @@ class View:
         if self.ranking.is_by_best:
             return "best"
         return "last" if self.ranking.goal and self.ranking.metric in self.curves else ""
+
+    @cached_property
+    def effect_html(self) -> str:
+        """The plot of the main metric against an argument, or ``""`` until two jobs have succeeded."""
+        metric = self.ranking.metric
+        if not self.against or metric not in self.ranking.with_numbers():
+            return ""
+        curves = self.effects.curves(metric, self.against)
+        return plot_html(metric, curves, legend=len(curves) > 1, better=self.ranking.goal)
 
     def latest_changes(self, share: float) -> list[CodeChange]:
         """Return the newest of the changes, for a record that has room for a `share` of them."""
@@ -424,18 +472,23 @@ def _plotted(curves: Sequence[str], first: str) -> list[str]:
     return keys[:1] + sorted(keys[1:], key=lambda key: quantity(key) == quantity(keys[0]))[: PLOTS - 1]
 
 
-def _plot(view: View, jobs: Sequence[SweepJob], keys: Sequence[str]) -> str:
+def _plot(view: View, jobs: Sequence[SweepJob], most: int) -> str:
     styles = _styles(view, jobs)
     labels = {job.id: view.label(job) for job in jobs if job.id in styles}
-    plots = ""
-    for key in keys:
+    plots = []
+    for key in view.plotted[:most]:
         curves = [
             Curve(job.metrics[key], labels[job.id], styles[job.id], is_strong=job is view.best)
             for job in jobs
             if view.ranking.has_curve(job, key)
         ]
-        plots += plot_html(key, curves, legend=False, better=view.ranking.goal_of(key))
-    return f'<div class="lk-plots">{plots}</div>' if plots else ""
+        plots.append(plot_html(key, curves, legend=False, better=view.ranking.goal_of(key)))
+    if view.is_effect_first:
+        plots.insert(0, view.effect_html)
+    elif len(plots) < most:
+        plots.append(view.effect_html)
+    shown = "".join(islice(filter(None, plots), most))
+    return f'<div class="lk-plots">{shown}</div>' if shown else ""
 
 
 def _styles(view: View, jobs: Sequence[SweepJob]) -> dict[str, int]:
@@ -530,4 +583,4 @@ def _record_notes(state: SweepState, now: float) -> list[str]:
         f"list the jobs with `%lakeshore ls {shlex.quote(row['queue'])}`, "
         f"or follow one with `%lakeshore stream {shorten_ids(row['id'])}`"
     )
-    return [*state.notes, f"as of {zoned_timestamp(now)}; {commands}"]
+    return [*state.notes, f"as of {zoned_timestamp(now)}, the sweep was running; {commands}"]

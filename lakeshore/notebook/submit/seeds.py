@@ -6,8 +6,11 @@ import re
 from types import CodeType
 from typing import Any, Final, Protocol
 
-from lakeshore.analysis.bytecode import identifiers, suspends
+from lakeshore.analysis.bytecode import all_codes, identifiers, suspends
+from lakeshore.analysis.mentions import Mentions
+from lakeshore.analysis.parsing import WORD, compile_source
 from lakeshore.base.integrations import libraries, registry
+from lakeshore.base.patching import tolerating
 from lakeshore.cells import generators
 from lakeshore.cells.call_settings.rank_seeds import seeded_states
 from lakeshore.functions.source import inner_function
@@ -39,12 +42,29 @@ def states_for(seeding: Seeding, code: CodeType, *, repeats: bool) -> dict[str, 
 def hint(shell: Any, seeding: Seeding, states: dict[str, Any], source: str) -> str | None:
     """Return a hint about the random numbers of jobs that received these generator `states`.
 
-    A cell that contains the word "seed" is assumed to set its own seed.
+    Code that contains the word "seed" is assumed to set its own seed, also in the functions that it calls.
     """
+    text = _hint(shell, seeding, states, source)
+    return None if text is None or _names_seed(source, shell.user_ns) else text
+
+
+def _names_seed(source: str, namespace: dict[str, Any]) -> bool:
+    """Return whether a cell, or the user's code that it leads to, has the word "seed"."""
+    if "seed" in source.lower():
+        return True
+    found = Mentions()
+    with tolerating("find out whether a job sets a seed"):
+        code = compile_source(source.encode(errors="replace"))
+        if code is None:  # it has a magic, or awaits
+            found.add_values(namespace.get(word) for word in dict.fromkeys(WORD.findall(source)))
+        for each in () if code is None else all_codes(code):
+            found.add_statement(each, namespace)
+    return any("seed" in name.lower() for name in found.names | found.words)
+
+
+def _hint(shell: Any, seeding: Seeding, states: dict[str, Any], source: str) -> str | None:
     earlier = vars(shell).get("_lakeshore_random_states")
     shell._lakeshore_random_states = states or earlier
-    if "seed" in source.lower():
-        return None
     known = generators.generators_of(registry.imported())
     loaded = [name for name in known if libraries.loaded(name) is not None]
     seeded = [name for name in loaded if seeding.is_seeded(name)]
@@ -65,12 +85,13 @@ def hint(shell: Any, seeding: Seeding, states: dict[str, Any], source: str) -> s
 
 def hint_for_ranks(shell: Any, seeding: Seeding, source: str, fn: object, n_jobs: int) -> str | None:
     """Return a hint about the random numbers of jobs with ranks, which get all seeded generators."""
+    names_seed = _names_seed(source, shell.user_ns)
     function = inner_function(fn)
     if function is not None:
         source = " ".join([source, *sorted(identifiers(function.__code__))])
     states = seeded_states()
-    of_any_job = hint(shell, seeding, states, source)
-    if re.search("seed|random_state", source.lower()):
+    of_any_job = _hint(shell, seeding, states, source)
+    if names_seed or re.search("seed|random_state", source.lower()):
         return None
     if not states and (split := _SPLITS.search(source)):
         return (

@@ -125,7 +125,9 @@ class StackReports:
         status = reports[-1]
         entry = [stack.seconds, int(stack.condition), sections]
         if places or len(wire.pack(status)) > _STATUS_BYTES:
-            common = {key: status[key] for key in ("done", "total", "note", "left") if key in status}
+            common: dict[str, Any] = {
+                key: status[key] for key in ("done", "total", "note", "left") if key in status
+            }
             reports.insert(-1, {"places": places, "stack": entry, **common})
         else:
             reports[-1] = {**status, "stack": entry}

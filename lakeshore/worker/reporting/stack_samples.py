@@ -53,7 +53,7 @@ def _top_frames() -> dict[int, FrameType]:
     if sys.version_info >= (3, 11, 9) or not gc.isenabled():
         return sys._current_frames()
     # A collection within this call can deadlock (CPython's issue 106883). No other thread runs in between.
-    _, tops, _ = map(operator.call, (gc.disable, sys._current_frames, gc.enable))  # type: ignore[arg-type]
+    _, tops, _ = map(operator.call, (gc.disable, sys._current_frames, gc.enable))
     return tops  # type: ignore[return-value]
 
 

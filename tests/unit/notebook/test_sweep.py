@@ -11,11 +11,13 @@ import nh3
 import pytest
 
 from lakeshore import Dispatch, SyncQueue
+from lakeshore.charts.columns import result_columns
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.metrics.usage import Usage
 from lakeshore.notebook.panels.job_feeds import GroupFeed
 from lakeshore.notebook.render.sweep import PAGE, SweepState, View, live_parts, sweep_record, sweep_text
 from lakeshore.operations.sweep import SweepJob
+from lakeshore.wire import Pickled
 from tests.unit.notebook.conftest import Notebook
 
 NOW = 1000.0
@@ -198,3 +200,34 @@ def test_the_magic_returns_the_numbers(nb: Notebook) -> None:
     assert list(nb("%lakeshore table best").index) == list(runs.index)[-1:]
     assert nb("%lakeshore result best") == [None]
     assert "'nothing'" in nb.refused("%lakeshore table nothing")
+
+
+def plots_in(html: str) -> list[str]:
+    return re.findall(r'alt="([^",]+ by [^",]+),', html)
+
+
+def test_a_metric_is_plotted_against_an_argument() -> None:
+    state = SweepState("grid", [job(n, loss=1 / n, accuracy=n / 4) for n in (1, 2, 3)])
+    options, key = live_parts(state, NOW).choices
+    assert (plots_in(live_parts(state, NOW).plot), key) == (["loss by index", "accuracy by index"], "loss")
+    assert plots_in(sweep_record(state, NOW)) == ["loss by index"]
+    key = dict(options)["accuracy against lr"]
+    state.choose(key)
+    assert live_parts(state, NOW).choices[1] == key
+    assert plots_in(live_parts(state, NOW).plot)[0] == "accuracy by lr"
+    assert plots_in(sweep_record(state, NOW)) == ["accuracy by lr"]
+    for each in state.jobs:  # as if the jobs had only returned their numbers
+        each.metrics = {"loss": Metric("loss", each.latest("loss"))}
+    assert plots_in(live_parts(SweepState("grid", state.jobs), NOW).plot) == ["loss by lr"]
+
+
+def test_a_result_that_is_cut_has_an_ellipsis() -> None:
+    model = "MLPClassifier(hidden_layer_sizes=(64, 64), max_iter=500, random_state=0)"
+    jobs = [job(1), job(2)]
+    for each, text in zip(jobs, (model, "x" * 300), strict=True):
+        (shown,) = result_columns(Pickled("MLPClassifier", text, b"")).values()
+        each.metrics["result"] = Metric("result", shown)
+    assert [each.latest("result") for each in jobs] == [model, "x" * 199 + "\u2026"]
+    assert cells(sweep_record(SweepState("grid", jobs), NOW))[1][2] == (
+        "MLPClassifier(hidden\u202600, random_state=0)"
+    )

@@ -3,11 +3,12 @@
 The call runs as a cell of two statements, in the namespace of its notebook or script. Unlike a cell under
 ``run``, it has no objects in common with a notebook, so each snapshot has all of its variables.
 
-===========  ========================================================================================
+============ ========================================================================================
 `running`    Prepares the process, and runs the two statements.
 `session`    Takes and restores the snapshots.
 `stream`     Runs a generator, and stores each of its values once.
-===========  ========================================================================================
+`inspection` Finds the local variables in a snapshot, for ``%lakeshore load``.
+============ ========================================================================================
 
 `lakeshore.functions.resumable` is the submitter's part, and `lakeshore.worker.reporting.beginnings` the
 worker's.

@@ -93,7 +93,10 @@ function format(value, limit, depth) {
   if (typeof value === "string") return depth ? JSON.stringify(value.slice(0, limit)) : value.slice(0, limit + 1);
   if (value instanceof Uint8Array) return `bytes (${size(value.length)})`;
   if (value instanceof Large) return `a value of ${size(value.bytes)}`;
-  if (value instanceof Ext) return formatExt(value, limit, depth);
+  if (value instanceof Ext) {
+    const number = scalar(value);
+    return number === value ? formatExt(value, limit, depth) : format(number, limit, depth);
+  }
   const parts = [];
   let length = 0;
   const named = value instanceof Map;
@@ -106,6 +109,40 @@ function format(value, limit, depth) {
     if (length > limit) { parts.push("…"); break; }
   }
   return named ? `{${parts.join(", ")}}` : `[${parts.join(", ")}]`;
+}
+
+// Readers of one item, by the name of its dtype in NumPy and in PyTorch. The argument is true for little-endian.
+const ITEMS = new Map([
+  ["b1 bool", (view) => view.getUint8(0) !== 0],
+  ["i1 int8", (view) => view.getInt8(0)],
+  ["u1 uint8", (view) => view.getUint8(0)],
+  ["i2 int16", (view, little) => view.getInt16(0, little)],
+  ["u2 uint16", (view, little) => view.getUint16(0, little)],
+  ["i4 int32", (view, little) => view.getInt32(0, little)],
+  ["u4 uint32", (view, little) => view.getUint32(0, little)],
+  ["i8 int64", (view, little) => view.getBigInt64(0, little)],
+  ["u8 uint64", (view, little) => view.getBigUint64(0, little)],
+  ["f2 float16", (view, little) => half(view.getUint16(0, little))],
+  ["f4 float32", (view, little) => view.getFloat32(0, little)],
+  ["f8 float64", (view, little) => view.getFloat64(0, little)],
+  ["bfloat16", (view) => new Float32Array(Uint32Array.of(view.getUint16(0, true) << 16).buffer)[0]],
+].flatMap(([names, read]) => names.split(" ").map((name) => [name, read])));
+
+function half(bits) {
+  const exponent = (bits >> 10) & 31, fraction = (bits & 1023) / 1024, sign = bits >> 15 ? -1 : 1;
+  if (exponent === 31) return fraction ? NaN : sign * Infinity;
+  return sign * (exponent ? (1 + fraction) * 2 ** (exponent - 15) : fraction * 2 ** -14);
+}
+
+// Returns the number in a NumPy scalar, or in an array or tensor without dimensions. Any other value is returned as it is.
+export function scalar(value) {
+  if (!(value instanceof Ext) || ![1, 2, 17].includes(value.code) || value.bytes.length > 256) return value;
+  try {
+    const fields = decode(value.bytes), [dtype, shape] = fields, raw = fields.at(-1);
+    const read = ITEMS.get(dtype.replace(/^[<>|=]/, ""));
+    if (read && shape.length === 0) return read(new DataView(raw.buffer, raw.byteOffset, raw.byteLength), dtype[0] !== ">");
+  } catch { /* a structured or damaged value is described by `formatExt` */ }
+  return value;
 }
 
 function formatExt(ext, limit, depth) {

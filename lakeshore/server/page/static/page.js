@@ -1,7 +1,7 @@
 // Stores the tab's token, refreshes the view, and follows one job's streams. Strings are always inserted as text; the only
 // HTML is what this server rendered.
 
-import { Ext, Incomplete, Large, decode, decodeNext, describe } from "./msgpack.js";
+import { Ext, Incomplete, Large, decode, decodeNext, describe, scalar } from "./msgpack.js";
 import { chosenIds, clearChoice, restoreChoice } from "./choice.js";
 
 const EVERY = 2000, VALUES = 300, LOG = 200000, PICTURES = 20, KEY = "lakeshore-token";
@@ -222,8 +222,9 @@ async function askNewest() {
 }
 
 // Shortens the numbers of a dict, so that more of them fit in a table cell.
-function rounded(value) {
-  if (value instanceof Map) return new Map([...value].map(([key, item]) => [key, rounded(item)]));
+function rounded(item) {
+  const value = scalar(item);
+  if (value instanceof Map) return new Map([...value].map(([key, each]) => [key, rounded(each)]));
   return typeof value === "number" && !Number.isInteger(value) && Math.abs(value) < 1e4 ? Number(value.toPrecision(4)) : value;
 }
 
