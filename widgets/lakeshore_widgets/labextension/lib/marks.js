@@ -23,7 +23,19 @@ export function markOf(output) {
  * @param {Output | undefined} output
  * @param {string} type
  */
-const textOf = (output, type) => [output?.data[type] ?? ""].flat().join("");
+const textOf = (output, type) => [output?.data?.[type] ?? ""].flat().join("");
+
+/**
+ * Return an output without copying its data, as its own `data` would.
+ * @param {ICodeCellModel} cell
+ * @param {number | undefined} index
+ * @returns {Output | undefined}
+ */
+function outputAt(cell, index) {
+  if (index === undefined || index >= cell.outputs.length) return undefined;
+  const output = cell.outputs.get(index);
+  return output.type === "display_data" ? /** @type {any} */ (output.toJSON()) : undefined;
+}
 
 /** The outputs of one panel in one cell. */
 export class SavedPanel {
@@ -41,21 +53,12 @@ export class SavedPanel {
     this.cell = cell;
   }
 
-  /**
-   * @param {number} number
-   * @returns {Output | undefined}
-   */
-  output(number) {
-    const index = this.indexes.get(number);
-    return index === undefined ? undefined : this.cell.outputs.get(index);
-  }
-
   /** Whether it was still following its jobs when its outputs were made. */
   get isUnfinished() {
-    const first = this.output(0);
-    if (!first?.data[VIEW]) return isDated(first);
+    const [first, second] = [0, 1].map((number) => outputAt(this.cell, this.indexes.get(number)));
+    if (!first?.data?.[VIEW]) return isDated(first);
     // A widget loses its HTML when it ends. Its record is in the second output.
-    return "text/html" in first.data || isDated(this.output(1));
+    return "text/html" in first.data || isDated(second);
   }
 }
 
@@ -80,7 +83,8 @@ export function panelsIn(cell) {
     panel.indexes.set(mark.output, index);
     panel.subject ??= mark.subject;
   }
-  return [...panels.values()];
+  // A panel that the user has cleared does not come back with a later output.
+  return [...panels.values()].filter((panel) => panel.indexes.has(0));
 }
 
 /**
@@ -90,10 +94,10 @@ export function panelsIn(cell) {
 export function unmarkedPanelsIn(cell) {
   const panels = [];
   for (let index = 0; index < cell.outputs.length; index++) {
-    const first = cell.outputs.get(index);
-    if (markOf(first)) continue;
-    const second = index + 1 < cell.outputs.length ? cell.outputs.get(index + 1) : undefined;
-    const isPair = VIEW in first.data && SECOND_OUTPUT.test(textOf(second, "text/html"));
+    const first = outputAt(cell, index);
+    if (!first || markOf(first)) continue;
+    const second = outputAt(cell, index + 1);
+    const isPair = first.data?.[VIEW] && SECOND_OUTPUT.test(textOf(second, "text/html"));
     const html = textOf(first, "text/html") || (isPair ? textOf(second, "text/html") : "");
     const job = UNMARKED_JOB.exec(html)?.[1];
     if (!job) continue;
