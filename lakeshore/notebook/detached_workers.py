@@ -18,7 +18,7 @@ import psutil
 
 from lakeshore import settings
 from lakeshore.base import posix
-from lakeshore.base.processes.identity import exists
+from lakeshore.base.processes.identity import exists, inspect
 from lakeshore.base.retry import poll_until
 from lakeshore.errors import DispatchError
 from lakeshore.notebook.planes import flag
@@ -152,15 +152,16 @@ class DetachedProcess:
     def concurrency(self) -> int:
         """The number of jobs that the worker runs at once, according to its command line."""
         # A process has no command line while it replaces its program.
-        poll_until(lambda: bool(self._words()) or not self.running, time.monotonic() + 1, 0.01)
+        poll_until(lambda: any(self._words()) or not self.running, time.monotonic() + 1, 0.01)
         numbers = (word.removeprefix(_CONCURRENCY) for word in self._words() if word.startswith(_CONCURRENCY))
         return next((int(number) for number in numbers if number.isdecimal()), 1)
 
     def _words(self) -> list[str]:
         try:
-            return list(psutil.Process(self.pid).cmdline())
-        except psutil.Error:
+            _, _, words = inspect(self.pid)
+        except OSError:
             return []
+        return words
 
     @property
     def record(self) -> Record:

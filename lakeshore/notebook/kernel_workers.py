@@ -26,7 +26,6 @@ from IPython.core.getipython import get_ipython
 from lakeshore import settings
 from lakeshore.base import posix
 from lakeshore.base.locks import Lock
-from lakeshore.base.notebook_names import SESSION_VARIABLE, notebook_in
 from lakeshore.base.retry import poll_until
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import age, duration, zoned_timestamp
@@ -51,6 +50,7 @@ from lakeshore.planes.workers import PRESENT_SECONDS, Share, is_gone, none_for
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.version import __version__
 from lakeshore.worker import launch
+from lakeshore.worker.notebook_names import SESSION_VARIABLE, notebook_in
 from lakeshore.worker.options import THREAD_INSTEAD
 from lakeshore.worker.thread import WorkerThread
 

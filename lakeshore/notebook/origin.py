@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from lakeshore.base.notebook_names import notebook_in
 from lakeshore.base.text import encodable
 from lakeshore.planes.place import environment_id, machine_id, working_folder
+from lakeshore.worker.notebook_names import notebook_in
 
 MOST_CHARACTERS = 100_000
 """Maximum length of the source recorded with one job."""

@@ -103,6 +103,22 @@ def train(n):
         yield epoch
     return len(model.weights)
 """,
+    "decorator": """
+import functools
+def logged(function):
+    @functools.wraps(function)
+    def wrapper(*args):
+        n = "of the wrapper"
+        return (yield from function(*args))
+    return wrapper
+@logged
+def train(n):
+    model = Model()
+    for epoch in range(n):
+        model.weights.append(epoch), pause(epoch == 3)
+        yield epoch
+    return len(model.weights)
+""",
     "yield from": """
 def epochs(n):
     model = Model()

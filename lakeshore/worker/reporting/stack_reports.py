@@ -34,6 +34,8 @@ _LONGEST_NAME: Final = 100
 _LONGEST_LABEL: Final = 40
 _STATUS_BYTES: Final = 3500
 """A larger status has no room for a stack, since readers of many jobs skip frames above 4,096 bytes."""
+_SENT_FILE: Final = re.compile(r"^lakeshore \S+ ")
+"""Precedes the file of a function that was pickled by value."""
 _LITERAL: Final = re.compile(r"""(["'])((?:(?!\1).)*)\1?""")
 _NAME_BEFORE: Final = re.compile(r"(\w*)\W*$")
 
@@ -145,7 +147,7 @@ class StackReports:
             if place == UNKNOWN or len(self._numbers) >= most:
                 return -1
             self._numbers[key] = len(self._numbers)
-            file = encodable(shown_file(place.file)[-_LONGEST_NAME:])
+            file = encodable(_SENT_FILE.sub("", shown_file(place.file))[-_LONGEST_NAME:])
             text = encodable(_without_credentials(place.text or self._text_of(place))[:LONGEST_TEXT])
             new.append(
                 [self._numbers[key], file, place.line, encodable(place.function[:_LONGEST_NAME]), text]

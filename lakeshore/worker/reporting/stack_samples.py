@@ -83,12 +83,18 @@ def _awaited(link: object) -> Iterator[FrameType]:
             frame, link = link.cr_frame, link.cr_await
         elif type(link) is AsyncGeneratorType:
             frame, link = link.ag_frame, link.ag_await
-        elif type(link).__name__ in _ADAPTERS:  # they have no attribute for what they run
-            frame, link = None, next(iter(gc.get_referents(link)), None)
+        elif type(link).__name__ in _ADAPTERS:
+            frame, link = None, _adapted_by(link)
         else:
             return
         if frame is not None:
             yield frame
+
+
+def _adapted_by(adapter: object) -> object:
+    """Return the generator or the coroutine that an adapter runs. It has no attribute for that."""
+    parts = gc.get_referents(adapter)
+    return parts[0] if parts else None
 
 
 def _place_of(frame: FrameType) -> Place:
@@ -121,9 +127,15 @@ def is_users(place: Place) -> bool:
 
 
 def _is_hidden(place: Place) -> bool:
-    # The first line of a submitted cell is the magic, so frames on that line belong to generated code.
-    is_generated = place.line == 1 and place.file.startswith("<lakeshore ") and "%%lakeshore" in place.text
-    return is_generated or place.file.startswith((_PACKAGE, "<frozen importlib"))
+    return place.file.startswith((_PACKAGE, "<frozen importlib"))
+
+
+def _without_header(places: list[Place]) -> list[Place]:
+    """Leave out the generated function of a submitted cell, which is on the line of the magic."""
+    if len(places) < 2 or places[0].line != 1 or not places[0].file.startswith("<lakeshore "):
+        return places
+    runs_cell = (places[1].file, places[1].function) == (places[0].file, "<module>")
+    return places[1:] if runs_cell or "%%lakeshore" in places[0].text else places
 
 
 def _from_users_code(places: Sequence[Place]) -> Sequence[Place]:
@@ -142,7 +154,7 @@ def _from_function(places: Sequence[Place]) -> Sequence[Place]:
 
 def _shortened(places: Sequence[Place]) -> tuple[Place, ...]:
     """Keep the user's calls, the first call into each library, and the innermost calls."""
-    shown = (place for place in places if not _is_hidden(place))
+    shown = _without_header([place for place in places if not _is_hidden(place)])
     runs = [(is_own, list(run)) for is_own, run in groupby(shown, is_users)]
     kept: list[Place] = []
     for n, (is_own, run) in enumerate(runs, 1):

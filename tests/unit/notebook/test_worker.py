@@ -159,7 +159,7 @@ def test_the_end_of_a_process_is_counted() -> None:
     from lakeshore.notebook.kernel_workers import _Process
 
     daemon = _Process.__new__(_Process)
-    daemon.executed, daemon.current = 0, None
+    daemon.executed, daemon._running = 0, []
     daemon._take("01:28:21 start 01JOB pow attempt 1")
     assert (daemon.executed, daemon.current) == (0, "01JOB")
     daemon._take("01:28:21 retry 01JOB pow after 0.00 s: ValueError: math")

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
 from collections.abc import Iterator
-from types import CellType
-from typing import Any, Final
+from types import CellType, CodeType
+from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import suspended
 from lakeshore.base.text import first_line
@@ -19,39 +20,77 @@ _OURS: Final = ("_lakeshore_", "__lakeshore_")
 _GENERATOR: Final = "_lakeshore_result"
 
 
+class _Scope(NamedTuple):
+    """The variables of one running function or generator, and why others of them are missing."""
+
+    code: CodeType | None
+    values: dict[str, Any]
+    missing: dict[str, str]
+
+    @property
+    def is_wrapper(self) -> bool:
+        """Whether it takes only ``*args`` and ``**kwargs``, as the function of a decorator does."""
+        if self.code is None:
+            return False
+        named, star, _ = inspect.getargs(self.code)
+        return star is not None and not named
+
+
 def assign_locals(frames: list[StoredFrame], applied: Applied, values: dict[str, Any]) -> None:
     """Add the local variables to the job's globals in `values`, and make them the only assigned ones.
 
     If several running functions have a variable of one name, that of the outermost is taken.
     """
-    found: dict[str, Any] = {}
-    missing: dict[str, str] = {}
-    for index, frame in enumerate(frames):
-        for name in (*frame["variables"], *frame["cells"]):
-            stored = Kind.CELL.name_for(f"frame {index}:{name}")
-            if name in found or name in missing:
-                continue
-            if stored in applied.others:
-                found[name] = applied.others[stored]
-            elif (error := applied.errors.get(stored)) is not None:
-                missing[name] = _failure(error)
-            elif stored in applied.missing:
-                missing[name] = applied.missing[stored]
-    for name, value in _of_generators(values.get(_GENERATOR), set()):
-        found.setdefault(name, value)
+    scopes = [_of_frame(index, frame, applied) for index, frame in enumerate(frames)]
+    scopes += _of_generators(values.get(_GENERATOR), set())
+    scopes = [scope for scope in scopes if scope.values or scope.missing]
+    scopes = [scope for scope in scopes if not scope.is_wrapper] or scopes
 
     for name in [name for name in values if name.startswith(_OURS)]:
         del values[name]
     applied.assigned = []
-    applied.missing = {name: why for name, why in missing.items() if _is_users(name)}
+    applied.missing = {}
     if _GENERATOR in applied.errors:
         applied.missing["the generator"] = _failure(applied.errors[_GENERATOR])
-    for name, value in found.items():
-        values.pop(name, None)  # a global of that name is hidden, even by an empty cell
-        with contextlib.suppress(ValueError):  # the function has not assigned it yet
-            if _is_users(name):
+    taken: set[str] = set()
+    for scope in scopes:
+        for name in filter(_is_users, sorted({*scope.values, *scope.missing} - taken)):
+            taken.add(name)
+            values.pop(name, None)  # a global of that name is hidden, even by an empty cell
+            if name in scope.missing:
+                applied.missing[name] = scope.missing[name]
+                continue
+            value = scope.values[name]
+            with contextlib.suppress(ValueError):  # the function has not assigned it yet
                 values[name] = value.cell_contents if type(value) is CellType else value
                 applied.assigned.append(name)
+
+
+def _of_frame(index: int, frame: StoredFrame, applied: Applied) -> _Scope:
+    prefix = Kind.CELL.name_for(f"frame {index}:")  # as in `position.capture`
+    scope = _Scope(applied.others.get(f"{prefix}the code"), {}, {})
+    for name in (*frame["variables"], *frame["cells"]):
+        stored = prefix + name
+        if stored in applied.missing:
+            scope.missing[name] = applied.missing[stored]
+        elif stored in applied.errors:
+            scope.missing[name] = _failure(applied.errors[stored])
+        elif stored in applied.others:
+            scope.values[name] = applied.others[stored]
+    return scope
+
+
+def _of_generators(generator: object, seen: set[int]) -> Iterator[_Scope]:
+    """Yield the scope of a suspended generator, and then of the generators that it takes values from."""
+    if type(generator) is not LeftInJob or id(generator) in seen:
+        return
+    seen.add(id(generator))
+    position = next(iter(generator.arguments), None)
+    if type(position) is not suspended.Position:  # it has finished, or a library has saved it in its own way
+        return
+    yield _Scope(position.code, suspended.variables_among(position, generator.state), {})
+    for value in generator.state:
+        yield from _of_generators(value, seen)
 
 
 def _failure(error: BaseException) -> str:
@@ -59,18 +98,4 @@ def _failure(error: BaseException) -> str:
 
 
 def _is_users(name: str) -> bool:
-    return name.isidentifier() and not name.startswith((*_OURS, "__class__"))
-
-
-def _of_generators(generator: object, seen: set[int]) -> Iterator[tuple[str, Any]]:
-    """Yield the variables of a suspended generator, and then of the generators that it takes values from."""
-    if type(generator) is not LeftInJob or id(generator) in seen:
-        return
-    seen.add(id(generator))
-    position = next(iter(generator.arguments), None)
-    if type(position) is not suspended.Position:  # it has finished, or a library has saved it in its own way
-        return
-    frame_values = generator.state
-    yield from suspended.variables_among(position, frame_values).items()
-    for value in frame_values:
-        yield from _of_generators(value, seen)
+    return name.isidentifier() and not name.startswith(_OURS) and name != "__class__"

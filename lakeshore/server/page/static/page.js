@@ -348,7 +348,10 @@ function showDisplay(parent, display) {
     }
   } else {
     const text = display.get("text/plain") ?? display.get("text/markdown");
-    if (typeof text === "string") parent.append(element("pre", text.slice(0, 20000)));
+    // This page draws only images and text, since a job's HTML could run scripts with the viewer's token.
+    const removed = [...display.keys()].filter((mime) => mime !== "text/plain" && display.get(mime) !== text).slice(0, 4).join(", ");
+    const note = removed ? `\n[not shown on this page: ${removed.slice(0, 200)}. Use %lakeshore stream in a notebook]` : "";
+    if (typeof text === "string" || note) parent.append(element("pre", ((typeof text === "string" ? text.slice(0, 20000) : "") + note).trim()));
   }
   while (parent.childElementCount > PICTURES) parent.firstChild.remove();
 }
