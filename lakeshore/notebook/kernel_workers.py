@@ -530,6 +530,7 @@ def difference(worker: KernelWorker, wanted: Options) -> str | None:
     if not (has_kind and wanted.root in (None, worker.root) and wanted.allow_pickled <= worker.allow_pickled):
         advice = " and was not changed. To change it"
     elif is_any_number and worker.n_starts > 1:
+        wanted = replace(wanted, root=worker.root, allow_pickled=worker.allow_pickled)
         wanted = replace(wanted, process=False, workers=worker.n_processes + 1)
         advice = f", and no second one was started. To run {wanted.workers} jobs at once"
     else:

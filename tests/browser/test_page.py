@@ -33,7 +33,7 @@ def told(evil: str) -> Iterator[Any]:
     print("\x1b[31mred\x1b[0m", "bar 1\rbar 2", evil)
     yield {"loss": 0.5, "pair": (1, 2), "big": 2**60, "note": evil}
     Steps.go.wait(120)
-    yield {"loss": np.float64(0.25), "n": np.int32(-3), "half": np.float16(1.5), "row": np.zeros(2)}
+    yield {"rate": np.float64(0.25), "n": np.int32(-3), "half": np.float16(1.5), "row": np.zeros(2)}
     yield "the last"
     return {"done": True}
 
@@ -94,7 +94,7 @@ def test_a_job_is_watched_from_its_first_value_to_its_result(plane: Dispatch, pa
         assert page.locator("section[aria-label=Result] pre").inner_text() == "{done: True}"
         values.get_by_text("the last").wait_for()
         assert values.all_inner_texts()[-2:] == [
-            "{loss: 0.25, n: -3, half: 1.5, row: array f8 (2)}",
+            "{rate: 0.25, n: -3, half: 1.5, row: array f8 (2)}",
             "the last",
         ]
         assert page.evaluate("document.activeElement.id") == "to-queue"  # what changed left the focus alone

@@ -1,7 +1,8 @@
 """Decide when a running job's stack is written. See `lakeshore.metrics.stacks` for the format.
 
-The stack is sampled twice a second. A change waits for the next status that the job writes anyway. Only a
-job that has stayed in a new place for two samples gets a status of its own, up to `MOST_OWN` times.
+The stack is sampled twice a second. A change waits for the job's next measurement of its resource use, which
+is written anyway. Only a job that has stayed in a new place for two samples gets a status of its own, up to
+`MOST_OWN` times.
 """
 
 from __future__ import annotations
@@ -73,6 +74,7 @@ class StackReports:
         self._numbers: dict[tuple[str, int, str], int] = {}
         self._n_written = 0  # of these numbers
         self._n_own = 0
+        self._usage: object = None  # in the latest status
 
     def begin_round(self) -> None:
         """Take a sample soon. The heartbeat calls this."""
@@ -116,15 +118,19 @@ class StackReports:
     def add_to(self, reports: list[dict[str, Any]]) -> Callable[[], None] | None:
         """Add a stack that has changed to the values of a commit. Call the result if that commit succeeds."""
         stack = self._stack
+        status = reports[-1]
+        is_measured = status.get("usage") != self._usage
+        self._usage = status.get("usage")
         if stack is None or stack is self._written:
             return None
+        if not (is_measured or stack is self._announced or self._written is None):
+            return None  # a job may report its progress ten times a second
         # The lines of a commit that failed are described again.
         self._numbers = dict(islice(self._numbers.items(), self._n_written))
         places: list[list[Any]] = []
         sections = [
             [each.label, [self._number_of(place, places) for place in each.places]] for each in stack.sections
         ]
-        status = reports[-1]
         entry = [stack.seconds, int(stack.condition), sections]
         if places or len(wire.pack(status)) > _STATUS_BYTES:
             common: dict[str, Any] = {

@@ -289,8 +289,9 @@ def test_a_detached_worker_takes_all_jobs_and_is_started_once(plane, workers, tm
     pid = pid_of(plane)
     started = workers.start(plane, "q", detach=True)
     assert (started.pid, started.kind, started.state, started.root) == (pid, "detached", "running", root)
-    assert workers.start(plane, "q", detach=True) is started
     assert workers.difference(started, workers.Options(detach=True)) is None
+    assert workers.start(plane, "q", detach=True) is started
+    assert f"--detach --workers 2 --root {root}" in workers.difference(started, workers.Options(detach=True))
     elsewhere = workers.Options(detach=True, root="/b")
     assert "worker start q --detach --root /b" in workers.difference(started, elsewhere)
     assert SyncQueue("q", dispatch=plane).call(thunk(abs, -2), timeout=60) == 2

@@ -21,6 +21,7 @@ class Job:
     def __init__(self):
         self.n_own = 0
         self.places = ()
+        self.status = {"usage": [0]}
         self.reader = StackReader()
         job = SimpleNamespace(started_at=time.monotonic())
         self.reports = StackReports(job, [self], lambda *_: None, self.count)
@@ -39,8 +40,9 @@ class Job:
         for _ in range(2 * rounds):
             self.reports.flush_due()
 
-    def commit(self, *, succeeds=True):
-        values = [STATUS]
+    def commit(self, *, succeeds=True, is_measured=True):
+        self.status = STATUS | {"usage": [self.status["usage"][0] + is_measured]}
+        values = [self.status]
         confirm = self.reports.add_to(values)
         if succeeds and confirm is not None:
             confirm()
@@ -58,11 +60,12 @@ def test_a_known_line_is_only_a_number_in_a_status_that_is_written_anyway():
         job.stay(7, line)
         assert len(job.commit()) == 2
     job.stay(7, 1)
+    assert job.commit(is_measured=False) == [job.status]
     (status,) = job.commit()
-    assert len(wire.pack(status)) - len(wire.pack(STATUS)) < 20
+    assert len(wire.pack(status)) - len(wire.pack(job.status)) < 20
     assert (job.shown(), job.n_own) == ([7, 1], 0)
     job.stay(7, 1, rounds=5)
-    assert (job.commit(), job.n_own) == ([STATUS], 0)
+    assert (job.commit(), job.n_own) == ([job.status], 0)
 
 
 def test_the_lines_and_the_extra_statuses_are_limited():
