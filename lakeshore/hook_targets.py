@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from lakeshore.base import call_hooks, hooks
+    from lakeshore.base import call_hooks, frame_hooks, hooks
     from lakeshore.cell_jobs.fetch import bring_back_all
     from lakeshore.cell_jobs.ipython_cell import submit_cell
     from lakeshore.cell_jobs.reuse.call_identity import identify
@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from lakeshore.cells.call_settings.sender import read
     from lakeshore.cells.call_values import as_variable
     from lakeshore.cells.ending import keeping
+    from lakeshore.cells.frames import packed_frames
     from lakeshore.cells.generators import kept
     from lakeshore.cells.load import variables
     from lakeshore.cells.resume.calls.running import ResumingCall
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     call_hooks.read_surroundings = read
     call_hooks.seeded_states = seeded_states
     call_hooks.starting_from = starting_from
+    frame_hooks.packed_frames = packed_frames
     hooks.before_reading_key = before_reading
     hooks.before_writing_key = before_writing
     hooks.bring_back_files = bring_back_all

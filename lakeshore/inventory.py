@@ -46,6 +46,10 @@ class Inventory:
         The GPUs that a worker was given, or that its job has or waits for.
     n_unavailable_gpus : int
         How many of `gpus` no job can get at present, for example because another program fills them.
+    takes_interrupts : bool
+        Whether a worker with this inventory passes interrupts on to its jobs. Earlier releases do not.
+    notebook : str
+        If the worker stops with a kernel, the path of that kernel's notebook.
     """
 
     python: str
@@ -56,6 +60,8 @@ class Inventory:
     gpus: tuple[str, ...] = ()
     gpu_reports: tuple[GpuReport, ...] = ()
     n_unavailable_gpus: int = 0
+    takes_interrupts: bool = True
+    notebook: str = ""
 
     @property
     def is_blocked(self) -> bool:
@@ -72,6 +78,10 @@ class Inventory:
             "paths": list(filter(is_plain_text, self.paths)),
             "gpus": list(self.gpus),
         }
+        if self.takes_interrupts:
+            data["takes_interrupts"] = True
+        if self.notebook and is_plain_text(self.notebook):
+            data["notebook"] = self.notebook
         if self.gpu_reports:
             data["gpu_reports"] = [report._asdict() for report in self.gpu_reports]
             data["n_unavailable_gpus"] = self.n_unavailable_gpus
@@ -93,6 +103,9 @@ class Inventory:
                 texts = [python, system, *packages, *packages.values(), *modules, *paths, *gpus]
                 if len(texts) <= _MOST and all(map(is_plain_text, texts)):
                     made = cls(python, system, packages, frozenset(modules), tuple(paths), tuple(gpus))
+                    made = replace(made, takes_interrupts=optional.get("takes_interrupts") is True)
+                    if is_plain_text(optional.get("notebook")):
+                        made = replace(made, notebook=str(optional["notebook"]))
                     return made._with_reports(optional)
         raise ValueError(
             "inventory: expected a map with the keys python, platform, packages, modules, paths and gpus, "

@@ -38,8 +38,9 @@ def parse_states(text: str, allowed: Collection[State] = tuple(State)) -> list[S
 class Transition:
     """A transition from one of `sources` to `target`, made by the plane method `verb`.
 
-    `nack` has two transitions, depending on its `retry` argument. If `guarded` is true, the caller must hold
-    the claim: its worker id must match, and so must its fence if it passes one.
+    `nack` has three transitions, depending on its `retry` argument and on whether the attempt was
+    interrupted. If `guarded` is true, the caller must hold the claim: its worker id must match, and so must
+    its fence if it passes one.
     """
 
     verb: str
@@ -58,6 +59,7 @@ TRANSITIONS: Final = (
     Transition("ack", _RUNNING, State.SUCCEEDED, guarded=True),
     Transition("nack_retry", _RUNNING, State.QUEUED, guarded=True),
     Transition("nack_fail", _RUNNING, State.FAILED, guarded=True),
+    Transition("nack_cancel", _RUNNING, State.CANCELLED, guarded=True),
     Transition("release", _RUNNING, State.QUEUED, guarded=True),
     Transition("hold", _OPEN, State.QUEUED),
     Transition("fail_dependent", frozenset({State.QUEUED}), State.FAILED),

@@ -1,61 +1,54 @@
-"""Make ``%debug`` and ``%pdb`` open in the frames that a failed cell had in its job, or say why they cannot.
+"""Make ``%debug``, ``%pdb`` and ``%lakeshore debug`` open a job's frames, or say why they cannot.
 
-The frames are rebuilt from the records of `lakeshore.cells.frames` when the debugger first opens, so a
-failure that nobody debugs loads nothing.
+The frames are read and rebuilt when the debugger opens, so a failure that nobody debugs loads nothing.
 """
 
 from __future__ import annotations
 
-import ast
 import contextlib
 import functools
-import io
-import linecache
-import pickle
 import sys
 import traceback
 from collections.abc import Callable, Iterator
-from types import CodeType, FrameType, FunctionType, TracebackType
+from types import CodeType, TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
-from lakeshore.analysis.bytecode import inner_codes
-from lakeshore.base.patching import Patches
+from lakeshore.base.patching import Patches, replaced
+from lakeshore.base.short_ids import shorten_ids
+from lakeshore.base.text import first_line, visible
+from lakeshore.errors import DispatchError, LakeshoreError
 from lakeshore.notebook.tables import say
+from lakeshore.states import State
 
 if TYPE_CHECKING:
-    from lakeshore.cells.frames import Frame, Summary, Value
+    from lakeshore.cell_jobs.rebuilt_frames import RebuiltFrames
+    from lakeshore.cells.frames import Frame
+    from lakeshore.planes.contract import JobRow, Plane
 
 _ATTRIBUTE: Final = "_lakeshore_post_mortem"
 _NO_FRAMES: Final = (
-    "there are no frames to debug, because this error was not raised by code in this notebook. %debug can "
-    "open a job only after a %%lakeshore run cell has raised an exception. To debug other code, run it in "
-    "such a cell, or in a plain one"
+    "there are no frames to debug, because this error was raised neither by code in this notebook nor by "
+    "that of a job. To open a job that has failed, run %lakeshore debug JOB"
 )
 _COPIES: Final = (
     "these frames are copies from the job, which has ended. Large values are summarized, and global "
     "variables have their current values in the notebook"
 )
+_NO_VALUES: Final = (
+    "the frames have no variables here. Other users can read this store, so the variables stayed in the "
+    "LAKESHORE_HOME of the job's worker. To see them, debug the job with that account on that machine"
+)
 _patches = Patches()
 
 
 def watch_debugger(shell: Any, magic: CodeType) -> None:
-    """Redirect the shell's post-mortem debugger for the errors that `magic` raises."""
+    """Redirect the shell's post-mortem debugger for the errors of jobs, and those that `magic` raises."""
 
     def redirecting(debugger: Callable[..., None]) -> Callable[..., None]:
         @functools.wraps(debugger)
         def redirected(force: bool = False) -> None:
-            if not (force or shell.call_pdb):
-                return
-            error = getattr(sys, "last_value", None)
-            post_mortem = getattr(error, _ATTRIBUTE, None)
-            if error is not None and isinstance(post_mortem, _PostMortem):
-                say([_COPIES])
-                with _as_last_traceback(shell, error, post_mortem.traceback):
-                    debugger(force=force)
-            elif _ends_in_magic(getattr(sys, "last_traceback", None), magic, shell.user_global_ns):
-                say([_NO_FRAMES])
-            else:
-                debugger(force=force)
+            if force or shell.call_pdb:
+                _debug_last(shell, magic, functools.partial(debugger, force=force))
 
         return redirected
 
@@ -69,9 +62,92 @@ def restore_debugger() -> None:
 
 
 def attach_frames(error: BaseException, frames: list[Frame] | None, namespace: dict[str, Any]) -> None:
-    """Let the debugger open in a job's frames. Call this after loading the job's variables."""
+    """Let the debugger open in a cell's frames. Call this after loading the job's variables."""
+    from lakeshore.cell_jobs.rebuilt_frames import RebuiltFrames  # most cells succeed
+
     if frames:
-        vars(error)[_ATTRIBUTE] = _PostMortem(frames, namespace)
+        vars(error)[_ATTRIBUTE] = RebuiltFrames(frames, namespace)
+
+
+def debug_job(shell: Any, plane: Plane, id: str) -> None:
+    """Open the debugger in the frames of a job's last error.
+
+    Raises
+    ------
+    DispatchError
+        If the job has no frames, or belongs to another member.
+    """
+    frames = _stored_frames(shell, plane, id)
+    _open(shell, frames, functools.partial(shell.InteractiveTB.debugger, force=True))
+
+
+def _debug_last(shell: Any, magic: CodeType, debugger: Callable[[], None]) -> None:
+    """Debug the failure that a panel has shown, or else the kernel's last exception."""
+    from lakeshore.notebook import shown_failures  # loading the extension needs neither
+    from lakeshore.queues import failures
+
+    error = getattr(sys, "last_value", None)
+    job = failures.job_of(error)
+    frames = getattr(error, "__dict__", {}).get(_ATTRIBUTE)
+    shown = shown_failures.latest()
+    if shown is not None and (job is None or shown.id != job.id):
+        job, frames = shown, None
+    is_ours = _ends_in_magic(getattr(sys, "last_traceback", None), magic, shell.user_global_ns)
+    if frames is not None:
+        say([_COPIES])
+        _open(shell, frames, debugger)
+    elif job is not None:
+        try:
+            frames = _stored_frames(shell, job.plane, job.id)
+        except LakeshoreError as problem:
+            say([str(problem)])
+            if error is not None and not is_ours:  # the notebook's own frames may still be of use
+                debugger()
+        else:
+            _open(shell, frames, debugger)
+    elif is_ours:
+        say([_NO_FRAMES])
+    else:
+        debugger()
+
+
+def _stored_frames(shell: Any, plane: Plane, id: str) -> RebuiltFrames:
+    """Read the frames of a job, and say what they are."""
+    from lakeshore.cell_jobs.rebuilt_frames import RebuiltFrames  # as above
+    from lakeshore.cells.consent import has_consent
+    from lakeshore.operations import post_mortems
+    from lakeshore.planes.base import existing_row
+
+    row = existing_row(plane, id, "debug")
+    found = post_mortems.read(plane, row)
+    if found is None:
+        raise DispatchError(shorten_ids(f"there are no frames to debug, because job {id} {_why_none(row)}"))
+    subject = f"job {id}"
+    if found.attempt == row["attempt"] and row["state"] != State.RUNNING:
+        subject += f" ({visible(first_line(row['error'] or '', 200))})"
+    else:
+        subject = f"attempt {found.attempt} of {subject}"
+    note = f"these frames are copies from {subject}. Large values are summarized"
+    say([shorten_ids(note), *([] if found.has_values else [_NO_VALUES])])
+    return RebuiltFrames(found.frames, shell.user_ns, is_trusted=found.is_own or has_consent(plane, id))
+
+
+def _why_none(row: JobRow) -> str:
+    if row["state"] == State.SUCCEEDED:
+        return "has succeeded"
+    if row["state"] == State.RUNNING:
+        return f"is still running. To see where it is, run %lakeshore stack {row['id']}"
+    if row["state"] == State.QUEUED:
+        return "is queued"
+    if row["state"] == State.CANCELLED and "interrupted_at" not in row:
+        return "was cancelled. A job keeps its frames if you stop it with %lakeshore interrupt instead"
+    error = visible(first_line(row["error"] or "", 200))
+    if 'File "' not in (row["traceback"] or ""):
+        return f"did not end with an exception in its own code: {error}"
+    return (
+        "has stored none. Calls of executors and whole notebooks never do, and neither do older workers or "
+        f"control planes. The job ended with {error}"
+    )
 
 
 def _ends_in_magic(last: TracebackType | None, magic: CodeType, namespace: dict[str, Any]) -> bool:
@@ -84,135 +160,19 @@ def _ends_in_magic(last: TracebackType | None, magic: CodeType, namespace: dict[
     return False
 
 
+def _open(shell: Any, frames: RebuiltFrames, debugger: Callable[[], None]) -> None:
+    with _as_last_traceback(shell, frames.traceback):
+        debugger()
+
+
 @contextlib.contextmanager
-def _as_last_traceback(shell: Any, error: BaseException, rebuilt: TracebackType) -> Iterator[None]:
+def _as_last_traceback(shell: Any, rebuilt: TracebackType) -> Iterator[None]:
     """Put a traceback in each place where some version of IPython looks for the one to debug."""
-    original = error.__traceback__
-    error.__traceback__ = rebuilt
+    error = Exception().with_traceback(rebuilt)
     # IPython skips the first entry of this one, which is normally its own frame.
     shell.InteractiveTB.tb = TracebackType(rebuilt, rebuilt.tb_frame, rebuilt.tb_lasti, rebuilt.tb_lineno)
     try:
-        yield
+        with replaced(sys, last_value=error, last_exc=error, last_traceback=rebuilt):
+            yield
     finally:
-        error.__traceback__ = original
         shell.InteractiveTB.tb = None
-
-
-class NotRecorded:
-    """Stands for a local value of a job that is not available. It has an array's shape, dtype and device."""
-
-    def __init__(self, summary: Summary) -> None:
-        vars(self).update(summary["facts"])
-        self._summary = summary
-
-    def __repr__(self) -> str:
-        summary = self._summary
-        description = summary["description"]
-        if "dtype" in summary["facts"]:
-            description += f", {summary['facts']['dtype']}"
-        return f"<{description}; not available because {summary['reason']}>"
-
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("_"):
-            raise AttributeError(name)
-        raise AttributeError(f"cannot read {name!r} of {self!r}")
-
-    def _refuse(self, *_: object) -> Any:
-        raise TypeError(f"cannot use {self!r}")
-
-    # The defaults of the first two would give answers that the real value may not give.
-    __bool__ = __eq__ = __len__ = __iter__ = __getitem__ = __call__ = _refuse
-    __hash__ = object.__hash__
-
-
-class _PostMortem:
-    """The recorded frames of an error, and the values that the notebook's variables in them had then."""
-
-    def __init__(self, frames: list[Frame], namespace: dict[str, Any]) -> None:
-        self._frames = frames
-        self._namespace = namespace
-        values = [value for frame in frames for value in (frame["values"] or {}).values()]
-        names = {each["variable"] for value in values for each in value["parts"]}
-        names |= {value["summary"]["variable"] for value in values if value["pickled"] is None}
-        self._variables = {name: namespace[name] for name in names if name is not None and name in namespace}
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle as None, so that a job can receive the error."""
-        return type(None), ()
-
-    @functools.cached_property
-    def traceback(self) -> TracebackType:
-        """A traceback of new frames, which have the places and the local values of the recorded ones."""
-        rebuilt = None
-        for record in reversed(self._frames):
-            _register_excerpt(record)
-            frame = self._rebuild(record)
-            rebuilt = TracebackType(rebuilt, frame, frame.f_lasti, record["line"])
-        assert rebuilt is not None
-        return rebuilt
-
-    def _rebuild(self, record: Frame) -> FrameType:
-        """Return a frame that has ended at the recorded line, by running code that only raises there."""
-        names = self._namespace
-        if record["module"] is not None:
-            module = sys.modules.get(record["module"])
-            names = {"__name__": record["module"], **getattr(module, "__dict__", {})}
-        values = {name: self._load(value) for name, value in (record["values"] or {}).items()}
-        code = _raising_code(record)
-        try:
-            if record["values"] is None:
-                exec(code, names)  # noqa: S102 - our own code
-            else:
-                FunctionType(code, names)(*(values[name] for name in record["arguments"]))
-        except AssertionError as error:
-            *_, (frame, _) = traceback.walk_tb(error.__traceback__)
-        frame.f_locals.update(values)
-        return frame
-
-    def _load(self, value: Value) -> Any:
-        if value["pickled"] is not None:
-            with contextlib.suppress(Exception):  # loading runs the user's code, and may import any package
-                return _Unpickler(value["pickled"], list(map(self._stand_in, value["parts"]))).load()
-            return NotRecorded(value["summary"])
-        return self._stand_in(value["summary"])
-
-    def _stand_in(self, summary: Summary) -> Any:
-        return self._variables.get(summary["variable"] or "", NotRecorded(summary))
-
-
-class _Unpickler(pickle.Unpickler):
-    def __init__(self, pickled: bytes, parts: list[Any]) -> None:
-        super().__init__(io.BytesIO(pickled))
-        self._parts = parts
-
-    def persistent_load(self, index: int) -> Any:
-        return self._parts[index]
-
-
-def _raising_code(record: Frame) -> CodeType:
-    """Compile code with the name, the place and the parameters of a frame, which raises `AssertionError`."""
-    is_function = record["values"] is not None
-    source = "assert False"
-    if is_function:
-        source = f"def function({', '.join(record['arguments'])}): {source}"
-    tree = ast.parse(source)
-    for node in ast.walk(tree):
-        line = record["first_line"] if isinstance(node, (ast.FunctionDef, ast.arg)) else record["line"]
-        ast.copy_location(node, ast.Pass(lineno=line, end_lineno=line, col_offset=0, end_col_offset=0))
-    code = compile(tree, record["file"], "exec", dont_inherit=True, optimize=0)
-    if is_function:
-        (code,) = inner_codes(code)
-    return code.replace(co_name=record["name"], co_qualname=record["name"])
-
-
-def _register_excerpt(record: Frame) -> None:
-    """Let the debugger list the source of a file that exists only on the worker's machine."""
-    file = record["file"]
-    excerpt = record["excerpt"]
-    if not excerpt or linecache.getline(file, record["line"]).strip():
-        return
-    lines = list(linecache.getlines(file))
-    lines += ["\n"] * (max(excerpt) - len(lines))
-    for number, text in excerpt.items():
-        lines[number - 1] = text
-    linecache.cache[file] = (sum(map(len, lines)), None, lines, file)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore import wire
 from lakeshore.analysis import lazy_imports
@@ -19,7 +19,7 @@ from lakeshore.analysis.editable import is_editable, roots_of, version_of
 from lakeshore.base.patching import tolerating
 from lakeshore.base.text import encodable
 from lakeshore.cells.clients import lending
-from lakeshore.cells.frames import frames_of
+from lakeshore.cells.frames import frames_of, record_early
 from lakeshore.cells.hardware import hardware
 from lakeshore.cells.inferred_inputs import infer_inputs
 from lakeshore.cells.last_value import as_result
@@ -77,6 +77,8 @@ from lakeshore.worker.output import Sink
 if TYPE_CHECKING:
     from lakeshore.shipping.own_folders.running import OwnFolder
 
+_STOPS: Final = (JobCancelled, KeyboardInterrupt)
+
 
 def run_steps(parts: list[Any], cell: Cell, result: str | None, sink: Sink) -> Any:
     """Run a cell. `lakeshore.cells.job.run_cell` describes the arguments."""
@@ -102,11 +104,14 @@ def run_steps(parts: list[Any], cell: Cell, result: str | None, sink: Sink) -> A
             )
             notes = _load(shell, cell, Parcel.read(cell["records"], parts), variables, sink, snapshot)
             error = _execute(shell, cell, variables, sink, notes, snapshot)
+            if error is not None and not isinstance(error, JobCancelled):
+                with tolerating("record the frames of the error"):
+                    record_early(error)
             value = None if error is not None or result is None else _result(shell, result)
     if "resident" not in cell:
         live_objects.current.forget_objects()
         live_objects.current.groups.clear()
-    may_run_again = error is not None and (cell["may_retry"] or isinstance(error, JobCancelled))
+    may_run_again = error is not None and (cell["may_retry"] or isinstance(error, _STOPS))
     if not may_run_again:
         environment.discard(run.invocation_id or "", may_be_requeued=error is not None)
         backups.discard(run.invocation_id or "")
@@ -348,7 +353,7 @@ def _execute(
                 error = shell.execute(cell)
             os_process.exit_if_forked(sink.process, error)
             sink.finish(has_failed=error is not None)
-        except JobCancelled as stopped:  # between two statements, or just after the last
+        except _STOPS as stopped:  # between two statements, or just after the last
             sink.finish()
             error = stopped
 
@@ -374,7 +379,7 @@ def _execute(
     if returned_modules:
         others[MODULES] = returned_modules
     notes += modules.notes()
-    others |= _value_and_error(shell, error)
+    others |= _value_and_error(shell, cell, error)
     # A kernel of an earlier release cannot assemble content from pieces.
     split = Split(sink.content.is_possible, sink.content.folder if "resident" in cell else None)
     with without_collections():
@@ -413,13 +418,14 @@ def _execute(
     return error
 
 
-def _value_and_error(shell: JobShell, error: BaseException | None) -> dict[str, Any]:
+def _value_and_error(shell: JobShell, cell: Cell, error: BaseException | None) -> dict[str, Any]:
     """Return the cell's last value, its error and the error's frames, by their names in a parcel."""
     found = {VALUE: shell.values[0]} if shell.values else {}
     if error is not None and not isinstance(error, JobCancelled):
         found[ERROR] = error
-        with tolerating("record the frames of the error"):
-            found[FRAMES] = frames_of(error, shell.user_ns)
+        if not cell.get("has_owner"):  # other members can read the parcel
+            with tolerating("record the frames of the error"):
+                found[FRAMES] = frames_of(error, shell.user_ns)
     return found
 
 
@@ -436,7 +442,7 @@ def _store_without_changes(
     shell: JobShell, cell: Cell, variables: JobVariables, sink: Sink, error: BaseException | None
 ) -> None:
     """Store only how a cell has ended. Its other changes would not match the tensors that were lost."""
-    ending, parcel = variables.discard(_value_and_error(shell, error))
+    ending, parcel = variables.discard(_value_and_error(shell, cell, error))
     _add_execution(ending, shell, cell)
     ending["format"] = cell["format"]
     ending["environment"] = {}

@@ -265,6 +265,8 @@ class Cell(TypedDict):
         The job takes no snapshots without it. Old kernels and ``--no-resume`` omit it.
     lookups : Lookups
         Old kernels omit it.
+    has_owner : bool
+        Whether a personal token has submitted it. Old kernels omit it.
     """
 
     format: int
@@ -300,6 +302,7 @@ class Cell(TypedDict):
     resident: NotRequired[Residency]
     snapshots: NotRequired[Snapshots]
     lookups: NotRequired[Lookups]
+    has_owner: NotRequired[bool]
     replay: NotRequired[Replay]
 
 

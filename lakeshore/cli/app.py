@@ -31,6 +31,7 @@ _SECTIONS: Final[dict[str, dict[str, Callable[..., object]]]] = {
         "ls": jobs.list_jobs,
         "status": space.status,
         "show": jobs.show,
+        "stack": jobs.stack,
         "why": jobs.why,
         "result": jobs.result,
         "stream": jobs.stream,
@@ -40,6 +41,7 @@ _SECTIONS: Final[dict[str, dict[str, Callable[..., object]]]] = {
         "open": open_page,
     },
     "Manage jobs and queues": {
+        "interrupt": jobs.interrupt,
         "cancel": jobs.cancel,
         "requeue": jobs.requeue,
         "tag": jobs.tag,

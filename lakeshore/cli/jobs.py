@@ -190,6 +190,16 @@ def show(plane: Plane, ref: Id, owner: Owner = None, json: Json = False) -> None
     answer(fields, lambda _: output.print_job(job.fields(reason, "lakeshore")), json=json)
 
 
+@with_plane
+def stack(plane: Plane, ref: Id, json: Json = False) -> None:
+    """Show where the code of a running job is."""
+    from lakeshore.operations.stack import stack_text
+
+    id = find_id(plane, ref)
+    text = stack_text(plane, id)
+    answer({"id": id, "stack": text}, text.rstrip("\n"), json=json)
+
+
 def _after_timeout(plane: Plane, id: str, advice: str) -> str:
     """Return the end of a timeout's message: what blocks the job, or else the advice on how to continue."""
     with contextlib.suppress(DispatchError):
@@ -399,6 +409,33 @@ def cancel(
 
 
 @with_plane
+def interrupt(
+    plane: Plane,
+    refs: Ids = None,
+    state: States = None,
+    queue: OfQueue = None,
+    everything: Annotated[
+        bool, Option("--all", help="Interrupt all queued and running jobs in the queue given by --queue.")
+    ] = False,
+    owner: Owner = None,
+    yes: Yes = False,
+    json: Json = False,
+) -> None:
+    """Raise KeyboardInterrupt in running jobs.
+
+    A job that catches it and returns has succeeded. Any other job is cancelled, and so is a queued one.
+    """
+    from lakeshore.operations import interrupts
+
+    with selecting(owner):
+        ids = _choose(plane, "interrupt", refs, state, queue, everything=everything, yes=yes)
+    outcomes = interrupts.interrupt(plane, ids)
+    changed = {id: outcome.sent for id, outcome in outcomes.items()}
+    reasons = {id: f"was not interrupted. {outcome.reason}" for id, outcome in outcomes.items()}
+    _answer_changed(changed, "interrupted", reasons, json=json)
+
+
+@with_plane
 def requeue(
     plane: Plane,
     refs: Ids = None,
@@ -414,7 +451,7 @@ def requeue(
     yes: Yes = False,
     json: Json = False,
 ) -> None:
-    """Queue failed or cancelled jobs again.
+    """Queue failed or cancelled jobs again, with the code as it was submitted.
 
     If other jobs failed because they depend on a requeued job, they are queued again too.
     """
@@ -423,6 +460,8 @@ def requeue(
     outcomes = actions.requeue(plane, ids, resume=resume)
     changed = {id: outcome.requeued for id, outcome in outcomes.items()}
     reasons = {id: outcome.reason for id, outcome in outcomes.items()}
+    if any(changed.values()) and not json:
+        output.note("a requeued job runs the code as it was submitted. To run changed code, submit it again")
     _answer_changed(changed, "queued again", reasons, json=json)
 
 

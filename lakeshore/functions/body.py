@@ -21,6 +21,7 @@ from collections.abc import (
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import Context, copy_context
+from functools import partial
 from types import coroutine
 from typing import Any, NoReturn
 
@@ -107,14 +108,23 @@ def run_body(
 
 def run_generator(generator: Generator[Any, Any, Any], emit: Callable[[Any], None], yields: Yields) -> Any:
     """Pass each value of a generator to `yields` and to `emit`, and return its result."""
+    advance: Callable[[], Any] = generator.__next__
     with closing_on_error(generator):
         while True:
             try:
-                value = next(generator)
-            except StopIteration as stop:
-                return stop.value
-            yields.add(value)
-            emit(value)
+                while True:
+                    try:
+                        value = advance()
+                    except StopIteration as stop:
+                        return stop.value
+                    advance = generator.__next__
+                    yields.add(value)
+                    emit(value)
+            except KeyboardInterrupt:
+                if not getattr(generator, "gi_suspended", False):
+                    raise
+                # It came between two steps, but only the generator can catch it.
+                advance = partial(generator.throw, KeyboardInterrupt)
 
 
 @contextmanager
@@ -133,10 +143,19 @@ def closing_on_error(generator: Generator[Any, Any, Any]) -> Iterator[None]:
 async def _run_async_generator(
     generator: AsyncGenerator[Any, Any], emit: Callable[[Any], None], yields: Yields
 ) -> None:
+    advance: Callable[[], Awaitable[Any]] = generator.__anext__
     try:
-        async for value in generator:
-            yields.add(value)
-            emit(value)
+        while True:
+            try:
+                value = await advance()
+            except StopAsyncIteration:
+                return
+            advance = generator.__anext__
+            try:
+                yields.add(value)
+                emit(value)
+            except KeyboardInterrupt:  # as in `run_generator`
+                advance = partial(generator.athrow, KeyboardInterrupt)
     except BaseException as error:
         try:
             await generator.aclose()

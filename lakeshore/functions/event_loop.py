@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Generator
 from contextvars import copy_context
+from types import coroutine
 from typing import Any, NoReturn
 
+from lakeshore.base import interrupts
 from lakeshore.context import current
 from lakeshore.errors import JobCancelled
 
@@ -18,10 +20,14 @@ _STOP_WAIT = 5.0
 
 
 class _Loop:
-    """Runs one coroutine in an event loop, and cancels it when the job is cancelled."""
+    """Runs one coroutine in an event loop, and cancels it when the job is cancelled.
+
+    An interrupt is raised only in that coroutine. Within the loop's own code, it could lose a task's wake-up.
+    """
 
     def __init__(self, forked: Callable[[BaseException | None], NoReturn] | None) -> None:
         self._stop = False
+        self._is_woken = False  # whether the task was cancelled only to end its wait for an interrupt
         self._run = current()
         self._forked = forked
 
@@ -30,13 +36,14 @@ class _Loop:
         self._stop = True
 
     def run(self, body: Coroutine[Any, Any, Any]) -> Any:
-        with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        with interrupts.postponed(), asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
             return runner.run(self._run_until_cancelled(body))
 
     async def _run_until_cancelled(self, body: Coroutine[Any, Any, Any]) -> Any:
         loop = asyncio.get_running_loop()
         task = asyncio.current_task()
         pid = os.getpid()
+        gate = interrupts.own_gate()
         assert task is not None
 
         def check() -> None:
@@ -45,8 +52,10 @@ class _Loop:
             if self._stop or self._run.cancelled:
                 self._stop = True
                 task.cancel()
-            else:
-                timer[0] = loop.call_later(CHECK_INTERVAL, check)
+                return
+            if gate is not None and gate.is_pending and not self._is_woken:
+                self._is_woken = task.cancel()
+            timer[0] = loop.call_later(CHECK_INTERVAL, check)
 
         def handle_error(loop: asyncio.AbstractEventLoop, details: dict[str, Any]) -> None:
             error = details.get("exception")
@@ -71,10 +80,41 @@ class _Loop:
         finally:
             timer[0].cancel()
 
+    @coroutine
+    def _interruptible(
+        self, body: Coroutine[Any, Any, Any], gate: interrupts.Gate
+    ) -> Generator[Any, Any, Any]:
+        """Act like ``await body``, but let interrupts into its steps, and throw in those that have waited."""
+        error: BaseException | None = None
+        while True:
+            try:
+                try:
+                    gate.hold(False)
+                    waited = body.send(None) if error is None else body.throw(error)
+                finally:
+                    gate.hold(True)
+            except StopIteration as stop:
+                return stop.value
+            except KeyboardInterrupt:
+                gate.hold(True)
+                if getattr(body, "cr_frame", None) is None:
+                    raise
+                error = KeyboardInterrupt()  # it came just before or after the step
+                continue
+            try:
+                yield waited
+                error = None
+            except BaseException as thrown:  # noqa: BLE001 - passed on to the body
+                error = thrown
+            if self._is_woken and (task := asyncio.current_task()) is not None:
+                self._is_woken = False
+                task.uncancel()
+
     async def _await_body(self, body: Coroutine[Any, Any, Any]) -> Any:
         pid = os.getpid()
+        gate = interrupts.own_gate()
         try:
-            value = await body
+            value = await (body if gate is None else self._interruptible(body, gate))
         except BaseException as error:
             if self._forked is not None and os.getpid() != pid:
                 self._forked(error)

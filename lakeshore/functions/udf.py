@@ -440,6 +440,7 @@ class Results(Iterator[Any]):
         try:
             return self._next()
         except _JOB_ERRORS as error:
+            error.__traceback__ = None  # the message has the job's own frames
             if self._return_exceptions:
                 return error
             raise

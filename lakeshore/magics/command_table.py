@@ -110,6 +110,12 @@ def _stream(p: Parser) -> None:
         help="show the job's stream starting after entry number N (default: show all entries)",
     )
     p.add_argument("--wait", action="store_true", help="block until the job finishes")
+    p.add_argument(
+        "--allow-pickled",
+        action="store_true",
+        help="trust this store or control plane from now on, even if other users can write to it, so that "
+        "your jobs' displays may run scripts and their variables may be loaded",
+    )
     p.add_argument("--text", action="store_true", help="display plain text instead of a widget")
 
 
@@ -145,6 +151,17 @@ def _rename(p: Parser) -> None:
 def _logs(p: Parser) -> None:
     add_ref(p)
     p.add_argument("-n", "--tail", type=positive_integer, metavar="N", help="show only the last N lines")
+
+
+def _debug(p: Parser) -> None:
+    add_ref(p)
+    p.add_argument(
+        "--allow-pickled",
+        action="store_true",
+        help="load objects such as arrays even if other users can write to the store or control plane. Those "
+        "users could then run their own code in this kernel. You need to pass this option only once for each "
+        "store or control plane.",
+    )
 
 
 def _refs(p: Parser, nargs: str) -> None:
@@ -195,6 +212,10 @@ def _show(p: Parser) -> None:
 
 def _cancel(p: Parser) -> None:
     _jobs_or_queue(p, "cancel", "queued and running")
+
+
+def _interrupt(p: Parser) -> None:
+    _jobs_or_queue(p, "interrupt", "queued and running")
 
 
 def _requeue(p: Parser) -> None:
@@ -261,6 +282,12 @@ def _worker(p: Parser) -> None:
     )
     how.add_argument(
         "--detach", action="store_true", help="use a process that keeps running after the kernel exits"
+    )
+    start.add_argument(
+        "--workers",
+        type=positive_integer,
+        metavar="N",
+        help="number of worker processes; implies --process unless --detach is given",
     )
     start.add_argument("--root", metavar="P", help="directory for job files (default: current directory)")
     start.add_argument("--plane", metavar="PATH|URL", help="store or control plane to take jobs from")
@@ -416,6 +443,8 @@ GROUPS: Mapping[str, Mapping[str, Command]] = {
         "stream": (_stream, "show a job's live panel"),
         "logs": (_logs, "show a job's printed output"),
         "show": (_show, "show a job's details"),
+        "stack": (add_ref, "show where the code of a running job is"),
+        "debug": (_debug, "open the debugger where a job has failed or was interrupted"),
         "why": (add_ref, "explain why a job is not running, and suggest a fix"),
         "wait": (_wait, "wait for jobs to finish"),
         "open": (_no_arguments, "open the web page that shows queues, jobs and workers"),
@@ -430,8 +459,9 @@ GROUPS: Mapping[str, Mapping[str, Command]] = {
         "notebook": (_notebook, "save a job's executed notebook, including partial output"),
     },
     "Manage jobs and queues": {
+        "interrupt": (_interrupt, "raise KeyboardInterrupt in jobs, like Jupyter's stop button"),
         "cancel": (_cancel, "cancel jobs"),
-        "requeue": (_requeue, "run failed or cancelled jobs again"),
+        "requeue": (_requeue, "run failed or cancelled jobs again, with their submitted code"),
         "tag": (_tag, "add or remove a job's tags"),
         "rename": (_rename, "give a job or a sweep another name"),
         "delete": (_delete, "delete finished jobs, with their variables and logs"),

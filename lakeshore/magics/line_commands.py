@@ -27,6 +27,7 @@ from lakeshore.magics import commands
 from lakeshore.magics.overview import overview
 from lakeshore.notebook import job_refs
 from lakeshore.notebook.disturbances.cancels import wait_for_threads
+from lakeshore.notebook.notes import abridged
 from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.planes import answers, impatient, plane_of, switch_to
 from lakeshore.notebook.selection import (
@@ -56,6 +57,7 @@ if TYPE_CHECKING:
 
 FAILURES_SHOWN = 20
 """Maximum number of failed jobs that `result` lists."""
+_AS_SUBMITTED = "a requeued job runs the code as it was submitted"
 
 
 class LineCommands:
@@ -200,10 +202,23 @@ class LineCommands:
         return record
 
     def _logs(self, options: argparse.Namespace, names: dict[str, Any]) -> Text:
-        text = "".join(job_refs.log_lines(*find_job(options.ref, names)))
-        return Text(
-            text if options.tail is None else "".join(text.splitlines(keepends=True)[-options.tail :])
-        )
+        from lakeshore.notebook.job_log import job_log
+
+        return job_log(*find_job(options.ref, names), options.tail)
+
+    def _stack(self, options: argparse.Namespace, names: dict[str, Any]) -> Text:
+        from lakeshore.operations.stack import stack_text
+
+        return Text(stack_text(*find_job(options.ref, names)))
+
+    def _debug(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
+        from lakeshore.cell_jobs.debugging import debug_job
+        from lakeshore.cells.consent import give_consent
+
+        plane, id = find_job(options.ref, names)
+        if options.allow_pickled:
+            give_consent(plane)
+        debug_job(self.shell, plane, id)
 
     def _notebook(self, options: argparse.Namespace, names: dict[str, Any]) -> Text:
         from lakeshore.queues.sync import SyncQueue
@@ -215,6 +230,10 @@ class LineCommands:
         from lakeshore.notebook.panels.live_panel import show_jobs
 
         plane, ids = find_sweep(self.shell, options.ref, names)
+        if options.allow_pickled:
+            from lakeshore.cells.consent import give_consent
+
+            give_consent(plane)
         panel = show_jobs(
             plane,
             ids,
@@ -278,6 +297,19 @@ class LineCommands:
         say(wait_for_threads({str(row["id"]) for row in rows if row["state"] == "cancelled"}))
         return Table(rows, ("id", "cancelled", "state"), empty="nothing to cancel")
 
+    def _interrupt(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
+        from lakeshore.operations.interrupts import interrupt
+
+        rows = []
+        refused: dict[str, list[str]] = {}
+        for plane, ids in _jobs_to_change("interrupt", options, names):
+            for id, outcome in interrupt(plane, ids).items():
+                rows.append({"id": id, "interrupted": outcome.sent, "state": _state(plane, id)})
+                if not outcome.sent:
+                    refused.setdefault(outcome.reason, []).append(id)
+        say([f"did not interrupt {abridged(ids, 3)}. {reason}" for reason, ids in refused.items()])
+        return Table(rows, ("id", "interrupted", "state"), empty="nothing to interrupt")
+
     def _requeue(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:
         rows = []
         for plane, ids in _jobs_to_change("requeue", options, names):
@@ -285,6 +317,8 @@ class LineCommands:
                 if outcome.blocked_by is not None:
                     raise UsageError(f"{id} {outcome.reason}")
                 rows.append({"id": id, "requeued": outcome.requeued, "state": _state(plane, id)})
+        if any(row["requeued"] for row in rows):
+            say([f"{_AS_SUBMITTED}. If you have changed the code since, run the job's cell again instead"])
         return Table(rows, ("id", "requeued", "state"), empty="nothing to requeue")
 
     def _why(self, options: argparse.Namespace, names: dict[str, Any]) -> Why:
@@ -369,7 +403,7 @@ class LineCommands:
         from lakeshore.notebook import kernel_workers
 
         if options.action == "start":
-            wanted = {name: getattr(options, name) for name in kernel_workers.Options._fields}
+            wanted = {name: getattr(options, name) for name in (*kernel_workers.Options._fields, "workers")}
             started = kernel_workers.start(plane_of(options), options.queue, **wanted)
             if difference := kernel_workers.difference(started, kernel_workers.Options(**wanted)):
                 say([difference])
@@ -437,6 +471,10 @@ class LineCommands:
             sys.stdout.write(commands.help_of(options.command, options.subcommand))
 
 
+_NOTABLE_BYTES = 100 * 1024 * 1024
+"""The list of recent jobs does not mention the size of a smaller store."""
+
+
 class _RecentJobs(Record):
     """The value of `%lakeshore` alone. It has the items of ``status``, but displays the recent jobs."""
 
@@ -450,7 +488,7 @@ class _RecentJobs(Record):
 
     def _size_notes(self) -> list[str]:
         shown = self.shown or {}
-        if "store" not in shown or not self["queues"]:
+        if "store" not in shown or self["size_bytes"] < _NOTABLE_BYTES:
             return []
         note = f"the store takes {shown['store']}"
         largest = [f"{row['id']} ({row['size']})" for row in shown.get("largest", [])[:3]]
@@ -465,7 +503,7 @@ class _RecentJobs(Record):
 def _jobs_to_change(
     verb: str, options: argparse.Namespace, names: dict[str, Any]
 ) -> list[tuple[Plane, list[str]]]:
-    """Return the jobs that the arguments of ``cancel`` or ``requeue`` select, grouped by plane."""
+    """Return the jobs that the arguments of a command such as ``cancel`` select, grouped by plane."""
     queue = options.queue
     if bool(options.refs) == options.all or options.all != (queue is not None):
         given = [*options.refs, *(["--queue", queue] if queue else []), *(["--all"] if options.all else [])]

@@ -40,7 +40,8 @@ from lakeshore.planes.contract import JobRow, Plane, check_id
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.owners import user_of
 from lakeshore.planes.place import working_folder
-from lakeshore.queues.stream import Stream, decode
+from lakeshore.queues import failures
+from lakeshore.queues.stream import decode
 from lakeshore.wire.envelope import stored_envelope
 
 if TYPE_CHECKING:
@@ -249,6 +250,7 @@ def outcomes_of(
             )
             outcomes.append(decode(packed, plane, id) if results else None)
         except (InvocationFailed, InvocationCancelled) as error:
+            failures.link(error, plane, id)
             outcomes.append(Failure(id, error))
         except WaitTimeout:
             raise _timeout_error(plane, ids, timeout) from None
@@ -345,19 +347,6 @@ def as_magic(plane: Plane, suggestion: Suggestion) -> str:
 
         return start_command(plane, suggestion.target)
     return f"%lakeshore {suggestion.action} {suggestion.arguments()}"
-
-
-def log_lines(plane: Plane, id: str) -> Iterator[str]:
-    """Yield a job's output so far, with rich displays as plain text."""
-    stream = Stream(plane, id, timeout=0, journal=f"{id}.log", raises=False)
-    with contextlib.suppress(WaitTimeout):
-        for value in stream:
-            if "text" in value:
-                yield str(value["text"])
-            else:
-                display = value.get("display") or {}
-                text = display.get("text/plain") or f"(a display: {', '.join(display)})"
-                yield f"{text}\n"
 
 
 def envelope_of(plane: Plane, id: str) -> wire.Envelope | None:

@@ -31,7 +31,8 @@ _REQUEUEABLE: Final = (State.FAILED, State.CANCELLED)
 
 
 def states_for(verb: str) -> list[State]:
-    """Return the states of the jobs that ``cancel`` or ``requeue`` can change."""
+    """Return the states of the jobs that ``cancel``, ``interrupt`` or ``requeue`` can change."""
+    verb = "cancel" if verb == "interrupt" else verb
     (sources,) = (transition.sources for transition in TRANSITIONS if transition.verb == verb)
     return sorted(sources)
 

@@ -136,6 +136,8 @@ class JobRow(TypedDict):
         Unix seconds. `not_before` is set only for a delayed job, and `lease_expires_at` for a running job.
     owner, cancelled_by : str
         The job's owner, and who cancelled the job. Each key exists only if it has a value.
+    interrupted_at : float
+        When the current or final attempt was last interrupted. The key exists only if it was.
     """
 
     id: str
@@ -161,6 +163,7 @@ class JobRow(TypedDict):
     tags: NotRequired[list[str]]
     owner: NotRequired[str]
     cancelled_by: NotRequired[str]
+    interrupted_at: NotRequired[float]
 
 
 class WorkerRow(TypedDict):

@@ -115,9 +115,11 @@ HOLDER_REPORT: Final = Route("POST", f"{_NS}/holders/report", extension=True, la
 HOLDER_FORGET: Final = Route("POST", f"{_NS}/holders/forget", extension=True, later=True)
 HOLDER_RELEASE: Final = Route("POST", f"{_NS}/holders/release", extension=True, later=True)
 CANCEL: Final = Route("POST", f"{_NS}/invocations/{{id}}/cancel", extension=True)
+INTERRUPT: Final = Route("POST", f"{_NS}/invocations/{{id}}/interrupt", extension=True, later=True)
 WITHDRAW: Final = Route("POST", f"{_NS}/invocations/{{id}}/withdraw", extension=True, later=True)
 REQUEUE: Final = Route("POST", f"{_NS}/invocations/{{id}}/requeue", extension=True)
 RESUME: Final = Route("POST", f"{_NS}/invocations/{{id}}/resume", extension=True, later=True)
+POST_MORTEM: Final = Route("GET", f"{_NS}/invocations/{{id}}/post-mortem", extension=True, later=True)
 NEEDS: Final = Route("GET", f"{_NS}/invocations/{{id}}/needs", extension=True, later=True)
 AHEAD: Final = Route("GET", f"{_NS}/invocations/{{id}}/ahead", extension=True, later=True)
 OWNERS: Final = Route("GET", f"{_NS}/owners", extension=True, later=True)
@@ -161,7 +163,8 @@ CHECKPOINT: Final = Route("POST", "/v1/daemon/checkpoint", extension=True, later
 CHECKPOINT_CHUNK: Final = Route("POST", "/v1/daemon/checkpoint-chunk", extension=True, later=True)
 """Like `CHUNK`, for the frames of a checkpoint. Older servers would mistake their journal for a topic."""
 CUT_LOG: Final = Route("POST", "/v1/daemon/cut-log", extension=True, later=True)
-GUARDED: Final = (ACK, CHUNK, HEARTBEAT, RELEASE, CHECKPOINT, CHECKPOINT_CHUNK, CUT_LOG)
+SAVE_POST_MORTEM: Final = Route("POST", "/v1/daemon/post-mortem", extension=True, later=True)
+GUARDED: Final = (ACK, CHUNK, HEARTBEAT, RELEASE, CHECKPOINT, CHECKPOINT_CHUNK, CUT_LOG, SAVE_POST_MORTEM)
 """The routes that require the caller's claim. On these, 409 and 404 mean that the claim is lost."""
 
 

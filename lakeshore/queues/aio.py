@@ -20,7 +20,7 @@ from lakeshore.operations.full_ids import full_id, is_short
 from lakeshore.operations.wait import Watch, timed_out, warn
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, JobRow, Plane, check_id, linked
-from lakeshore.queues import stream
+from lakeshore.queues import failures, stream
 from lakeshore.queues.job import Job, load
 from lakeshore.queues.notice import Notify
 from lakeshore.queues.stream import Stream, Topic, decode
@@ -103,6 +103,7 @@ class Queue:
     variables = _threaded(SyncQueue.variables)
     status = _threaded(SyncQueue.status)
     cancel = _threaded(SyncQueue.cancel)
+    interrupt = _threaded(SyncQueue.interrupt)
     requeue = _threaded(SyncQueue.requeue)
     tag = _threaded(SyncQueue.tag)
     rename = _threaded(SyncQueue.rename)
@@ -142,19 +143,26 @@ class Queue:
 
     async def call(self, payload: Any, timeout: float | None = None) -> Any:
         """Submit a job and wait for its result. By default, there is no timeout."""
-        return await self.result(await self.submit(payload), timeout=timeout)
+        try:
+            return await self.result(await self.submit(payload), timeout=timeout)
+        except failures.FAILURES as error:
+            error.__traceback__ = None
+            raise
 
     async def result(self, id: str, timeout: float | None = 30.0) -> Any:
         """Wait for a job to finish and return its result. See `SyncQueue.result`."""
         try:
+            if is_short(id):
+                id = await _in_thread(full_id, self.plane, id)
             return await self._result(id, timeout)
+        except failures.FAILURES as error:
+            failures.link(error, self.plane, id)
+            raise
         except asyncio.CancelledError as error:
             let_go(error, Detached.of(id))
             raise
 
     async def _result(self, id: str, timeout: float | None) -> Any:
-        if is_short(id):
-            id = await _in_thread(full_id, self.plane, id)
         waits, watch = _waits_of(self.plane), Watch(self.plane)
         packed: bytes | None = None
         while packed is None:
@@ -317,7 +325,11 @@ class AsyncStream(Stream):
 
     async def __anext__(self) -> Any:
         while not self._finished:
-            event = await self._read_async()
+            try:
+                event = await self._read_async()
+            except failures.FAILURES as error:
+                failures.link(error, self.plane, self.id)
+                raise
             if event is not None and event.kind == "value":
                 return load(event.value, self.plane, self._journal)
         raise StopAsyncIteration

@@ -21,6 +21,7 @@ from lakeshore.operations.full_ids import full_id
 from lakeshore.operations.rewinds import Repeats, is_rewind
 from lakeshore.operations.wait import Watch, warn
 from lakeshore.planes.contract import LOG_SUFFIX, Plane, check_name, linked
+from lakeshore.queues import failures
 from lakeshore.queues.job import load
 from lakeshore.states import State
 
@@ -109,6 +110,9 @@ class Stream:
                     return load(event.value, self.plane, self._journal)
         except KeyboardInterrupt:
             raise self._detached() from None
+        except failures.FAILURES as error:
+            failures.link(error, self.plane, self.id)
+            raise
 
     def frames(self) -> Iterator[tuple[int, wire.Frame]]:
         """Iterate over ``(sequence number, frame)`` pairs, starting at this stream's position."""

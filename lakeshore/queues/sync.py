@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal, Never
 
 from lakeshore import wire
 from lakeshore.base import hooks
-from lakeshore.errors import Detached, DispatchError, UnpackError
+from lakeshore.errors import Detached, DispatchError, NotSupported, UnpackError
 from lakeshore.operations.full_ids import full_id, full_ids
 from lakeshore.operations.wait import packed_result
 from lakeshore.planes.base import capabilities
@@ -36,12 +36,13 @@ from lakeshore.planes.default import default_plane
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.schedules import Schedule
 from lakeshore.planes.workers import new_worker_id
+from lakeshore.queues import failures
 from lakeshore.queues import schedule_names as naming
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.job import MISSING, Job, is_call, submission, submissions
 from lakeshore.queues.notice import Notify, submit_with_notice, with_notice
 from lakeshore.queues.stream import Stream, Topic, decode
-from lakeshore.states import State
+from lakeshore.states import TERMINAL, State
 
 if TYPE_CHECKING:
     import pandas
@@ -210,7 +211,11 @@ class SyncQueue:
 
     def call(self, payload: Any, timeout: float | None = None) -> Any:
         """Submit a job and wait for its result. By default, there is no timeout."""
-        return self.result(self.submit(payload), timeout=timeout)
+        try:
+            return self.result(self.submit(payload), timeout=timeout)
+        except failures.FAILURES as error:
+            error.__traceback__ = None
+            raise
 
     def result(self, id: str, timeout: float | None = 30.0) -> Any:
         """Wait for a job to finish and return its result.
@@ -234,6 +239,9 @@ class SyncQueue:
             result = packed_result(self.plane, id, timeout)
         except KeyboardInterrupt:
             raise Detached.of(id) from None
+        except failures.FAILURES as error:
+            failures.link(error, self.plane, id)
+            raise
         return decode(result, self.plane, id)
 
     def fetch(self, id: str, key: str, dest: str | os.PathLike[str] | None = None) -> Path:
@@ -298,10 +306,12 @@ class SyncQueue:
     ) -> dict[str, Any]:
         """Return the variables that a notebook cell's job assigned or changed, by name.
 
+        For a call that was submitted with ``resume``, return the local variables of its latest snapshot.
+
         Parameters
         ----------
         id : str
-            The id of a job that ran a whole cell. It need not have succeeded.
+            The id of a job that ran a whole cell, or of such a call. It need not have succeeded.
         *names : str
             Return only these variables. If no names are given, a warning lists the unavailable variables.
         now : bool
@@ -356,6 +366,33 @@ class SyncQueue:
 
         id = full_id(self.plane, id, exhaustive=True)
         return cancel(self.plane, [id])[id]
+
+    def interrupt(self, id: str) -> bool:
+        """Raise `KeyboardInterrupt` in a running job, as Jupyter's stop button does in a cell.
+
+        If the job function catches it and returns, the job succeeds. Otherwise the job is cancelled without
+        a retry, and so is a job that is still queued. This method does not wait for the job.
+
+        Returns
+        -------
+        bool
+            False if the job has already finished or does not exist.
+
+        Raises
+        ------
+        NotSupported
+            If the job has ranks, or if its worker is too old or is not responding. The job keeps running.
+        """
+        from lakeshore.operations.interrupts import interrupt
+
+        id = full_id(self.plane, id, exhaustive=True)
+        outcome = interrupt(self.plane, [id])[id]
+        if outcome.sent:
+            return True
+        row = self.plane.get(id)
+        if row is not None and row["state"] not in TERMINAL:
+            raise NotSupported(f"interrupt: job {id!r} keeps running. {outcome.reason}")
+        return False
 
     def requeue(self, id: str, *, resume: bool = False) -> bool:
         """Queue a failed or cancelled job again. Return False if the job is in any other state.

@@ -143,6 +143,10 @@ TAGS: Final = Fields(
     add=several(_TAG, "Tags to add.", maximum=MOST_TAGS, default=[]),
     remove=several(_TAG, "Tags to remove.", maximum=MOST_TAGS, default=[]),
 )
+INTERRUPT: Final = Fields(
+    fence=whole("The fence of the claim to interrupt, from the job's row.", 0, 2**63 - 1),
+    at=number("The current time, in Unix seconds. A request with the same time is applied only once."),
+)
 COUNT: Final = Fields(
     state=choice(_STATE, default=State.QUEUED.value),
     format=choice(("msgpack", "json"), "The format of the response.", default="msgpack"),
@@ -321,6 +325,13 @@ class ProducerRoutes(Routes):
         """Return a job's envelope; that of another owner lacks the values of environment variables."""
         return {"envelope": await self._context.read(_envelope, call, call.names["id"])}
 
+    @serves(
+        protocol.POST_MORTEM, PRODUCERS, rule=access.IN_HANDLER, answers=content_of(data=data(default=None))
+    )
+    async def post_mortem(self, call: Call) -> Mapping[str, Any]:
+        """Return the frames of a job's last error to its owner or an admin."""
+        return {"data": await self._context.read(_post_mortem, call, check_id(call.names["id"]))}
+
     @serves(protocol.INVOCATIONS, rule=access.READS, query=INVOCATIONS, answers=_LISTED)
     async def invocations(self, call: Call) -> dict[str, Any]:
         """List jobs, newest first."""
@@ -392,6 +403,11 @@ class ProducerRoutes(Routes):
     async def cancel(self, call: Call) -> dict[str, Any]:
         """Cancel a queued or running job."""
         return {"ok": await self._context.write(_cancel, call, call.names["id"])}
+
+    @serves(protocol.INTERRUPT, PRODUCERS, rule=_OWN_JOB, body=INTERRUPT)
+    async def interrupt(self, call: Call) -> dict[str, Any]:
+        """Have KeyboardInterrupt raised in a running job, which is cancelled unless it then succeeds."""
+        return {"ok": await self._context.write(_interrupt, call, call.names["id"])}
 
     @serves(protocol.WITHDRAW, PRODUCERS, rule=_OWN_JOB)
     async def withdraw(self, call: Call) -> dict[str, Any]:
@@ -543,11 +559,29 @@ def _envelope(call: Call, id: str) -> bytes:
     return redaction.envelope_for(call.token, call.plane.owners_of([id]).get(id), envelope)
 
 
+def _post_mortem(call: Call, id: str) -> bytes | None:
+    found = call.plane.post_mortem(id)  # first, since a job that is pruned in between has no owner
+    owners = call.plane.owners_of([id])
+    if id in owners and not redaction.may_read_all(call.token, owners[id]):
+        whose = f"{owners[id]} or an admin" if owners[id] else "a shared token or an admin"
+        message = f"the frames of job {id!r} contain its variables, so only {whose} can read them."
+        raise Refusal("forbidden", message)
+    return found[0] if found is not None and id in owners else None
+
+
 def _cancel(call: Call, id: str, *, withdraw: bool = False) -> bool:
-    """Cancel a job. Record who did so, unless neither the job nor the token belongs to a user. Blocks."""
+    return call.plane.cancel_as(id, _canceller(call, id), withdraw=withdraw)
+
+
+def _interrupt(call: Call, id: str) -> bool:
+    return call.plane.interrupt_as(id, _canceller(call, id), **call.body)
+
+
+def _canceller(call: Call, id: str) -> str | None:
+    """Return whom to record as the caller, or None if neither the job nor the token has a user. Blocks."""
     if call.token is not None and (call.user or call.plane.owners_of([check_id(id)]).get(id)):
-        return call.plane.cancel_as(id, call.token.holder, withdraw=withdraw)
-    return call.plane.withdraw(id) if withdraw else call.plane.cancel(id)
+        return call.token.holder
+    return None
 
 
 def _submission(call: Call, body: Mapping[str, Any]) -> Submission:

@@ -21,9 +21,12 @@ _TAIL_BYTES: Final = 256
 
 def envelope_for(token: Token | None, owner: str | None, envelope: bytes) -> bytes:
     """Return the envelope of a job or schedule as the holder of a token may read it."""
-    if token is None or token.role != "producer" or token.user == owner:
-        return envelope
-    return _redacted(envelope)
+    return envelope if may_read_all(token, owner) else _redacted(envelope)
+
+
+def may_read_all(token: Token | None, owner: str | None) -> bool:
+    """Return whether the holder of a token may read the private parts of an owner's job."""
+    return token is None or token.role != "producer" or token.user == owner
 
 
 def check_complete(envelope: bytes) -> None:

@@ -171,6 +171,9 @@ CUT_LOG: Final = Fields(
     after=whole("The last frame to keep before the deleted ones, or -1.", -1, SEQ_LIMIT - 1),
     before=whole("The first frame to keep after the deleted ones.", 0, SEQ_LIMIT - 1),
 )
+POST_MORTEM: Final = Fields(
+    **_CLAIM, invocation_id=invocation_id("The job."), data=data("The serialized frames of its error.")
+)
 HEARTBEAT: Final = Fields(
     **_CLAIM,
     invocation_id=invocation_id("The job."),
@@ -297,6 +300,13 @@ class WorkerRoutes(Routes):
     async def heartbeat(self, call: Call) -> dict[str, Any]:
         """Extend a lease."""
         await self._context.write(self._as_holder, call, "heartbeat", call.plane.heartbeat, "lease")
+        return {"ok": True}
+
+    @serves(protocol.SAVE_POST_MORTEM, WORKERS, body=POST_MORTEM, payload=True)
+    async def save_post_mortem(self, call: Call) -> dict[str, Any]:
+        """Store the frames of a job's error, with their local variables."""
+        save = call.plane.save_post_mortem
+        await self._context.write(self._as_holder, call, "save_post_mortem", save, "data")
         return {"ok": True}
 
     @serves(protocol.RELEASE, WORKERS, body=RELEASE)

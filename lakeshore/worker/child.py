@@ -42,6 +42,7 @@ from lakeshore.worker import job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children import gpu_use, pipe
 from lakeshore.worker.children.outdated import OutdatedProcess, asks_for_process
+from lakeshore.worker.display import log_item
 from lakeshore.worker.execute import perform
 from lakeshore.worker.garbage import Collector
 from lakeshore.worker.job_project import has_copies, kernel_of
@@ -49,6 +50,7 @@ from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState
 from lakeshore.worker.outcome import Done, Failed, Outcome
 from lakeshore.worker.programs.attempt import export_marks
+from lakeshore.worker.reporting import stack_probes
 from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:
@@ -86,6 +88,17 @@ class SignalCancelScope(CancelScope):
         if not self._shielded:
             raise JobCancelled
 
+    def interrupt(self) -> bool:
+        """Raise `KeyboardInterrupt` immediately, or as soon as it no longer has to wait."""
+        self.is_pending = self.reason is None
+        self._raise_pending()
+        return True
+
+    def hold(self, is_held: bool) -> None:
+        """Make interrupts wait, or let them pass and raise the one that has waited."""
+        self.is_held = is_held
+        self._raise_pending()
+
     def close(self) -> None:
         """Disable cancellation, because the function has finished."""
         self._open = False
@@ -100,6 +113,7 @@ class SignalCancelScope(CancelScope):
         self._shielded = False
         if self.reason is not None and self._open:
             raise JobCancelled
+        self._raise_pending()
 
 
 class ParentPipe:
@@ -374,9 +388,12 @@ class Reports:
         if self._cancel.reason is None:  # `send` would raise in a function that is cleaning up
             self.send(kind, field)
 
-    def display(self, bundle: dict[str, Any], id: str | None = None) -> None:
+    def display(
+        self, bundle: dict[str, Any], id: str | None = None, metadata: dict[str, Any] | None = None
+    ) -> None:
         """Send a display that is already formatted."""
-        self.send("display", wire.pack(bundle), id)
+        if bundle:
+            self.output(log_item(bundle, id, metadata))
 
     def clear(self, *, wait: bool) -> None:
         """Clear the log by printing a marker character, which keeps its position among the printed text."""
@@ -437,6 +454,7 @@ class ChildMain:
         self._life = life
         self._draining = False
         self._is_asked_to_stop = False  # whether the parent wants to stop the current job
+        self._is_interrupted_early = False  # whether SIGINT came before the current job had its scope
         self._holder = ""
         self._release: Callable[[], object] | None = None  # drops the notebook's objects
         self._free_deleted: Callable[[bytes], object] | None = None
@@ -454,6 +472,7 @@ class ChildMain:
     def serve(self) -> None:
         """Run jobs until the parent closes the socket."""
         signal.signal(signal.SIGTERM, self._on_term)
+        os.register_at_fork(after_in_child=self._restore_interrupts)
         watch.start(self._is_draining, self._read_life)
         while self._inbox.receive():
             self._messages.extend(self._inbox.take())
@@ -494,6 +513,8 @@ class ChildMain:
     def _may_begin(self) -> bool:
         """Wait for the grant to start the next job. Return False if the parent has taken the job back."""
         self._number = (self._number + 1) % pipe.DRAINS
+        self._is_interrupted_early = False
+        _signal.signal(signal.SIGINT, self._on_interrupt)  # a job may have replaced the handler
         while True:
             try:
                 return os.read(self._grants, 1) == pipe.BEGIN
@@ -560,6 +581,8 @@ class ChildMain:
             stream.restore()
         claimed = Claimed(id, envelope, attempt, queue, fence, owner=owner)
         cancel = self._cancel = SignalCancelScope(self._is_draining)
+        if self._is_interrupted_early:
+            cancel.interrupt()
         reports = Reports(
             self._line,
             claimed,
@@ -598,10 +621,12 @@ class ChildMain:
             reports.end("unusable")
         elif "process" in job.cfg:
             self._end_cell(reports)
+        if not isinstance(outcome, Done) and outcome.post_mortem is not None:
+            reports.end("post_mortem", outcome.post_mortem)  # apart, for a worker from before an upgrade
         if isinstance(outcome, Done):
             reports.end("done", outcome.result, outcome.frames)
         elif isinstance(outcome, Failed):
-            reports.end("failed", *astuple(outcome))
+            reports.end("failed", *astuple(outcome)[:-1])
         else:
             reports.end("stopped", outcome.reason, outcome.traceback, outcome.frames)
         self._state.put_back()
@@ -654,6 +679,17 @@ class ChildMain:
         self._is_asked_to_stop = self._is_asked_to_stop or self._number in numbers
         return self._is_asked_to_stop
 
+    def _on_interrupt(self, signum: int, frame: FrameType | None) -> None:
+        if self._cancel is None:
+            self._is_interrupted_early = True
+        else:
+            self._cancel.interrupt()
+
+    def _restore_interrupts(self) -> None:
+        """Give a process that a job has forked Python's own handler, unless the job has installed another."""
+        if _signal.getsignal(signal.SIGINT) == self._on_interrupt:
+            _signal.signal(signal.SIGINT, signal.default_int_handler)
+
     def _on_term(self, signum: int, frame: FrameType | None) -> None:
         # A SIGTERM that the parent did not announce was sent to all processes of a service that is stopping.
         # The parent drains, and the job gets its grace period.
@@ -705,10 +741,10 @@ def _take_stdin() -> int:
     return life
 
 
-def main(descriptor: int, grants: int, parent: int, hang_up: int | None = None) -> None:
+def main(descriptor: int, grants: int, parent: int, hang_up: int | None = None, *stack_pipes: int) -> None:
     """Run jobs from the socket `descriptor` until the parent closes it.
 
-    A worker that was started before an upgrade may pass no `hang_up`.
+    A worker that was started before an upgrade may pass no `hang_up`, and no pipes for `stack_probes`.
     """
     os.set_inheritable(descriptor, False)
     os.set_inheritable(grants, False)
@@ -718,6 +754,8 @@ def main(descriptor: int, grants: int, parent: int, hang_up: int | None = None) 
     os_process.end_by_default()
     os_process.reuse_memory()
     os_process.print_stack_on_crash()
+    if stack_pipes:
+        stack_probes.answer_on(*stack_pipes)
     patches.install_permanently()
     gc.freeze()  # everything loaded so far is permanent, so collections can skip it, even at exit
     sock = socket.socket(fileno=descriptor)

@@ -8,17 +8,21 @@ from __future__ import annotations
 import base64
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from lakeshore import wire
+from lakeshore.analysis.primitives import PLAIN_TYPES
 from lakeshore.base import panics
 from lakeshore.base.integrations.features import Feature
 from lakeshore.errors import WireError
 from lakeshore.worker.os_process import shell
 
-DISPLAY_LIMIT: Final = 1024 * 1024
+DISPLAY_LIMIT: Final = 32 * 1024 * 1024
 """The maximum size of one display, in bytes."""
+IMAGE_LIMIT: Final = 1024 * 1024
+"""The maximum size of a display's PNG or JPEG image in base64, and of its plain text."""
 
 _REPRS: Final = (
     ("image/png", "_repr_png_"),
@@ -28,7 +32,15 @@ _REPRS: Final = (
     ("text/markdown", "_repr_markdown_"),
     ("text/latex", "_repr_latex_"),
     ("application/json", "_repr_json_"),
+    ("application/javascript", "_repr_javascript_"),
+    ("application/pdf", "_repr_pdf_"),
 )
+_METHODS: Final = (*(name for _, name in _REPRS), "_repr_mimebundle_", "_ipython_display_")
+_IMAGE_ROOM: Final = IMAGE_LIMIT - 4096
+"""With its text, an image of this size still fits into one frame, which is all that the web page reads."""
+_MOST_ITEMS: Final = 64
+"""The number of items of a yielded dict that are examined."""
+_SCALED: Final = ("image/png", "image/jpeg")
 _SOURCES: Final = ("text/markdown", "text/latex")
 """The MIME types that serve as plain text for an object with the default `repr`."""
 _DEFAULT_REPR: Final = re.compile(r"<[\w.]+ object(?: at 0x[0-9a-fA-F]+)?>")
@@ -53,16 +65,70 @@ IMAGE_SCALERS: Final = Feature[Callable[[str, str, int], tuple[str, str]]]("disp
 """Functions that fit an image, given as a MIME type and base64 data, into a number of characters."""
 
 
-def bundle(obj: object) -> dict[str, Any]:
-    """Format `obj` as ``{mime: data}``. As in Jupyter, text is a string and images are base64 strings.
+class Formatted(NamedTuple):
+    """An object as ``{mime: data}``, and the metadata of that bundle, such as the width of an image."""
 
-    An image over 1 MiB is scaled down, and any other representation over 1 MiB is omitted.
-    """
-    return bounded(_formatted(obj))
+    data: dict[str, Any]
+    metadata: dict[str, Any]
+
+
+def is_rich(obj: object) -> bool:
+    """Return whether an object may have a form other than plain text."""
+    kind = type(obj)
+    if kind in PLAIN_TYPES or kind in _PLAIN:
+        return False
+    return any(callable(getattr(kind, name, None)) for name in _METHODS) or bool(PLOTTING.for_class(kind))
+
+
+def rich_items(value: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the rich ones among the first items of a dict with their keys, or a rich value with ``""``."""
+    if not isinstance(value, dict):
+        if is_rich(value):
+            yield "", value
+        return
+    for key, item in islice(value.items(), _MOST_ITEMS):
+        if is_rich(item):
+            yield str(key), item
+
+
+def step_caption(value: Any) -> str:
+    """Return a caption such as ``"epoch 3"`` for the rich items of a yielded dict, or ``""``."""
+    for name in ("epoch", "step") if isinstance(value, dict) else ():
+        if type(value.get(name)) is int and value[name].bit_length() < 64:
+            return f"{name} {value[name]}"
+    return ""
+
+
+def size_of(data: Mapping[str, Any]) -> int:
+    """Return the approximate size of a bundle, in bytes."""
+    return sum(len(part if isinstance(part, (str, bytes)) else repr(part)) for part in data.values())
+
+
+def bundle(obj: object) -> dict[str, Any]:
+    """Format `obj` as ``{mime: data}``. As in Jupyter, text is a string and images are base64 strings."""
+    return formatted(obj).data
+
+
+def formatted(obj: object) -> Formatted:
+    """Format `obj` within the limits of `bounded`. The bundle is empty if the object has displayed itself."""
+    data, metadata = _formatted(obj)
+    return Formatted(bounded(data) if data else {}, metadata)
+
+
+def log_item(
+    data: dict[str, Any], id: str | None = None, metadata: Mapping[str, Any] | None = None
+) -> dict[str, Any]:
+    """Return the item of a job's log for a bundle. It replaces an earlier item with the same `id`."""
+    item: dict[str, Any] = {"display": data}
+    if id is not None:
+        item["id"] = id
+    if metadata:
+        item["metadata"] = plain(metadata)
+    return item
 
 
 def bounded(data: dict[str, Any]) -> dict[str, Any]:
-    """Limit a bundle to 1 MiB, by scaling down images and omitting representations that do not fit.
+    """Scale down a bundle's large images, and omit the representations that exceed `DISPLAY_LIMIT`.
 
     If the object has the default `repr`, its Markdown or LaTeX is used as the plain text.
     """
@@ -73,14 +139,17 @@ def bounded(data: dict[str, Any]) -> dict[str, Any]:
         data = {**data, "text/plain": COLOUR.sub("", str(data["text/plain"]))}
     kept: dict[str, Any] = {}
     room = DISPLAY_LIMIT
+    omitted = []
     for mime, value in sorted(data.items(), key=lambda item: item[0] != "text/plain"):
         if mime == _WIDGET:  # a widget only works in the process that created it, so the log shows its text
             continue
         if isinstance(value, bytes):
             value = value.decode() if mime.startswith("text/") else base64.b64encode(value).decode()
-        if mime in ("image/png", "image/jpeg") and len(value) > room:
+        if mime in _SCALED and len(value) > _IMAGE_ROOM:
             for scale in IMAGE_SCALERS.declared():
-                mime, value = scale(mime, value, room)
+                mime, value = scale(mime, value, _IMAGE_ROOM)
+        elif mime == "text/plain" and isinstance(value, str) and len(value) > IMAGE_LIMIT:
+            value = value[: IMAGE_LIMIT // 2] + f"… ({len(value):,} characters)"
         try:
             size = len(wire.pack(value))
         except WireError:
@@ -88,12 +157,12 @@ def bounded(data: dict[str, Any]) -> dict[str, Any]:
         if size <= room:
             kept[mime] = value
             room -= size
-        elif mime == "text/plain":
-            kept[mime] = value[: room // 2] + f"… ({size:,} characters)"
-            room //= 2
-    if not kept:
-        kept["text/plain"] = "(a display larger than 1 MiB was omitted)"
-    return kept
+        else:
+            omitted.append(mime)
+    if omitted:
+        note = f"({', '.join(omitted)} omitted: a display is limited to {DISPLAY_LIMIT >> 20} MiB)"
+        kept["text/plain"] = f"{note}\n{kept.get('text/plain', '')}".rstrip()
+    return kept or {"text/plain": "(a display that cannot be stored was omitted)"}
 
 
 def plain(data: Mapping[str, Any]) -> dict[str, Any]:
@@ -112,7 +181,7 @@ def plain(data: Mapping[str, Any]) -> dict[str, Any]:
 def abridged(obj: object) -> dict[str, Any]:
     """Format `obj` like `bundle`, but truncate long lists, dicts and strings."""
     if type(obj) in _PLAIN:
-        most_characters = DISPLAY_LIMIT // 8
+        most_characters = IMAGE_LIMIT // 8
         brief = panics.Repr()
         brief.most_parts = most_characters
         brief.maxlevel, brief.maxlist, brief.maxtuple, brief.maxdict = 6, 200, 200, 200
@@ -122,22 +191,49 @@ def abridged(obj: object) -> dict[str, Any]:
     return bundle(obj)
 
 
-def _formatted(obj: object) -> dict[str, Any]:
-    found: dict[str, Any] = {}
-    if (running := shell()) is not None:
-        found.update(running.display_formatter.format(obj)[0])
+def _formatted(obj: object) -> Formatted:
+    found = Formatted({}, {})
+    running = shell()
+    displays_itself = callable(getattr(type(obj), "_ipython_display_", None))
+    if displays_itself:
+        # Prefer the bundle, if there is one, since only a bundle can be labelled as a result or an item.
+        _add_bundle(obj, found)
+        if found.data.keys() <= {"text/plain"}:
+            obj._ipython_display_()  # type: ignore[attr-defined]
+            return Formatted({}, {})
+    elif running is not None:
+        found = Formatted(*running.display_formatter.format(obj))
     elif not isinstance(obj, type):
-        make = getattr(obj, "_repr_mimebundle_", None)
-        if callable(make):
-            made = make(include=None, exclude=None)
-            found.update(made[0] if isinstance(made, tuple) else made or {})
-        for mime, name in _REPRS:
-            method = getattr(obj, name, None)
-            value = method() if mime not in found and callable(method) else None
-            if value is not None:
-                found[mime] = value[0] if isinstance(value, tuple) else value
+        _add_bundle(obj, found)
+        _add_reprs(obj, found)
     plotting = PLOTTING.for_class(type(obj))
-    if plotting is not None and "image/png" not in found:
-        found["image/png"] = plotting.to_png(obj)
-    found.setdefault("text/plain", repr(obj))
+    if plotting is not None and not any(mime.startswith("image/") for mime in found.data):
+        found.data["image/png"] = plotting.to_png(obj)
+    if "text/plain" not in found.data:
+        found.data["text/plain"] = f"<{type(obj).__name__}>" if displays_itself else repr(obj)
     return found
+
+
+def _add_bundle(obj: object, found: Formatted) -> None:
+    make = getattr(obj, "_repr_mimebundle_", None)
+    if callable(make):
+        data, metadata = _with_metadata(make(include=None, exclude=None))
+        found.data.update(data or {})
+        found.metadata.update(metadata or {})
+
+
+def _add_reprs(obj: object, found: Formatted) -> None:
+    for mime, name in _REPRS:
+        method = getattr(obj, name, None)
+        if mime in found.data or not callable(method):
+            continue
+        data, metadata = _with_metadata(method())
+        if data is not None:
+            found.data[mime] = data
+        if metadata:
+            found.metadata[mime] = metadata
+
+
+def _with_metadata(returned: Any) -> tuple[Any, Any]:
+    """Split what a ``_repr_*_`` method has returned into its data and its metadata, which may be None."""
+    return returned if isinstance(returned, tuple) else (returned, None)

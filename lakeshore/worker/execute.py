@@ -9,13 +9,14 @@ import os
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import copy_context
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore import settings, wire
-from lakeshore.base import hooks, thread_jobs
-from lakeshore.base.patching import Assigned
+from lakeshore.base import frame_hooks, hooks, interrupts, thread_jobs
+from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.context import RunContext, job_context
 from lakeshore.errors import (
     ClaimLost,
@@ -39,7 +40,7 @@ from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children.outdated import OutdatedProcess
 from lakeshore.worker.job_project import JobProject, stored_project
 from lakeshore.worker.options import Rules
-from lakeshore.worker.outcome import Done, Failed, Outcome, Stopped, failed, user_traceback
+from lakeshore.worker.outcome import Done, Failed, Outcome, Reported, Stopped, failed, user_traceback
 from lakeshore.worker.output import Sink
 from lakeshore.worker.programs.attempt import Attempt
 from lakeshore.worker.reporting.written_keys import record_keys
@@ -92,12 +93,16 @@ def perform(
     run = _Run(state, may_move)
     attempt = Attempt.of(rules.store, claimed, os.getpid())
     cancel.unblock = attempt.unblock
+    cancel.with_programs = attempt.interrupting
     context = copy_context()
     context.run(attempt.begin)
     watch.begin_job()
     outcome = None
     try:
         outcome = _outcome_of(state, run.results, *cancel.run(context.run, run.steps))
+        if run.post_mortem is not None and not isinstance(outcome, Done):
+            with tolerating("record the frames of the error"):  # `outcome` may be from before an upgrade
+                outcome = replace(outcome, post_mortem=run.post_mortem)
         return outcome
     finally:
         if run.project is not None:  # a cancellation may have come just before its clean-up
@@ -136,11 +141,13 @@ class _Run:
         self._checkpointer = Checkpointer(state, packer, self._uploads, self.results)
         self._logger: Logger | None = None
         self.project: JobProject | None = None
+        self.post_mortem: bytes | None = None
 
     def steps(self) -> Done | Failed:
         """Run the function. A process that the function forked exits here, as it would after a script."""
         patches.renew()
         output.current.set(self._state.sink)
+        interrupts.current.set(self._state.cancel)
         if self._state.envelope.accepts < readers.VARIABLES:
             readers.loads_variables.set(False)
         process = self._state.sink.process
@@ -161,12 +168,12 @@ class _Run:
         if fn.get("kind") == NOTICE:
             return self._notify()
         if "project" not in fn and "pooled" not in fn and self._state.rules.rank is None:
-            return self._load_and_call(mount, relocate, None)
+            return self._call_recording(mount, relocate, None)
         project = self.project = JobProject(
             self._state.envelope, self._state.rules, self._state.open, self._state.note
         )
         try:
-            return self._load_and_call(mount, relocate, project)
+            return self._call_recording(mount, relocate, project)
         except Exception as error:
             withheld.explain(error, stored_project(self._state.envelope).get("withheld", {}))
             raise
@@ -174,6 +181,27 @@ class _Run:
             if not self._state.is_forked():
                 with self._state.cancel.postponed():
                     project.close()
+
+    def _call_recording(
+        self, mount: Mount | None, relocate: MoveCall | None, project: JobProject | None
+    ) -> Done | Failed:
+        """Record the frames of an error while the process still has the job's modules."""
+        try:
+            return self._load_and_call(mount, relocate, project)
+        except BaseException as error:
+            if self._may_be_debugged(error):
+                self._state.cancel.hold(True)
+                with tolerating("record the frames of the error"):
+                    self.post_mortem = frame_hooks.packed_frames(error)
+            raise
+
+    def _may_be_debugged(self, error: BaseException) -> bool:
+        state = self._state
+        if state.is_forked() or isinstance(error, Reported) or "pooled" in state.envelope.fn:
+            return False
+        # A child process is not told whether it is stopped because of the timeout.
+        has_timed_out = state.cancel.reason in ("timeout", "lost") and "timeout" in state.envelope.cfg
+        return state.cancel.reason is None or has_timed_out
 
     def _load_and_call(
         self, mount: Mount | None, relocate: MoveCall | None, project: JobProject | None
@@ -337,4 +365,5 @@ class _Run:
         if self._state.is_forked():
             print(display.bundle(obj).get("text/plain", ""), flush=True)  # noqa: T201 - it has no sink
         else:
-            self._state.sink.display(display.bundle(obj))
+            data, metadata = display.formatted(obj)
+            self._state.sink.display(data, None, metadata)

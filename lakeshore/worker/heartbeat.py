@@ -1,7 +1,8 @@
 """A worker's heartbeat thread, which renews leases and stops jobs that must not continue.
 
 A job is stopped if it was cancelled, if another worker has claimed it, if it exceeds its timeout, or if the
-worker is draining and the grace period is over. Jobs keep running while the plane is unavailable.
+worker is draining and the grace period is over. Jobs keep running while the plane is unavailable. The
+heartbeat also passes on the interrupts that it finds in a job's row.
 """
 
 from __future__ import annotations
@@ -63,6 +64,9 @@ class CancelHandle(Protocol):
     def stop(self, reason: Reason, *, at_once: bool = False) -> None:
         """Stop the function. The first reason given is kept. With `at_once`, allow no time for cleanup."""
 
+    def interrupt(self) -> bool:
+        """Raise `KeyboardInterrupt` in the function. Return False if it is too early, to be asked again."""
+
 
 class RunningJob:
     """The state of a claimed job while this worker runs it.
@@ -85,6 +89,8 @@ class RunningJob:
         Whether a request about the job is under way.
     is_at_time_limit : bool
         Whether the job is being stopped because it has used a whole allocation.
+    interrupted_at : float or None
+        The time of the latest interrupt that the function was given, as the job's row has it.
     """
 
     def __init__(
@@ -111,6 +117,7 @@ class RunningJob:
         self.saves: Saves | None = None
         self.is_asking = False
         self.is_at_time_limit = False
+        self.interrupted_at: float | None = None
 
     @property
     def has_progress(self) -> bool:
@@ -232,6 +239,8 @@ class Heartbeat(threading.Thread):
         if not job.is_asking and now >= min(job.renew_at, job.check_at):
             self._start_asking(job, now)
         soon = self._tick
+        if not job.is_asking:  # otherwise an interrupt could wait for two ticks
+            soon = min(soon, job.check_at - time.monotonic())
         if job.cancel is None:
             soon = min(soon, job.timeout)
         elif not job.stopped_at:
@@ -285,7 +294,6 @@ class Heartbeat(threading.Thread):
         else:
             job.lease_until, job.lapse_logged = now + self._lease, False
             job.renew_at = now + self._lease / 3
-            job.check_at = now + CHECK_EVERY
 
     def _check_row(self, job: RunningJob, now: float, *, lost: bool = False) -> None:
         try:
@@ -299,6 +307,13 @@ class Heartbeat(threading.Thread):
             self._stop_job(job, "cancelled", now)
         elif lost or row is None or row["state"] != State.RUNNING or row["fence"] != job.claimed.fence:
             self._stop_job(job, "lost", now)
+        elif row.get("interrupted_at") not in (None, job.interrupted_at):
+            self._interrupt(job, row["interrupted_at"])
+
+    def _interrupt(self, job: RunningJob, at: float) -> None:
+        earlier, job.interrupted_at = job.interrupted_at, at  # first, because the function may end at once
+        if job.cancel is None or not job.cancel.interrupt():
+            job.interrupted_at = earlier
 
     def _stop_job(self, job: RunningJob, reason: Reason, now: float, *, at_once: bool = False) -> None:
         with self._lock:

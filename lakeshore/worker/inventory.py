@@ -14,6 +14,8 @@ from lakeshore.base.gpus import Assignment, devices
 from lakeshore.inventory import Inventory, current_inventory
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.worker.notebook_names import notebook_in
+from lakeshore.worker.os_process import shell
 
 _DETECT_SECONDS: Final = 2.0
 
@@ -56,8 +58,9 @@ class InventoryReport:
         inventory, gpus = now = current_inventory(), _gpus().names
         if now != self._last:
             self._last = now
+            notebook = notebook_in(getattr(shell(), "user_ns", {})) or ""
             self._plane.describe_worker(
-                self._worker_id, replace(inventory, gpus=gpus, gpu_reports=_gpus().reports)
+                self._worker_id, replace(inventory, gpus=gpus, gpu_reports=_gpus().reports, notebook=notebook)
             )
 
     def close(self) -> None:

@@ -10,7 +10,7 @@ import os
 import signal
 import traceback as tracebacks
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
@@ -112,6 +112,8 @@ class Failed:
         Whether the job returns to its queue, because this worker cannot read its format or it is not yet due.
     retry_after : float
         The minimum delay before a retry, in seconds.
+    post_mortem : bytes or None
+        The packed frames of the exception. See `lakeshore.cells.frames`.
     """
 
     type: str
@@ -122,6 +124,7 @@ class Failed:
     is_bug: bool = False
     is_left: bool = False
     retry_after: float = 0.0
+    post_mortem: bytes | None = field(default=None, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +134,7 @@ class Stopped:
     reason: Reason
     traceback: str | None = None
     frames: int = 0
+    post_mortem: bytes | None = field(default=None, repr=False)
 
 
 Outcome = Done | Failed | Stopped

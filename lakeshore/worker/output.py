@@ -139,11 +139,13 @@ class Sink(Observer, Protocol):
     def write(self, stream: str, text: str) -> None:
         """Write text to the job's stdout or stderr."""
 
-    def display(self, bundle: dict[str, Any], id: str | None = None) -> None:
-        """Write a formatted display. It replaces an earlier one with the same `id`."""
+    def display(
+        self, bundle: dict[str, Any], id: str | None = None, metadata: dict[str, Any] | None = None
+    ) -> None:
+        """Write a formatted display, unless it is empty. It replaces an earlier one with the same `id`."""
 
     def output(self, item: dict[str, Any]) -> None:
-        """Write a cell's display to the log in full, at its exact position among the printed text."""
+        """Write the log item of a display, at its exact position among the printed text."""
 
     def clear(self, *, wait: bool) -> None:
         """Clear the job's output: immediately or, with `wait`, when more output arrives."""

@@ -10,12 +10,13 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from lakeshore import settings, wire
 from lakeshore.base.locks import Lock
+from lakeshore.base.patching import tolerating
 from lakeshore.base.retry import Backoff, poll_until
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
 from lakeshore.planes.base import capabilities, end_each
@@ -32,6 +33,7 @@ from lakeshore.worker.outcome import (
     NO_OPTIONS,
     PROCESS_DIED,
     CannotRun,
+    Done,
     Failed,
     Outcome,
     Stopped,
@@ -118,6 +120,7 @@ class _Finished(NamedTuple):
     name: str
     seconds: float
     has_checkpoint: bool
+    is_interrupted: bool
 
 
 class Slot:
@@ -314,15 +317,26 @@ class Slot:
         except Exception as exc:  # noqa: BLE001 - an internal error fails the job, not the worker
             _log.exception("internal error while running job %s", claimed.id)
             outcome = failed(exc)
+        is_interrupted = self.running is not None and self.running.interrupted_at is not None
+        if is_interrupted:  # the plane cancels the job unless it has succeeded
+            job_options = replace(job_options, retries=0)
         end = ending(
             outcome, claimed, job_options, retries=options.retries, backoff=options.backoff, losses=losses
         )
+        if end.verb == "nack" and not isinstance(outcome, Done) and outcome.post_mortem is not None:
+            self._save_post_mortem(claimed, outcome.post_mortem)
         if is_resumable and end.retry and isinstance(outcome, Failed) and outcome.type != PROCESS_DIED:
             self._start_afresh(claimed)
         has_checkpoint = self.running is not None and self.running.has_checkpoint
         if not self._forget_running():
             end = Ending("drop")
-        return _Finished(claimed, end, name, time.monotonic() - began, has_checkpoint)
+        return _Finished(claimed, end, name, time.monotonic() - began, has_checkpoint, is_interrupted)
+
+    def _save_post_mortem(self, claimed: Claimed, frames: bytes) -> None:
+        from lakeshore.operations import post_mortems  # most jobs succeed
+
+        with tolerating("store the frames of a job's error"), contextlib.suppress(ClaimLost):
+            post_mortems.save(self._shared.plane, claimed, self.worker_id, frames)
 
     def _start_afresh(self, claimed: Claimed) -> None:
         """Drop the snapshot of a call that has raised, since its state may be the cause."""
@@ -536,7 +550,8 @@ def _at_time_limit(job: RunningJob, outcome: Outcome) -> Outcome:
 
 def _ended(done: _Finished, end: Ending, *, cancelled: bool) -> Event:
     endings = {"ack": "succeeded", "release": "released", "drop": "cancelled" if cancelled else "lost"}
-    what = endings.get(end.verb) or ("retry" if end.retry else "failed")
+    failure = "cancelled" if done.is_interrupted else "failed"
+    what = endings.get(end.verb) or ("retry" if end.retry else failure)
     claimed, detail = done.claimed, ""
     if isinstance(end.error, dict):
         detail = f"{end.error.get('type')}: {end.error.get('message')}".splitlines()[0][:300]

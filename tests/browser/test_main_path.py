@@ -73,3 +73,44 @@ def test_the_names_of_columns_and_controls_stay_in_view(front):
         front.page.set_viewport_size({"width": width, "height": 900})
         front.page.wait_for_function(IS_UNCOVERED)
     front.execute("go.set()")
+
+
+TRAINING = """
+def fit(n):
+    try:
+        for epoch in range(100):
+            yield {"epoch": epoch, "sample": PIL.Image.new("L", (epoch + 1, 8))}
+        while True:
+            time.sleep(0.01)
+    except KeyboardInterrupt:
+        return f"kept model {n}"
+"""
+
+
+def test_the_interrupt_buttons_keep_the_results_of_a_job_and_of_one_row(front):
+    front.execute(f"%load_ext lakeshore\nimport PIL.Image\n{TRAINING}")
+    job = front.cell("%%lakeshore submit fits\njob = fit(0)")
+    waiting = job.locator(".lakeshore-view:has(.lk-unstarted)")
+    assert waiting.bounding_box()["height"] < 150, "a queued job reserves an empty box"
+    front.execute("%lakeshore worker start fits --threads 2")
+    try:
+        expect(job.locator(".lakeshore-slides")).to_contain_text("100 of 100")
+        job.get_by_role("button", name="Interrupt").click()
+        expect(job.locator(".lk-record:visible")).to_contain_text("kept model 0")
+        # The notebook saves only every second image, but the slider still reaches the others.
+        job.locator(".lakeshore-slides").get_by_role("slider").press("Home")
+        job.locator(".lakeshore-slides").get_by_role("slider").press("ArrowRight")
+        expect(job.locator(".lakeshore-slides img")).to_have_attribute("width", "2")
+
+        sweep = front.cell("%%lakeshore submit fits\nsweep = [fit(n) for n in (1, 2)]")
+        stops = sweep.get_by_role("button", name="Interrupt", exact=True)
+        expect(stops).to_have_count(2)
+        rows = sweep.locator(".lakeshore-rows tbody tr")
+        assert abs(stops.last.bounding_box()["y"] - rows.last.bounding_box()["y"]) < 8
+        stops.last.click()
+        expect(rows.last).to_contain_text("kept model 2")
+        expect(rows.first).to_contain_text("running")
+        sweep.get_by_role("button", name="Interrupt all").click()
+        expect(rows.first).to_contain_text("kept model 1")
+    finally:
+        front.execute("%lakeshore cancel --queue fits --all\n%lakeshore worker stop fits")

@@ -108,18 +108,18 @@ def test_a_notebook_saved_in_mid_run_shows_a_record_when_its_kernel_was_killed(f
 
 
 def test_the_buttons_do_what_they_say_and_leave_a_record_alone(front: Front) -> None:
-    outputs = [front.cell("id = train(400, hold=30)") for _ in range(4)]
+    outputs = [front.cell("id = train(400, hold=30)") for _ in range(3)]
     for output in outputs:
         output.locator(LIVE).get_by_text(STEP).first.wait_for()
-    for output, button in zip(outputs, ("Cancel", "Freeze", "Detach"), strict=False):
+    for output, button in zip(outputs, ("Cancel", "Detach"), strict=False):
         output.get_by_role("button", name=button).click()
-    for output, state, hint in zip(outputs, ("cancelled", "running", "running"), HINTS, strict=False):
+    for output, state, hint in zip(outputs, ("cancelled", "running"), HINTS, strict=False):
         record = output.locator(f"{VISIBLE_RECORD}[data-state={state}]")
         record.wait_for()
         expect(record).to_contain_text(hint)
         expect(output.locator(BUTTONS)).to_have_count(0)
         expect(output.locator(".jp-OutputArea-child:visible")).to_have_count(1)
-    again = outputs[3]
+    again = outputs[2]
     again.get_by_role("button", name="Run again").press("Enter")
     sure = again.get_by_role("button", name="Cancel and run again?")
     sure.wait_for()
@@ -130,10 +130,10 @@ def test_the_buttons_do_what_they_say_and_leave_a_record_alone(front: Front) -> 
     again.locator(f"{VISIBLE_RECORD}[data-state=cancelled]").wait_for()
     saved = front.save()
     kinds = [[set(out["data"]) for out in cell["outputs"]] for cell in saved["cells"] if cell["outputs"]]
-    assert kinds == [[{"text/html", "text/plain"}] * 2] * 4
+    assert kinds == [[{"text/html", "text/plain"}] * 2] * 3
 
 
-HINTS = ("%lakeshore requeue", "frozen:", "detached:")
+HINTS = ("%lakeshore requeue", "detached:")
 
 
 @pytest.mark.long
@@ -270,7 +270,11 @@ UPDATE = """live => {
     return content.querySelectorAll('*').length }"""
 
 
-def test_hostile_output_is_inert(front: Front) -> None:
+def test_hostile_output_is_inert(front: Front, tmp_path: Path) -> None:
+    shared = tmp_path / "shared.sqlite"
+    shared.touch()
+    shared.chmod(0o666)  # other users could write to it, so that it is not trusted
+    front.execute(f"plane = Dispatch({str(shared)!r}); q = SyncQueue('gpu', dispatch=plane)")
     asked: list[str] = []
     front.page.on("request", lambda request: asked.append(request.url))
     front.execute((Path(__file__).parent / "hostile_cell.py").read_text())
@@ -348,10 +352,10 @@ def test_a_panel_keeps_its_height_and_its_buttons_their_place(front: Front) -> N
     front.execute(PLOTTING)
     output = front.cell("id = submit(); panel = show_jobs(plane, id, name='plotting')")
     view, cancel = output.locator(".lakeshore-view"), output.get_by_role("button", name="Cancel")
-    cancel.wait_for()
-    before = view.bounding_box(), cancel.bounding_box()
     front.execute("threading.Thread(target=plotting, daemon=True).start()")
-    output.locator(".lakeshore-figure img").nth(2).wait_for()
+    output.locator(f"{LIVE}[data-state=running]").wait_for()
+    before = view.bounding_box(), cancel.bounding_box()
+    output.locator(".lakeshore-slides img").wait_for()
     reach(front, 20)
     assert (view.bounding_box(), cancel.bounding_box()) == before
     top = front.page.evaluate("document.querySelector('.lakeshore-view .lk-top').getBoundingClientRect().y")

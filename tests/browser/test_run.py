@@ -214,7 +214,7 @@ def test_the_panel_of_a_cell_loads_its_variables_also_in_a_later_kernel(project:
     output = lab.output(2)
     lab.run_all()
     project.await_pause()
-    expect_buttons(output, "Cancel", "Run again", "Detach", "Freeze")
+    expect_buttons(output, "Interrupt", "Cancel", "Run again", "Detach")
     project.go()
     output.get_by_role("button", name="Load variables").click()
     wait_for_text(output, "loaded x from job")
@@ -258,6 +258,6 @@ def test_a_cancelled_and_a_failed_cell_offer_their_variables(project: Project) -
     assert lab.execute("print(x)") == "3\n"
     lab.execute("%lakeshore worker stop")
     failed.get_by_role("button", name="Run again").click()
-    failed.get_by_role("button", name="Freeze").wait_for()
+    failed.get_by_role("button", name="Detach").wait_for()
     failed.get_by_text("loaded x from job").wait_for(state="hidden")
     expect(failed.get_by_role("button", name="Load variables")).to_have_count(0)

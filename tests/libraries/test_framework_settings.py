@@ -61,3 +61,11 @@ def test_pytorch_has_the_same_threads_and_flags(k):
     k.ok(RUN + "torch.set_num_threads(5)\ntorch.set_anomaly_enabled(False)")
     k.ok(RUN + "torch.backends.cuda.matmul.allow_tf32 = False")
     assert k.ok(flags) == "(5, False, False)"
+
+
+def test_bokeh_draws_in_the_notebook_from_another_process(k):
+    pytest.importorskip("bokeh")
+    k.ok("from bokeh.plotting import figure, output_notebook, show\noutput_notebook()")
+    k.ok("def draw():\n    show(figure())", "%lakeshore worker start charts --process")
+    seen = k.run("%%lakeshore submit charts --wait\njob = draw()")
+    assert sum("application/vnd.bokehjs_exec.v0+json" in shown.get("data", ()) for _, shown in seen.outputs) == 1

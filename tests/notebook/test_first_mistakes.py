@@ -6,6 +6,7 @@ import re
 from html.parser import HTMLParser
 
 import pytest
+from support.debugger import debug
 from support.projects import project
 
 
@@ -13,27 +14,6 @@ from support.projects import project
 def kernel(tmp_path_factory):
     with project(tmp_path_factory.mktemp("mistakes")) as start:
         yield start(SERVICE_TOKEN="s3cr3t-of-the-service")
-
-
-def debug(kernel, *commands, cell="%debug"):
-    """Run a cell, and type the commands at the debugger's prompt. Return the text and the answer to each."""
-    typed = [*commands, "q"]
-    texts = [""]
-
-    def answer(_):
-        if not typed:
-            kernel.client.input("q")
-            return
-        # The marker travels with the output, which may arrive after the next prompt.
-        kernel.client.input(f"p '<next>';;{typed.pop(0)}")
-
-    def note(message):
-        texts[0] += message["content"].get("text", "")
-
-    kernel.client.execute_interactive(
-        cell, timeout=120, allow_stdin=True, stop_on_error=False, stdin_hook=answer, output_hook=note
-    )
-    return [part.strip() for part in texts[0].split("'<next>'")]
 
 
 def test_debug_shows_the_frames_of_the_job(kernel):

@@ -1,21 +1,27 @@
 """The widget for one job's live panel: HTML, plots, the newest figure, and buttons.
 
-It uses plain ipywidgets 7 or 8, without custom JavaScript. The view has its full height from the start, so
+It uses plain ipywidgets 7 or 8, without custom JavaScript. The view has its full height once the job runs, so
 that the buttons do not move. The box around the HTML uses ``column-reverse``, so that the browser keeps the
 newest line in view unless the user has scrolled.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Any
 
 import ipywidgets
 
+from lakeshore_widgets import slides
 from lakeshore_widgets.plots import PlotView
-from lakeshore_widgets.view import html_part
+from lakeshore_widgets.view import close_parts, html_part
 
 _LABELS = {
-    "cancel": ("Cancel", "Cancel the job"),
+    "interrupt": (
+        "Interrupt",
+        "Raise KeyboardInterrupt in the job, which may catch it and return its result",
+    ),
+    "cancel": ("Cancel", "End the job, without a result"),
     "requeue": ("Run again", "Requeue the job from the start"),
     "detach": ("Detach", "Stop following the job; it keeps running"),
     "freeze": ("Freeze", "Stop updating the panel; the job keeps running"),
@@ -57,8 +63,14 @@ _CSS = (
     "{content-visibility:auto}"
     # In a narrow window, the plot is placed below the other content.
     "@media (max-width:700px){.lakeshore-content:has(.lk-plot){flex-flow:column;height:500px!important}"
-    ".lakeshore-content:has(.lk-plot)>:is(.lakeshore-side,.lakeshore-figure){flex:0 0 auto;max-height:55%;"
+    ".lakeshore-content:has(.lk-plot)>"
+    ":is(.lakeshore-side,.lakeshore-figure,.lakeshore-series){flex:0 0 auto;max-height:55%;"
     "height:auto;margin:0}.lakeshore-content:has(.lk-plot) .lk-top .lk-nums{display:none}}"
+    # A running job has at most four buttons.
+    ".lakeshore-kept:not(.lakeshore-ended) button.lakeshore-requeue{display:none}"
+    # A job that has not started needs no room yet.
+    ".lakeshore-content:has(.lk-unstarted){height:auto!important}"
+    ".lakeshore-view>.lakeshore-content:has(.lk-unstarted)>.lakeshore-scroll{container-type:normal!important}"
     # The details unfold at the end of the row of buttons. The record has its own.
     ".lakeshore-fold{margin:0 0 0 6px;align-self:center}"
     ".lakeshore-fold .lakeshore-panel.lk-details{margin:0;display:flex;gap:0 4px;align-items:baseline}"
@@ -118,14 +130,45 @@ class StreamView(PlotView):
         side.add_class("lakeshore-side")
         body = ipywidgets.Box([scroller, side, self._figure], layout=layout(height=max_height))
         body.add_class("lakeshore-content")
+        self._body = body
+        self._series: Sequence[tuple[int, int, int, str]] = []
+        self._slides: ipywidgets.Box | None = None  # few jobs have a series
+        self._on_gesture: Callable[[str], Any] = str
         labels = {gesture: _LABELS[gesture] for gesture in _LABELS if gesture in gestures}
-        super().__init__([body], css=_CSS + css, labels=labels)
+        super().__init__([body], css=_CSS + slides.CSS + css, labels=labels)
         self._fold = ipywidgets.HTML("")
         self._fold.add_class("lakeshore-fold")
         self._details = ipywidgets.HTML("")
         self._details.add_class("lakeshore-details")
         row = self.children[-1]
         row.children = (*row.children, self._fold, self._details)
+
+    def on_gesture(self, callback: Callable[[str], Any]) -> None:
+        """Call ``callback(gesture)`` on each click, in the thread that receives the widget message."""
+        super().on_gesture(callback)
+        self._on_gesture = callback
+
+    @property
+    def series(self) -> Sequence[tuple[int, int, int, str]]:
+        """The fields of `slides.Slides` for each series of images."""
+        return self._series
+
+    @series.setter
+    def series(self, series: Sequence[tuple[int, int, int, str]]) -> None:
+        if self._slides is None:
+            self._slides = ipywidgets.Box()
+            self._slides.add_class("lakeshore-series")
+            self._body.children = (*self._body.children, self._slides)
+        views = list(self._slides.children)
+        views += [slides.SlidesView(self._on_gesture) for _ in series[len(views) :]]
+        for view, fields in zip(views, series, strict=False):
+            view.show(slides.Slides(*fields))
+        self._slides.children = views[: len(series)]
+        self._slides.layout.display = None if series else "none"
+        for view in views[len(series) :]:
+            close_parts(view)
+            view.close()
+        self._series = series
 
     def offer_load(self) -> None:
         """Show the "Load variables" button, even after `retire`."""

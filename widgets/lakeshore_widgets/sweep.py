@@ -11,10 +11,12 @@ from typing import Any
 
 import ipywidgets
 
+from lakeshore_widgets.button import ImmediateButton
 from lakeshore_widgets.plots import PlotView
 from lakeshore_widgets.view import html_part
 
 _LABELS = {
+    "interrupt": ("Interrupt all", "Raise KeyboardInterrupt in the running jobs, and cancel the queued ones"),
     "cancel": ("Cancel", "Cancel all unfinished jobs"),
     "requeue": ("Run failed again", "Requeue the failed jobs from the start"),
     "detach": ("Detach", "Stop following the jobs; they keep running"),
@@ -40,6 +42,9 @@ _CSS = (
     ".lakeshore-loadable>button:first-child{grid-column:2}"
     ".lakeshore-grid>.lakeshore-loads{display:grid;grid-area:2/1/-1;align-self:stretch;margin:0;"
     "padding:0 10px 0 0;overflow:visible}"
+    ".lakeshore-loads>button.lakeshore-stop{grid-column:2;margin:0 0 0 4px}"
+    ".lakeshore-ended .lakeshore-loads>button.lakeshore-stop{display:none}"
+    ".lakeshore-loads>button{grid-column:1}"
     ".lakeshore-loads>button{height:17px;line-height:15px;font-size:11px;padding:0 7px;color:inherit;"
     "background:transparent;box-shadow:none;border:1px solid rgba(128,128,128,.4);border-radius:4px}"
     ".lakeshore-loads>button:hover:enabled{border-color:currentColor}"
@@ -68,6 +73,9 @@ class SweepView(PlotView):
     loads : list of (str, bool)
         For each row, the id of its job and whether its "Load" button is enabled. A click is the gesture
         ``"load ID"``. The buttons change with the next `rows`, so that none is ever beside another job.
+    stops : list of (str, bool)
+        For each row, the id of its job and whether it has an "Interrupt" button. A click is the gesture
+        ``"interrupt ID"``. These buttons also change with the next `rows`.
     columns : list of (str, str, bool)
         Each column's key, heading, and whether it holds text. A click on it is the gesture ``"sort KEY"``.
         The column with the key ``"notes"`` takes the remaining width.
@@ -95,6 +103,8 @@ class SweepView(PlotView):
         self._grid.add_class("lakeshore-grid")
         self.loads: list[tuple[str, bool]] = []
         self._load_buttons: dict[str, Any] = {}
+        self.stops: list[tuple[str, bool]] = []
+        self._stop_buttons: dict[str, Any] = {}
         self._load_column: Any = None
         self._headings: dict[str, Any] = {}
         self._shared = {"layout": layout(width="auto", margin="0"), "style": ipywidgets.ButtonStyle()}
@@ -136,7 +146,8 @@ class SweepView(PlotView):
     @rows.setter
     def rows(self, html: str) -> None:
         self._rows.value = html
-        if self.loads and self._load_column is None:
+        has_buttons = self.loads or any(is_shown for _, is_shown in self.stops)
+        if has_buttons and self._load_column is None:
             self._load_column = ipywidgets.Box()
             self._load_column.add_class("lakeshore-loads")
             self._grid.add_class("lakeshore-loadable")
@@ -150,10 +161,28 @@ class SweepView(PlotView):
         for id, is_enabled in self.loads:
             button = self._load_buttons[id] = old.pop(id) if id in old else self._load_button(id)
             button.disabled = not is_enabled
-        self._load_column.children = list(self._load_buttons.values())
-        self._grid.layout.grid_template_rows = f"repeat({len(self.loads) + 1}, auto)"
+        old_stops, self._stop_buttons = self._stop_buttons, {}
+        for row, (id, is_shown) in enumerate(self.stops, 1):
+            if is_shown:
+                button = self._stop_buttons[id] = old_stops.pop(id, None) or self._stop_button(id)
+                button.layout.grid_row = str(row)
+        self._load_column.children = [*self._load_buttons.values(), *self._stop_buttons.values()]
+        self._grid.layout.grid_template_rows = f"repeat({max(len(self.loads), len(self.stops)) + 1}, auto)"
         for button in old.values():
             button.close()
+        for button in old_stops.values():
+            button.layout.close()
+            button.close()
+
+    def _stop_button(self, id: str) -> Any:
+        layout = ipywidgets.Layout(width="auto")
+        hint = f"Raise KeyboardInterrupt in job {id}"
+        button = ImmediateButton(
+            description="Interrupt", tooltip=hint, layout=layout, style=self._shared["style"]
+        )
+        button.add_class("lakeshore-stop")
+        button.on_click(lambda _: self._callback(f"interrupt {id}"))
+        return button
 
     def _load_button(self, id: str) -> Any:
         button = ipywidgets.Button(description="Load", tooltip=f"Load job {id}", **self._shared)

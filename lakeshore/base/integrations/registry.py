@@ -26,7 +26,7 @@ _LIBRARIES: Final = (
     "seaborn", "tensorflow", "threadpoolctl", "torchinfo", "torchvision", "tqdm", "transformers", "wandb",
     "xarray", "xgboost", "comet_ml", "joblib", "optuna", "pint", "tensorboard",
     "boto3", "httpx", "openai", "requests", "sqlalchemy", "truststore", "networkx",
-    "astropy", "cvxpy", "gymnasium", "pyscf", "rdkit", "shapely",
+    "astropy", "bokeh", "cvxpy", "gymnasium", "pyscf", "rdkit", "shapely",
 )  # fmt: skip
 _OTHER_PACKAGES: Final = {
     "Cython": "cython",

@@ -60,6 +60,7 @@ from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import JobRow, Plane, check_name
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.owners import user_of
+from lakeshore.queues import failures
 from lakeshore.shipping.project import Wanted
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.large import LARGE
@@ -144,7 +145,13 @@ class Run:
             status.show(row, last=True)
         warn_if_low(self._plane, has_grown=inputs.parcel.size + _stored_bytes(stored) >= LARGE)
         if row["state"] != State.SUCCEEDED or not stored.is_complete:
-            error = _error(row, stored, applied, inputs)
+            try:
+                error = _error(row, stored, applied, inputs)
+            except failures.FAILURES as failure:
+                failures.link(failure, self._plane, id)
+                attach_frames(failure, applied.others.get(FRAMES), self._shell.user_ns)
+                raise
+            failures.link(error, self._plane, id)
             attach_frames(error, applied.others.get(FRAMES), self._shell.user_ns)
             return error
         return None

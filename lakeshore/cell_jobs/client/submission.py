@@ -165,6 +165,8 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         id = id or new_id()
         batch = self._stack.enter_context(Batch(plane))
         parts = inputs.parcel.packable()
+        if user_of(plane):
+            inputs.cell["has_owner"] = True
         call = self._call(cell, inputs, parts, batch).with_cfg(**(cfg or {}))
         envelope = call.__envelope__(id=id, plane=plane, key=cell.idempotency_key, split=batch.split)
         # Listings show the cell instead of the source of `run_cell`.

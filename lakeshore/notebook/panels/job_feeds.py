@@ -10,44 +10,32 @@ import re
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any
 
 from lakeshore import wire
-from lakeshore.analysis.primitives import PLAIN_TYPES
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import timestamp
 from lakeshore.cells.stored import Stored
-from lakeshore.errors import DispatchError, UnknownInvocation, WireError
+from lakeshore.errors import DispatchError, PlaneUnavailable, UnknownInvocation, WireError
 from lakeshore.metrics.numbers import Yielded, add_numbers
 from lakeshore.metrics.reports import Reported
-from lakeshore.notebook import detached_workers
+from lakeshore.notebook import detached_workers, shown_failures
+from lakeshore.notebook.panels.job_details import JobDetails
+from lakeshore.notebook.panels.job_displays import JobDisplays
 from lakeshore.notebook.panels.reader import BatchReader, Cursor, WaitNotes, reader_of
 from lakeshore.notebook.panels.snapshot_notes import SnapshotNotes
 from lakeshore.notebook.panels.turn_notes import GpuNote
 from lakeshore.notebook.planes import impatient
 from lakeshore.notebook.render import panel as job_panel
-from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.queue import QueueState
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.sweep import SweepState, live_parts, sweep_record, sweep_text
+from lakeshore.notebook.render.tail import Tail
 from lakeshore.notebook.render.terminal import Terminal
 from lakeshore.notebook.render.text import RECORD_LINES, RECORD_ROWS, place_text, record_text, status_line
-from lakeshore.notebook.render.values import (
-    Shown,
-    bundle_figure,
-    bundle_text,
-    call_shown,
-    clip,
-    figure,
-    is_rich,
-    is_rich_bundle,
-    result_shown,
-    short_repr,
-    show,
-    text_figure,
-)
+from lakeshore.notebook.render.values import Shown, call_shown, clip, result_shown, short_repr
+from lakeshore.operations import interrupts
 from lakeshore.operations.best_values import ExtremesReader
 from lakeshore.operations.rewinds import Redraws
 from lakeshore.operations.saving import Saving, is_cell, may_have_snapshots
@@ -74,13 +62,8 @@ WORKERS_SECONDS = 2.0
 """Interval between checks of whether the queue has a worker."""
 SAVING_SECONDS = 2.0
 """Interval between reads of a cell's reports about its snapshots."""
-FIGURE_SECONDS = 0.5
-"""Minimum interval between figures drawn from a job's values."""
 RATE_SECONDS = 3.0
 """The period over which a job's rate is measured."""
-DISPLAYS_SHOWN = 8
-DISPLAY_BYTES = 2 * 1024 * 1024
-"""Maximum number and total size of the displays in a panel. The newest display is shown at any size."""
 RECENT = 10
 """The number of jobs listed in the view of a queue."""
 
@@ -105,7 +88,8 @@ class KeptVariables:
         try:
             if stored.ending is None:
                 stored.read(until_ending=True)
-            if stored.ending is None and may_have_snapshots(row):  # it was killed
+            is_call = row["state"] != State.SUCCEEDED and is_resumable_call(stored.plane, stored.id)
+            if stored.ending is None and (is_call or may_have_snapshots(row)):  # or the cell was killed
                 return positions.has_snapshot(stored.plane, stored.id)
         except WireError:
             return False
@@ -139,7 +123,7 @@ class JobFeed:
         Changes with each poll that finds a change, or finds that a worker is running the job.
     """
 
-    gestures = ("cancel", "requeue", "detach", "freeze", "load")
+    gestures = ("interrupt", "cancel", "requeue", "detach", "load")
     view = "StreamView"
     """The `lakeshore_widgets` class that displays this feed."""
     pause = 4.0
@@ -170,10 +154,8 @@ class JobFeed:
         self._redraws = Redraws()
         self._progress = Cursor(self._reader, id + PROGRESS_SUFFIX)
         self._terminal = Terminal()
-        self._rich: Any = None
-        self._figure_at = 0.0
-        self._displays: dict[str | int, dict[str, Any]] = {}  # by id, or by number where it has none
-        self._display_keys: set[str | int] = set()
+        self.displays = JobDisplays(impatient(plane), self.panel)
+        self._tail = Tail(RECORD_ROWS)
         self._yielded = Yielded()
         self._reported = Reported()
         self._counts: deque[tuple[float, int]] = deque()
@@ -185,6 +167,7 @@ class JobFeed:
         self._wait_notes = WaitNotes(plane)
         self._gpu_note = GpuNote(impatient(plane))
         self._facts = StoredFacts(impatient(plane), id)
+        self._details = JobDetails(impatient(plane), id)
         self._saving = Saving()
         self._saving_at = 0.0
         self._is_job = self._row() is not None
@@ -203,9 +186,10 @@ class JobFeed:
 
     @property
     def stays(self) -> bool:
-        """Whether the view stays useful at the end: to rerun the job, load variables or choose a plot."""
+        """Whether the view stays useful at the end: for its buttons, or to choose a plot or an image."""
         options, _ = job_panel.plot_choices(self.panel, live=False)
-        return self.state == State.FAILED or self.has_variables or bool(options)
+        has_unsaved = any(map(self.panel.unsaved_images, self.panel.series))
+        return self.state == State.FAILED or self.has_variables or bool(options) or has_unsaved
 
     @property
     def backlog(self) -> bool:
@@ -246,11 +230,14 @@ class JobFeed:
             notes = ["waiting for the cell to stop and store its variables"]
         self.ended = finished
         self._combine_metrics()
-        changed |= self._take_figure()
+        changed |= self.displays.refresh(has_ended=self.ended)
         self._take_rate()
         if row is not None:
             notes += self._delay_notes(row)
+            notes += self._details.apply(self.panel, row, self._clock())
             notes += self._take_saving(row)
+            if row["state"] == State.RUNNING and interrupts.is_interrupted(row):
+                notes.append("an interrupt was sent, and the job is still running")
         self.panel.notes = notes
         is_due = (self.panel.not_before or 0.0) <= self._clock()
         self.news = self._summary(), is_due, self._values.seq, self.panel.run_time(self._clock())
@@ -292,7 +279,7 @@ class JobFeed:
         if self._facts.hardware is not None and self.panel.worker is not None:
             self.panel.place = place_text(self._facts.hardware, agent_url(self.plane))
         self.panel.saved = self._saving.text(row, is_lasting=self.panel.run_time(self._clock()) is None)
-        if self.panel.saved and is_cell(row):
+        if self.panel.saved:
             self.has_variables = True
         return self._saving.notes()
 
@@ -332,6 +319,14 @@ class JobFeed:
         self.plane.cancel(self.id)
         self._forget_row()
 
+    def interrupt(self, id: str = "") -> list[str]:
+        """Interrupt the job. Return the reason if that is not possible."""
+        if not self._is_job:
+            return ["A topic has no job to interrupt."]
+        reasons = _interrupt(self.plane, [self.id])
+        self._forget_row()
+        return reasons
+
     def requeue(self) -> None:
         """Requeue the job from the start. An unfinished job is cancelled first."""
         if self._is_job and self.state not in TERMINAL:
@@ -360,6 +355,7 @@ class JobFeed:
             "fold": partial(job_panel.fold_html, self.id),
             "details": partial(job_panel.details_html, self.panel),
             "figure": self.figure,
+            "series": self._slides,
             "plot": partial(job_panel.plots_html, self.panel),
             "choices": partial(job_panel.plot_choices, self.panel, live=True),
         }
@@ -367,11 +363,20 @@ class JobFeed:
     def ended_parts(self) -> dict[str, Callable[[], Any]]:
         """Return the parts of a finished panel, which shows the record."""
         choices = partial(job_panel.plot_choices, self.panel, live=False)
-        return {"html": self.record, "figure": str, "plot": str, "choices": choices}
+        record = partial(job_panel.record_html, self.panel, self._clock(), with_series=False)
+        return {"html": record, "figure": str, "series": self._slides, "plot": str, "choices": choices}
+
+    def _slides(self) -> list[tuple[int, int, int, str]]:
+        self.displays.show_choices()
+        return job_panel.slides(self.panel)
 
     def arrange(self, gesture: str) -> None:
-        """Show the plot that the user chose first."""
-        self.panel.chosen = gesture.removeprefix("plot ")
+        """Show the plot or the image that the user chose."""
+        kind, _, choice = gesture.partition(" ")
+        if kind == "image":
+            self.displays.choose(*map(int, choice.split()))
+        else:
+            self.panel.chosen = choice
 
     def html(self) -> str:
         """Return the live panel."""
@@ -412,15 +417,17 @@ class JobFeed:
         if row["attempt"] < panel.attempt:  # released or requeued; reread, as a checkpoint keeps old values
             self._restart()
             if not positions.has_snapshot(self.plane, self.id):  # otherwise the log continues
-                self._forget_displays()
+                self.displays.forget_log()
             self._values = Cursor(self._reader, self.id, self._since)
             self._progress = Cursor(self._reader, self.id + PROGRESS_SUFFIX)
             self._reported = Reported()
+            self._details.restart()
         if row["state"] == State.SUCCEEDED and panel.state != State.SUCCEEDED:
             panel.result = result_shown(row["result"])
         if row["state"] in (State.FAILED, State.CANCELLED) and panel.state != row["state"]:
             panel.origin = origin_of(self.plane, self.id)
             panel.has_checkpoint = checkpoints.last_attempt(self.plane, panel.origin) > 0
+        self.displays.owner = row.get("owner")
         panel.queue = row["queue"]
         panel.state = row["state"]
         panel.attempt = row["attempt"]
@@ -431,12 +438,8 @@ class JobFeed:
         panel.started_at = row["started_at"]
         panel.finished_at = row["finished_at"]
         panel.lease_expires_at = row["lease_expires_at"]
-        if row["state"] == State.FAILED:
-            panel.error = row["error"]
-            panel.traceback = row.get("traceback")
-        else:
-            panel.error = None
-            panel.traceback = None
+        panel.error, panel.traceback = shown_failures.error_of(row)
+        shown_failures.note(self.plane, row)
         if panel.name is None:
             panel.name = given_name(row.get("tags")) or call_shown(self.plane.envelope(self.id))
 
@@ -444,50 +447,41 @@ class JobFeed:
         panel = self.panel
         panel.frames = 0
         panel.rate = 0.0
-        panel.figure = None
         panel.tail = []
+        self._tail = Tail(RECORD_ROWS)
+        self.displays.forget_values()
         self._yielded = Yielded()
-        self._rich = None
         self._begun = None
         self._counts.clear()
 
-    def _forget_displays(self) -> None:
-        self.panel.displays_before = 0
-        self.panel.displays = []
-        self._displays.clear()
-        self._display_keys.clear()
-
     def _take_values(self, deadline: float) -> bool:
-        newest: deque[Any] = deque(maxlen=RECORD_ROWS)
         changed = False
         for event in self._values.read(deadline):
             changed = True
             if isinstance(event, str):
                 self.panel.frames += 1
-                newest.append(Shown(event))
+                self._tail.add(Shown(event))
             elif event.kind == "value":
                 self.panel.frames += 1
-                newest.append(event.value)
+                self._tail.add(event.value)
+                self.displays.take_value(event.value, self._values.start)
                 self._take_numbers(event.value)
             elif event.kind == "attempt":
-                newest.clear()
                 self._restart()
                 attempt = (event.meta or {}).get("attempt")
                 if type(attempt) is int:
                     self.panel.attempt = attempt
                 self._begun = self.panel.attempt
-        shown = [value if isinstance(value, Shown) else show(value) for value in newest]
-        self.panel.tail = [*self.panel.tail, *shown][-RECORD_ROWS:]
+        if changed:
+            self.panel.tail = self._tail.shown()
         self.panel.gap = self._values.gap
         return changed
 
     def _take_numbers(self, value: Any) -> None:
-        """Extract metrics and progress from a dict, and remember the newest rich value for the figure."""
+        """Extract metrics and progress from a dict."""
         if type(value) in (wire.Pickled, wire.Stored):
             value = value.numbers or value
         if type(value) is not dict:
-            if type(value) not in PLAIN_TYPES and is_rich(value):
-                self._rich = value
             return
         reported = self._reported.progress
         if reported is None or reported.is_captured:
@@ -503,14 +497,14 @@ class JobFeed:
                 self._terminal.feed(f"{event}\n")
             elif event.kind == "attempt":
                 # `_take_values` must not do this, since the log may be read before the values.
-                self._forget_displays()
+                self.displays.forget_log()
                 attempt = (event.meta or {}).get("attempt")
                 self._terminal.divide(clip(f"attempt {short_repr(attempt)}", 40))
             elif not isinstance(event.value, dict):
                 continue
             elif self._redraws.is_due(self._log.seq, event.value):
                 self._terminal = Terminal()
-                self._forget_displays()
+                self.displays.forget_log()
                 self._log = Cursor(self._reader, f"{self.id}.log")
                 self._take_log(deadline)
                 break
@@ -523,25 +517,13 @@ class JobFeed:
     def _take_output(self, item: dict[str, Any]) -> None:
         """Process one log entry: text, a display, or a request to clear the earlier output."""
         text = item.get("text")
-        display = item.get("display")
-        id = item.get("id")
         if item.get("clear"):
             self._terminal = Terminal()
-            self._forget_displays()
+            self.displays.clear()
+        if not isinstance(text, str) and isinstance(item.get("display"), dict):
+            text = self.displays.take_display(item, self._log.start)
         if isinstance(text, str):
             self._terminal.feed(text)
-        elif isinstance(display, dict) and isinstance(id, str):
-            self._keep_display(id, display)
-        elif isinstance(display, dict) and is_rich_bundle(display):
-            self._keep_display(len(self._display_keys), display)
-        elif isinstance(display, dict):
-            self._terminal.feed(f"{bundle_text(display)}\n")
-
-    def _keep_display(self, key: str | int, display: dict[str, Any]) -> None:
-        self._display_keys.add(key)
-        self._displays[key] = display
-        if len(self._displays) > DISPLAYS_SHOWN:
-            del self._displays[next(iter(self._displays))]
 
     def _take_progress(self, deadline: float) -> bool:
         changed = False
@@ -551,31 +533,11 @@ class JobFeed:
             changed = True
             if event.kind == "attempt":
                 self._reported = Reported()
+                self._details.restart()
             else:
                 self._reported.take(event.value)
+                self._details.stacks.take(event.value)
         return changed
-
-    def _take_figure(self) -> bool:
-        if self._rich is None and not self._displays:
-            return False
-        if not self.ended and time.monotonic() - self._figure_at <= FIGURE_SECONDS:
-            return False
-        self._figure_at = time.monotonic()
-        newest = None
-        if self._rich is not None:
-            newest = figure(self._rich)
-        self._rich = None
-        if newest is not None:
-            self.panel.figure = newest
-        changed = bool(self._displays)
-        displays = list(self.panel.displays)
-        for key, bundle in self._displays.items():
-            id = key if isinstance(key, str) else None
-            displays.append(replace(bundle_figure(bundle) or text_figure(bundle), id=id))
-        self._displays.clear()
-        self.panel.displays = _fitting(displays)
-        self.panel.displays_before = len(self._display_keys) - len(self.panel.displays)
-        return newest is not None or changed
 
     def _take_rate(self) -> None:
         panel = self.panel
@@ -609,14 +571,14 @@ class JobFeed:
         return self._has_worker
 
 
-def _fitting(displays: list[Figure]) -> list[Figure]:
-    """Return the newest displays that fit within `DISPLAYS_SHOWN` and `DISPLAY_BYTES`."""
-    # An update takes the place of the display with its id. Displays without an id are all distinct.
-    latest = {display.id or n: display for n, display in enumerate(displays)}
-    displays = list(latest.values())[-DISPLAYS_SHOWN:]
-    while len(displays) > 1 and sum(len(display.html) for display in displays) > DISPLAY_BYTES:
-        del displays[0]
-    return displays
+def _interrupt(plane: Plane, ids: list[str]) -> list[str]:
+    try:
+        outcomes = interrupts.interrupt(plane, ids)
+    except PlaneUnavailable as error:  # unlike a cancellation, an interrupt must not be repeated
+        return [f"The interrupt may not have been sent: {error}"]
+    except DispatchError as error:
+        return [str(error)]
+    return list(dict.fromkeys(outcome.reason for outcome in outcomes.values() if not outcome.sent))
 
 
 def worker_present(plane: Plane | BatchReader, queue: str, now: float) -> bool:
@@ -651,7 +613,7 @@ EXTREMES_SECONDS, ENDED_EXTREMES_SECONDS = 0.2, 10.0
 class GroupFeed:
     """The panel state of a sweep, whose jobs are read together."""
 
-    gestures = ("cancel", "requeue", "detach", "freeze")
+    gestures = ("interrupt", "cancel", "requeue", "detach")
     view = "SweepView"
     pause = 50.0
     stays = True  # its table can be sorted
@@ -699,6 +661,9 @@ class GroupFeed:
         """Read whatever is new, and return whether the panel needs to be redrawn."""
         changed = self._sweep.poll()
         self.panel.jobs = [job for job in self._sweep.jobs.values() if job.row is not None]
+        for job in self.panel.jobs if changed else ():
+            if job.row is not None and job.state in TERMINAL:
+                shown_failures.note(self.plane, job.row)
         changed = changed or self._lacks_extremes
         self._read_extremes(EXTREMES_SECONDS)
         has_finished = not self._sweep.unfinished and not self._lacks_extremes
@@ -734,6 +699,10 @@ class GroupFeed:
         for job in self._sweep.unfinished:
             self.plane.cancel(job.id)
 
+    def interrupt(self, id: str = "") -> list[str]:
+        """Interrupt one job, or every unfinished job. Return the reasons why some were not interrupted."""
+        return _interrupt(self.plane, [job.id for job in self._sweep.unfinished if id in ("", job.id)])
+
     def requeue(self) -> None:
         """Requeue the failed jobs, including the dependencies that caused them to fail."""
         failed = [job.id for job in self.panel.jobs if job.state == State.FAILED]
@@ -746,8 +715,8 @@ class GroupFeed:
     def question(self, gesture: str) -> str:
         """Return the confirmation prompt for a button, or an empty string if none is needed."""
         n = len(self._sweep.unfinished)
-        if gesture == "cancel" and n > 1:
-            return f"Cancel {n} jobs?"
+        if gesture in ("cancel", "interrupt") and n > 1:
+            return f"{gesture.capitalize()} {n} jobs?"
         return ""
 
     def opening(self) -> str:
@@ -764,7 +733,7 @@ class GroupFeed:
         elif gesture.startswith("sort "):
             self.panel.sort_by(gesture.removeprefix("sort "))
         elif gesture.startswith("plot "):
-            self.panel.chosen = gesture.removeprefix("plot ")
+            self.panel.choose(gesture.removeprefix("plot "))
         else:
             self.panel.turn(1 if gesture == "next" else -1)
 

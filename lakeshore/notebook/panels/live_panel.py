@@ -24,6 +24,7 @@ from lakeshore.base.quiet import Quiet
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.errors import Detached, DispatchError, PlaneUnavailable, WaitTimeout
 from lakeshore.notebook.panels.busy_kernel import answer_for_panels, clicks_wait
+from lakeshore.notebook.panels.cell_outputs import CellOutputs
 from lakeshore.notebook.panels.displays import cell_header, publish
 from lakeshore.notebook.panels.job_feeds import Feed, GroupFeed, JobFeed, queue_state
 from lakeshore.notebook.panels.outputs import PanelOutputs, Subject
@@ -93,13 +94,14 @@ class Panel:
         self._feed = feed
         self._outputs = outputs
         self._surface = surface
+        self._below: CellOutputs | None = None
         self._notify = notify
         self._gestures: deque[str] = deque()
         """Button clicks and method calls that the UI thread has yet to handle."""
         self._commands: deque[str] = deque()
-        """Commands to send to the plane before the next poll: "cancel" or "requeue"."""
+        """Commands to send to the plane before the next poll: "interrupt", "cancel" or "requeue"."""
         self._reports: deque[list[str]] = deque()
-        """Messages from "Load variables" that the UI thread has yet to display."""
+        """Messages about a click that the UI thread has yet to display."""
         self._settled = threading.Event()
         """Set once the static record is displayed and the panel has stopped changing."""
         self._thread = thread_of(feed.plane)
@@ -229,18 +231,30 @@ class Panel:
             if self._feed.ended or not self._feed.backlog or time.monotonic() - began > seconds:
                 break
         self._feed.require()
+        if isinstance(self._feed, JobFeed):
+            self._below = self._surface.cell_outputs(has_ended=self._feed.ended)
+            if self._below is not None:
+                self._feed.displays.use_outputs()
         if self._feed.ended and self._notify is None:
             self._feed.end("ended")
             self._surface.open_ended(self._feed, self._on_gesture)
+            self._show_below(last=True)
             self._settled.set()
             return self
         self._surface.open(self._feed, self._on_gesture)
+        self._show_below()
         if self._notify is not None:
             self._surface.notify("")
         if self._surface.live:
             self._drawn_at = time.monotonic()
             UI_THREAD.add(self)
         return self
+
+    def _show_below(self, *, last: bool = False) -> int:
+        """Update the job's displays below the panel, and return the number of messages sent."""
+        if self._below is None or not isinstance(self._feed, JobFeed):
+            return 0
+        return self._below.show(self._feed.displays.outputs, last=last)
 
     def _catch_up_seconds(self) -> float:
         if not self._surface.live:
@@ -256,7 +270,7 @@ class Panel:
             self._load(id or self.id)
             return
         if self._settled.is_set():
-            if gesture in ("cancel", "detach", "freeze"):
+            if action in ("interrupt", "cancel", "detach", "freeze"):
                 return
             self._gestures.append(gesture)
             if gesture == "requeue":  # the panel follows the next run
@@ -302,17 +316,21 @@ class Panel:
                 log.exception("the panel of %s stopped", self.id)
             if not self._settled.is_set():
                 self._feed.note(f"the panel stopped updating: {type(error).__name__}: {error}")
-                self._settle("frozen")
+                self._give_up()
             return 1
 
     def close(self) -> None:
         """Show the record without reading the plane. Called by the UI thread when the kernel exits."""
         if not self._settled.is_set():
-            self._settle("live")  # unlike a frozen panel, it is renewed by the next kernel
-            if self._outputs is not None:
-                self._outputs.forget()
+            self._give_up()
         self._reports.clear()
         self._repeat_until = 0.0
+
+    def _give_up(self) -> None:
+        """Show the record. Unlike a detached or frozen panel, it is renewed when a page asks for it."""
+        self._settle("live")
+        if self._outputs is not None:
+            self._outputs.forget()
 
     def _carry_out(self, now: float) -> None:
         if self._clicked is not None and now - self._clicked.at > CONFIRM_SECONDS:
@@ -325,7 +343,7 @@ class Panel:
                 self._settle("frozen")
             elif gesture == "detach":
                 self._settle("detached")
-            elif gesture not in self._feed.gestures:
+            elif gesture.partition(" ")[0] not in self._feed.gestures:
                 self._feed.arrange(gesture)
             else:
                 self._ask_or_command(gesture, now, is_confirmed=is_confirmed)
@@ -371,8 +389,12 @@ class Panel:
         used = time.thread_time()
         try:
             while self._commands:
-                if self._commands[0] == "cancel":
+                action, _, id = self._commands[0].partition(" ")
+                if action == "cancel":
                     self._feed.cancel()
+                elif action == "interrupt":
+                    if reasons := self._feed.interrupt(id):
+                        self._report(*reasons)
                 else:
                     self._feed.requeue()
                 self._commands.popleft()  # only now, so that a command is sent again after an outage
@@ -415,6 +437,7 @@ class Panel:
                 self._feed.news, self._feed.panel.notes, clicks_wait(get_ipython())
             )
             n_messages = 0 if is_quiet else self._surface.update(self._feed)
+            n_messages += self._show_below()
             self._next_draw = now + self._pause_after(time.thread_time() - used)
             if n_messages or is_quiet or not self._changed:
                 self._changed = False
@@ -428,6 +451,7 @@ class Panel:
         try:
             self._feed.end(how)
             self._settled_in = cell_header()
+            self._show_below(last=True)
             self._surface.settle(self._feed)
             seconds = math.inf if is_colab() else REPEAT_SECONDS
             self._repeat_until = time.monotonic() + seconds

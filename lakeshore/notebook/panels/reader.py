@@ -36,9 +36,10 @@ from lakeshore.notebook.render.values import clip
 from lakeshore.operations.status import open_needs
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Plane
+from lakeshore.planes.contract import LOG_SUFFIX, Plane
 from lakeshore.planes.sqlite import Dispatch
 from lakeshore.wire.content import Opener, size_of
+from lakeshore.worker.display import DISPLAY_LIMIT
 
 LARGE_BYTES = 8 * 1024 * 1024
 """The largest value that a panel reads. For a larger value, the panel shows only the size."""
@@ -72,6 +73,8 @@ class Cursor:
     ----------
     seq : int
         The number of the last frame that was read.
+    start : int
+        The number before the first frame of the last event. A cursor from there reads that event again.
     finished, behind : bool
         After `read`: whether the journal is complete, and whether reading stopped before the newest frame.
     gap : int
@@ -81,7 +84,8 @@ class Cursor:
     def __init__(self, plane: Plane | BatchReader, journal: str, since: int = -1) -> None:
         self._plane = plane
         self._journal = journal
-        self.seq = since
+        self.seq = self.start = since
+        self._most_bytes = DISPLAY_LIMIT + LARGE_BYTES if journal.endswith(LOG_SUFFIX) else LARGE_BYTES
         self._assembler = wire.Assembler()
         self._skipping = False
         self.finished = False
@@ -123,9 +127,11 @@ class Cursor:
             if kind == wire.FrameKind.CHUNK and self._skipping:
                 return None
             self._skipping = False
+            if kind != wire.FrameKind.CHUNK:
+                self.start = self.seq - 1
             if kind == wire.FrameKind.BEGIN:
                 total = (wire.Frame.from_bytes(data).meta or {}).get("total")
-                if isinstance(total, int) and total > LARGE_BYTES:
+                if isinstance(total, int) and total > self._most_bytes:
                     self._skipping = True
                     self._assembler = wire.Assembler()
                     return f"a value of {size(total)}, too large to show here"

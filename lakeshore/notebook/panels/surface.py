@@ -23,6 +23,7 @@ from IPython.core.getipython import get_ipython
 from lakeshore.base.locks import Lock
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.notebook.panels import busy_kernel
+from lakeshore.notebook.panels.cell_outputs import CellOutputs
 from lakeshore.notebook.panels.displays import Display as Display
 from lakeshore.notebook.panels.displays import publish as publish
 from lakeshore.notebook.panels.outputs import PanelOutputs
@@ -230,11 +231,19 @@ class Surface:
     waits = False
     """Whether the cell waits for the job."""
     _display: Display | None = None
+    _has_page = False
+    """Whether a page accepts new outputs after their cell has finished, unlike runners and Voila."""
 
     def record_in(self, outputs: PanelOutputs) -> None:
         """Mark and record the panel's outputs, so that a page can ask for them. Call it before `open`."""
         if self._display is not None:
             self._display.outputs = outputs
+
+    def cell_outputs(self, *, has_ended: bool) -> CellOutputs | None:
+        """Return the outputs below the panel, or None if the front end would drop those that come later."""
+        if self._display is None or not (has_ended or self.waits or self._has_page):
+            return None
+        return CellOutputs(self._display.sibling)
 
     def open(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         """Display the panel for the first time. `on_gesture` is called with the name of a clicked button."""
@@ -280,14 +289,23 @@ class ReplacedSurface(Surface):
 
     def __init__(self, *, text: bool = False) -> None:
         self._bundle = _text_bundle if text else record_bundle
+        self._is_text = text
         self._display = Display()
         self._next = 0.0
         self._last: dict[str, Any] = {}
+
+    def cell_outputs(self, *, has_ended: bool) -> CellOutputs | None:
+        """Return the outputs below the panel. A panel of plain text has none."""
+        return None if self._is_text else super().cell_outputs(has_ended=has_ended)
 
     def open(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
         """Display the current record, which has no buttons."""
         self._next = time.monotonic() + HTML_SECONDS
         self._display.show(self._bundle(feed))
+
+    def open_ended(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
+        """Display the record in the same form as a live one."""
+        self.open(feed, on_gesture)
 
     def update(self, feed: Drawn) -> int:
         """Replace the display if it has changed. Larger displays are replaced less often."""
@@ -326,6 +344,8 @@ class WidgetSurface(Surface):
 
     def __init__(self, widgets: Any) -> None:
         self._widgets = widgets
+        self._has_page = not _is_voila() and not is_colab()
+        self._arranged: dict[str, Any] = {}
         self._display = Display()
         self._stand_in = self._display.sibling()
         self._key = uuid.uuid4().hex[:8]
@@ -436,7 +456,10 @@ class WidgetSurface(Surface):
         """Redisplay a finished panel after the user sorted it, turned a page or chose a metric."""
         self._due.clear()
         self._send(feed.ended_parts())
-        self._stand_in.replace(self._hidden_record(feed), last=True)
+        record = self._hidden_record(feed)
+        if record != self._arranged:  # a slider does not change it
+            self._arranged = record
+            self._stand_in.replace(record, last=True)
 
     def _hidden_record(self, feed: Drawn) -> dict[str, Any]:
         bundle = record_bundle(feed)
@@ -472,6 +495,10 @@ def is_colab() -> bool:
     return "google.colab" in sys.modules and not is_runner and output.sink() is None
 
 
+def _is_voila() -> bool:
+    return os.environ.get("SERVER_SOFTWARE", "").startswith("voila")
+
+
 def shows_notices(*, text: bool = False) -> bool:
     """Return whether panels can show browser notifications, which VS Code's and Colab's iframes block."""
     is_framed = is_colab() or "VSCODE_PID" in os.environ
@@ -486,7 +513,7 @@ def surface(*, text: bool = False) -> Surface:
     if text:
         return ReplacedSurface(text=True)
     # Voila runs a notebook like a headless runner, but shows the widgets to a user.
-    has_page = can_ask(shell) or os.environ.get("SERVER_SOFTWARE", "").startswith("voila")
+    has_page = can_ask(shell) or _is_voila()
     return page_surface() if has_page else ReplacedSurface()
 
 

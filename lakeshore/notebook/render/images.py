@@ -21,6 +21,7 @@ MAX_SIDE = 1024
 SHOWN_WIDTH, SHOWN_HEIGHT = 900, 420
 """Maximum displayed size, in CSS pixels."""
 RASTER = ("image/png", "image/jpeg", "image/gif", "image/webp")
+IMAGES = (*RASTER, "image/svg+xml")
 _SVG_TAG = re.compile(rb"<svg\b[^>]{0,4096}")
 _SVG_SIDE = re.compile(rb"""\s(width|height)\s*=\s*["']\s*([0-9]{1,6}(?:\.[0-9]{0,6})?)\s*(px|pt)?\s*["']""")
 
@@ -33,6 +34,8 @@ class Figure:
     text: str
     id: str | None = None
     """The id of a display that can be updated."""
+    is_incomplete: bool = False
+    """Whether the HTML lacks parts of the display that Jupyter's renderers would draw."""
 
 
 def shrunk(value: Any) -> Any:
@@ -45,15 +48,18 @@ def shrunk(value: Any) -> Any:
     return copy
 
 
-def raster(mime: str, raw: bytes | None, text: str) -> Figure:
-    """Return a raster image as a figure, or the reason why it is not shown."""
+def raster(mime: str, raw: bytes | None, text: str, width: object = None) -> Figure:
+    """Return a raster image as a figure, or the reason why it is not shown. `width` is from its metadata."""
     if raw is None:
         return refused(text, f"its {mime} data is not valid base64")
     if len(raw) > MAX_IMAGE_BYTES:
         return refused(text, f"its image is {size(len(raw))}, over the limit of {size(MAX_IMAGE_BYTES)}")
     if not dimensions_ok(raw):
         return refused(text, f"its {mime} data is invalid or has over {MAX_PIXELS:,} pixels")
-    return _image(mime, raw, text, dimensions(raw))
+    dims: tuple[float, float] | None = dimensions(raw)
+    if dims is not None and isinstance(width, int | float) and 0 < width < MAX_PIXELS:
+        dims = width, dims[1] * width / dims[0]
+    return _image(mime, raw, text, dims)
 
 
 def svg(raw: bytes | None, text: str) -> Figure:

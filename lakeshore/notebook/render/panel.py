@@ -25,8 +25,10 @@ from lakeshore.notebook.render.curves import (
     record_plots,
     unplotted,
 )
+from lakeshore.notebook.render.details import more_details_html
 from lakeshore.notebook.render.fields import fields_table
 from lakeshore.notebook.render.images import Figure
+from lakeshore.notebook.render.series import Series, series_html, slide_html
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.terminal import line_html
 from lakeshore.notebook.render.text import (
@@ -69,6 +71,8 @@ def panel_html(state: PanelState, now: float) -> str:
         values = _newest_values(state, LIVE_ROWS, share)
         is_table = bool(values) and all(shown.fields is not None for shown in values)
         layout = " lk-with-table" if is_table and not outcome else ""
+        if state.state == State.QUEUED and not (values or state.log or state.metrics or state.figures):
+            layout = " lk-unstarted"
         # With aria-live on, a screen reader would announce ten updates per second.
         return (
             f'<div class="{PANEL} lk-live{layout}" role="status" aria-live="off" {_data(state)}>'
@@ -82,7 +86,7 @@ def panel_html(state: PanelState, now: float) -> str:
 
 def details_html(state: PanelState) -> str:
     """Return the details that a panel folds away, except for the id."""
-    return f'<span class="lk-mute">{escape(" · ".join(details(state)))}</span>'
+    return f'<span class="lk-mute">{escape(" · ".join(details(state)))}</span>{more_details_html(state)}'
 
 
 def fold_html(id: str, content: str = "") -> str:
@@ -94,9 +98,21 @@ def fold_html(id: str, content: str = "") -> str:
 
 
 def figure_html(state: PanelState) -> str:
-    """Return the area next to the live panel: the displays and the newest figure."""
-    figures = [*state.displays, *([state.figure] if state.figure else [])]
-    return _live(_figures(state, figures) if figures else "")
+    """Return the displays next to the live panel."""
+    return _live(_figures(state, state.displays))
+
+
+def slides(state: PanelState) -> list[tuple[int, int, int, str]]:
+    """Return the key, the length, the chosen position and the HTML of each series that has a live slider."""
+    return [
+        (
+            each.key,
+            each.n,
+            each.current.position,
+            _live(f'<div class="lk-fig">{slide_html(each, each.current)}</div>'),
+        )
+        for each in state.series
+    ]
 
 
 def plots_html(state: PanelState) -> str:
@@ -117,15 +133,18 @@ def _live(html: str) -> str:
 
 
 def _live_groups(state: PanelState) -> list[list[Metric]]:
-    return grouped(state.metrics, state.chosen)[: 1 if state.displays or state.figure else LIVE_PLOTS]
+    return grouped(state.metrics, state.chosen)[: 1 if state.displays or state.series else LIVE_PLOTS]
 
 
-def record_html(state: PanelState, now: float) -> str:
-    """Return the static record: stylesheet, final state, last values, figure and id in one element."""
+def record_html(state: PanelState, now: float, *, with_series: bool = True) -> str:
+    """Return the static record: stylesheet, final state, last values, figures and id in one element."""
     notes = notes_html(record_notes(state, now))
     plots = record_plots(state.metrics, state.chosen)
-    pictures = plots.html + _figures(state, state.figures)
-    width = max(plots.n_shown * _PLOT_PIXELS, _FIGURE_PIXELS if state.figures else 0)
+    figures = _figures(state, [figure for figure in state.displays if figure != state.result])
+    if with_series:
+        figures += "".join(_series(state, series) for series in state.series)
+    pictures = plots.html + figures
+    width = max(plots.n_shown * _PLOT_PIXELS, _FIGURE_PIXELS if figures else 0)
     rows, lines = _record_lengths(state, has_plots=bool(plots.html))
 
     def render(share: float) -> str:
@@ -247,9 +266,20 @@ def _result(state: PanelState, share: float, *, live: bool) -> str:
 
 
 def _figures(state: PanelState, figures: Iterable[Figure]) -> str:
-    earlier = state.earlier_displays
-    note = f'<div class="lk-mute">{code_spans(earlier)}</div>' if earlier else ""
-    return note + "".join(f'<div class="lk-fig">{figure.html}</div>' for figure in figures)
+    shown = "".join(f'<div class="lk-fig">{figure.html}</div>' for figure in figures)
+    return _muted(state.earlier_displays) + shown + _muted(state.sanitized)
+
+
+def _series(state: PanelState, series: Series) -> str:
+    if series.n == 1 and series.current.figure == state.result:
+        return ""
+    if state.following == "live":  # this record is sent again and again
+        return series_html(series, is_final=False)
+    return series_html(series, is_final=True) + _muted(state.unsaved_images(series))
+
+
+def _muted(note: str) -> str:
+    return f'<div class="lk-mute">{code_spans(note)}</div>' if note else ""
 
 
 def caption_html(text: str) -> str:
@@ -294,8 +324,10 @@ def _newest_values(state: PanelState, rows: int, share: float) -> list[Shown]:
     for shown in reversed(state.tail[-rows:]):
         budget -= len(_values_html([shown]))
         if budget < 0:
-            if not fitting:
-                fitting = [Shown(clip(shown.text, 120 if budget < -TEXT_BUDGET else 400))]
+            if shown.is_running:
+                fitting.insert(0, shown.shortened(max(120, round(TEXT_BUDGET * share) // 3)))
+            elif not fitting:
+                fitting = [shown.shortened(120 if budget < -TEXT_BUDGET else 400)]
             break
         fitting.insert(0, shown)
     return fitting
@@ -412,6 +444,8 @@ text-overflow:ellipsis;direction:rtl;white-space:nowrap}
 td .lk-bar{display:inline-block;width:60px;margin:0 6px 2px 0;vertical-align:middle}
 .lk-fig{margin-top:6px}
 .lk-fig img,.lk-html img{max-width:100%;height:auto;background:#fff;border-radius:3px}
+.lk-slider{display:block;width:100%;max-width:360px;margin:2px 0;accent-color:var(--lk-accent)}
+.lk-fig .lk-cap{font-size:11px}
 .lk-html{overflow:auto;max-height:360px;contain:content}
 .lk-record .lk-html:has(table){max-height:none}
 .lk-fig .lk-html :is(h1,h2,h3,h4,h5,h6){font-size:15px;font-weight:600;line-height:1.5;margin:6px 0 2px}

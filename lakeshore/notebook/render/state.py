@@ -9,6 +9,7 @@ from lakeshore.base.text import plural
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.metrics.usage import Usage
 from lakeshore.notebook.render.images import Figure
+from lakeshore.notebook.render.series import Series
 from lakeshore.notebook.render.terminal import Line
 from lakeshore.notebook.render.values import Shown
 from lakeshore.operations.summary import run_time
@@ -26,7 +27,11 @@ class PanelState:
     state : str
         A `State`, or ``"topic"``.
     place : str or None
-        The host and the hardware that a cell has reported, which are shown instead of its worker.
+        What is shown instead of the worker: a cell's host and hardware, or the notebook of a kernel.
+    packages : str
+        The versions with which the job was submitted, or ``""``.
+    stack : list of str
+        The lines that say where the code of a running job is.
     earlier_seconds : float
         How long the job had run until the snapshot that this attempt resumes.
     frames : int
@@ -43,8 +48,14 @@ class PanelState:
         The latest resource use, which includes the peak. None if the job has not been measured.
     tail, log : list
         The last values, and the last lines that the job printed.
-    figure, displays : Figure or None, list of Figure
-        The newest rich value, and the last `display(...)` outputs.
+    displays : list of Figure
+        The last `display(...)` outputs that the panel itself shows, and the newest rich values.
+    series : list of Series
+        The images that have a slider.
+    sanitized : str
+        Why some of the displays are incomplete, or ``""``.
+    shows_result : bool
+        Whether a display shows the result.
     displays_before : int
         The number of earlier displays, which are not shown.
     origin : str
@@ -68,6 +79,8 @@ class PanelState:
     attempt: int = 0
     worker: str | None = None
     place: str | None = None
+    packages: str = ""
+    stack: list[str] = field(default_factory=list)
     submitted_at: float | None = None
     not_before: float | None = None
     started_at: float | None = None
@@ -85,9 +98,11 @@ class PanelState:
     usage: Usage | None = None
     tail: list[Shown] = field(default_factory=list)
     log: list[Line] = field(default_factory=list)
-    figure: Figure | None = None
     displays: list[Figure] = field(default_factory=list)
     displays_before: int = 0
+    series: list[Series] = field(default_factory=list)
+    sanitized: str = ""
+    shows_result: bool = False
     origin: str = ""
     has_checkpoint: bool = False
     saved: str = ""
@@ -119,8 +134,8 @@ class PanelState:
 
     @property
     def figures(self) -> list[Figure]:
-        """The displays and the newest figure, except one that is already shown as the result."""
-        figures = [*self.displays, *([self.figure] if self.figure else [])]
+        """The displays and the last image of each series, except one that is already shown as the result."""
+        figures = [*self.displays, *(series.sample[-1].figure for series in self.series)]
         return [figure for figure in figures if figure != self.result]
 
     @property
@@ -128,3 +143,9 @@ class PanelState:
         """The note about displays that are not shown, or an empty string."""
         n = self.displays_before
         return f"{n:,} earlier {plural(n, 'display')}: `%lakeshore logs {shorten_ids(self.id)}`" if n else ""
+
+    def unsaved_images(self, series: Series) -> str:
+        """Return the note about the images of a series that the record lacks, or an empty string."""
+        n = series.n - len(series.sample)
+        command = f"%lakeshore {'logs' if series.is_logged else 'stream'} {shorten_ids(self.id)}"
+        return f"{n:,} earlier {plural(n, 'image')} not saved in the notebook: `{command}`" if n else ""

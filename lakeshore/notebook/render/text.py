@@ -19,7 +19,6 @@ from lakeshore.operations.stored import Hardware
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.states import State
-from lakeshore.worker.result_table import DISPLAY_ID
 
 TEXT_BYTES = 5_800
 """Maximum size of the text form."""
@@ -59,7 +58,7 @@ def record_text(state: PanelState, now: float) -> str:
 
 
 def _record_text(state: PanelState, now: float, share: float) -> str:
-    lines = [" · ".join(filter(None, [clip(state.name or "", 80), state.state, *facts(state, now)]))]
+    lines = [" · ".join(filter(None, [clip(state.name or "", 80), state.recorded, *facts(state, now)]))]
     lines += [_result_text(state.result, share)] if state.result and not is_displayed(state) else []
     lines.append(progress_text(state, now))
     if state.metrics:
@@ -68,11 +67,14 @@ def _record_text(state: PanelState, now: float, share: float) -> str:
     lines += map(shorten_ids, record_notes(state, now))
     if state.tail:
         lines.append(f"{tail_caption(state)}:")
-        texts = [shown.text for shown in state.tail[-max(1, round(RECORD_ROWS * share)) :]]
+        newest = state.tail[-max(1, round(RECORD_ROWS * share)) :]
+        room = 100 + round(TEXT_BUDGET * share)
+        texts = [(shown.shortened(room) if shown.is_running else shown).text for shown in newest]
         if share == 0:
             texts = [" ".join(clip(text, 120).split()) for text in texts]
         lines += [f"  {line}" for text in texts for line in text.splitlines() or [""]]
-    lines.append(state.earlier_displays)
+    lines += [state.earlier_displays, shorten_ids(state.sanitized)]
+    lines += [f"{series.name or 'series'}: {series.n:,} images" for series in state.series if series.n > 1]
     lines += [f"figure: {clip(figure.text, 80 + round(520 * share))}" for figure in state.figures]
     if state.log and share:
         lines.append("log:")
@@ -105,11 +107,13 @@ def shortened(result: str, share: float) -> str:
 
 
 def is_displayed(state: PanelState) -> bool:
-    """Return whether the result is only the text of an object that the last display shows better."""
+    """Return whether the result is only the text of an object that a display shows better."""
+    if state.shows_result:
+        return True
     if not isinstance(state.result, Shown) or not state.displays:
         return False
     text, last = state.result.text, state.displays[-1]
-    return last.id == DISPLAY_ID or text[:_SAME] == last.text[:_SAME] or bool(_DEFAULT_REPR.fullmatch(text))
+    return text[:_SAME] == last.text[:_SAME] or bool(_DEFAULT_REPR.fullmatch(text))
 
 
 def facts(state: PanelState, now: float) -> list[str]:
@@ -169,7 +173,13 @@ def record_notes(state: PanelState, now: float) -> list[str]:
     if state.following == "detached" or (state.following == "frozen" and not state.ended):
         note = f"{state.following}: the job continues; {follow}"
     elif state.state in (State.FAILED, State.CANCELLED):
-        note = f"run it again with `%lakeshore requeue {state.origin or state.id}`"
+        requeue = f"`%lakeshore requeue {state.origin or state.id}`"
+        note = f"run it again with {requeue}"
+        if 'File "' in (state.traceback or ""):  # it ended in the user's code
+            note = (
+                f"inspect it with `%debug` or `%lakeshore debug {state.id}`. After a change, run its cell "
+                f"again, because {requeue} runs the code as it was submitted"
+            )
         if state.has_checkpoint:
             note += "; add `--resume` to continue from its checkpoint"
     elif state.following == "live" and not state.ended:
@@ -181,6 +191,8 @@ def record_notes(state: PanelState, now: float) -> list[str]:
 
 def tail_caption(state: PanelState) -> str:
     """Return the caption of the values."""
+    if len(state.tail) == 1 and state.tail[0].is_running:
+        return "text"
     return "last values" if state.frames > 1 else "value"
 
 

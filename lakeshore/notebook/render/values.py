@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import reprlib
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from html import escape
 from itertools import accumulate, islice
 from numbers import Integral
@@ -21,9 +21,11 @@ from lakeshore.base.text import one_line, size, visible
 from lakeshore.charts.numbers import number
 from lakeshore.errors import LakeshoreError
 from lakeshore.metrics.numbers import as_float, is_number
-from lakeshore.notebook.render.images import RASTER, Figure, as_bytes, raster, refused, shrunk, svg
+from lakeshore.notebook.render.images import IMAGES, RASTER, Figure, as_bytes, raster, refused, shrunk, svg
+from lakeshore.notebook.render.removed import removed_from_html, unrendered
 from lakeshore.notebook.render.sanitise import MAX_HTML_BYTES, sanitise
 from lakeshore.wire.arguments import outline
+from lakeshore.worker.display import is_rich
 
 MAX_TEXT = 600
 """Maximum length of the text for one value, in characters."""
@@ -45,10 +47,20 @@ _REPRS = {
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """A value as text of limited length. For a flat dict, `fields` has its items as numbers or strings."""
+    """A value as text of limited length.
+
+    For a flat dict, `fields` has its items as numbers or strings. `is_running` marks joined tokens.
+    """
 
     text: str
     fields: tuple[tuple[str, Any], ...] | None = None
+    is_running: bool = False
+
+    def shortened(self, limit: int) -> Shown:
+        """Return the start of the text, or the end of a running text, in about `limit` characters."""
+        if not self.is_running:
+            return Shown(clip(self.text, limit))
+        return self if len(self.text) <= limit else Shown(f"\u2026{self.text[-limit:]}", is_running=True)
 
 
 class _Short(reprlib.Repr):
@@ -103,7 +115,7 @@ def show(value: Any) -> Shown:
         return Shown(clip(value))
     if isinstance(value, (wire.Pickled, wire.LargeResult, wire.Stored)):
         return Shown(clip(value.text))
-    if type(value) is dict and 0 < len(value) <= MAX_FIELDS and all(_is_scalar(v) for v in value.values()):
+    if type(value) is dict and 0 < len(value) <= MAX_FIELDS and all(map(_fits_in_row, value.values())):
         fields = tuple(
             (clip(key if isinstance(key, str) else short_repr(key), 60), _field(item))
             for key, item in value.items()
@@ -113,14 +125,14 @@ def show(value: Any) -> Shown:
     return Shown(clip(short_repr(value)))
 
 
-def _is_scalar(value: Any) -> bool:
-    return value is None or isinstance(value, str | bool) or is_number(value)
+def _fits_in_row(value: Any) -> bool:
+    return value is None or isinstance(value, str | bool) or is_number(value) or is_image(value)
 
 
 def _field(value: Any) -> Any:
     if is_number(value):
         return value
-    return clip(value, 120).replace("\n", "\u23ce") if isinstance(value, str) else str(value)
+    return clip(value, 120).replace("\n", "\u23ce") if isinstance(value, str) else short_repr(value)
 
 
 def short_repr(value: Any) -> str:
@@ -169,9 +181,9 @@ def clip(text: str, limit: int = MAX_TEXT) -> str:
     return f"{shown}\u2026 +{rest:,} characters" if rest > 0 else shown
 
 
-def is_rich(value: Any) -> bool:
-    """Return whether `figure` may be able to show a value as more than plain text."""
-    return any(callable(getattr(type(value), name, None)) for name in (*_REPRS, "_repr_mimebundle_"))
+def is_image(value: Any) -> bool:
+    """Return whether a value has the form of an image."""
+    return any(mime in IMAGES and hasattr(type(value), name) for name, mime in _REPRS.items())
 
 
 def figure(value: Any) -> Figure | None:
@@ -200,13 +212,30 @@ def _mime_bundle(value: Any) -> dict[str, Any]:
     return {}
 
 
-def bundle_figure(data: Mapping[str, Any], fallback: str = "display") -> Figure | None:
+def display_figure(data: Mapping[str, Any], metadata: Any = None) -> Figure:
+    """Return any MIME bundle as a figure, which says what it lacks."""
+    drawn = bundle_figure(data, metadata=metadata)
+    if drawn is not None:
+        return drawn
+    text = bundle_text(data)
+    return _lacking(Figure(f"<pre>{escape(text)}</pre>", text), unrendered(data))
+
+
+def _lacking(drawn: Figure, parts: list[str]) -> Figure:
+    if not parts:
+        return drawn
+    note = f"removed: {', '.join(parts)}"
+    html = f'{drawn.html}<div class="lk-mute">{escape(note)}</div>'
+    return replace(drawn, html=html, text=f"{drawn.text} ({note})", is_incomplete=True)
+
+
+def bundle_figure(data: Mapping[str, Any], fallback: str = "display", metadata: Any = None) -> Figure | None:
     """Return the MIME bundle of a value or `display(...)` as a figure, or None if it only has plain text."""
     plain = data.get("text/plain")
     text = clip(plain if isinstance(plain, str) and plain else fallback)
     for mime in RASTER:
         if mime in data:
-            return raster(mime, as_bytes(data[mime]), text)
+            return raster(mime, as_bytes(data[mime]), text, _width_in(metadata, mime))
     if "image/svg+xml" in data:
         return svg(as_bytes(data["image/svg+xml"], encoded=False), text)
     html = _html_in(data)
@@ -215,13 +244,19 @@ def bundle_figure(data: Mapping[str, Any], fallback: str = "display") -> Figure 
     if html is None:
         return None
     if len(html) > MAX_HTML_BYTES:
-        return refused(text, f"its HTML is {size(len(html))}, over the limit of {size(MAX_HTML_BYTES)}")
+        why = f"its HTML is {size(len(html))}, over the limit of {size(MAX_HTML_BYTES)}"
+        return replace(refused(text, why), is_incomplete=True)
     clean = sanitise(html)
     if len(clean.encode()) > 2 * MAX_HTML_BYTES:
         return refused(
             text, f"its sanitised HTML is {size(len(clean))}, over the limit of {size(2 * MAX_HTML_BYTES)}"
         )
-    return Figure(f'<div class="lk-html">{clean}</div>', text)
+    return _lacking(Figure(f'<div class="lk-html">{clean}</div>', text), removed_from_html(html))
+
+
+def _width_in(metadata: Any, mime: str) -> object:
+    of_image = metadata.get(mime) if isinstance(metadata, dict) else None
+    return of_image.get("width") if isinstance(of_image, dict) else None
 
 
 def _markdown_html(source: str) -> str:
@@ -238,15 +273,9 @@ def _html_in(data: Mapping[str, Any]) -> str | None:
     return html if is_legible else None
 
 
-def text_figure(data: Mapping[str, Any]) -> Figure:
-    """Return the plain text of a MIME bundle as a figure."""
-    text = bundle_text(data)
-    return Figure(f"<pre>{escape(text)}</pre>", text)
-
-
 def is_rich_bundle(data: Mapping[str, Any]) -> bool:
     """Return whether `bundle_figure` would turn a MIME bundle into a figure."""
-    has_image = any(mime in data for mime in (*RASTER, "image/svg+xml"))
+    has_image = any(mime in data for mime in IMAGES)
     return has_image or _html_in(data) is not None or isinstance(data.get("text/markdown"), str)
 
 

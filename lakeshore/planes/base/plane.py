@@ -14,7 +14,16 @@ from lakeshore.planes.base.owners import OwnerPlane
 from lakeshore.planes.base.rules import RulePlane
 from lakeshore.planes.base.space import SpacePlane
 from lakeshore.planes.base.workers import WorkerPlane
-from lakeshore.planes.contract import JobRow, Plane, check_id, check_tags
+from lakeshore.planes.contract import (
+    JobRow,
+    Plane,
+    check_bytes,
+    check_held,
+    check_id,
+    check_number,
+    check_tags,
+    check_whole,
+)
 from lakeshore.planes.search import Listing
 from lakeshore.states import State
 
@@ -101,6 +110,38 @@ class BasePlane(JournalPlane, OwnerPlane, RulePlane, SpacePlane, WorkerPlane):
         """
         return self._withdraw_job(check_id(inv_id))
 
+    def interrupt(self, inv_id: str, *, fence: int, at: float) -> bool:
+        """Ask the worker of the claim with this fence to interrupt its job. Return False if it is over.
+
+        The row then has `at` as its ``interrupted_at``, so a repeated call is harmless, and another time is
+        another interrupt. From then on, `nack` cancels the job.
+
+        Raises
+        ------
+        NotSupported
+            If the plane is a control plane that is too old.
+        """
+        return self._interrupt(check_id(inv_id), check_whole(fence, "fence", 0), check_number(at, "at"))
+
+    def save_post_mortem(self, inv_id: str, worker_id: str, *, data: bytes, fence: int | None = None) -> None:
+        """Store the frames of a running job's error, instead of any earlier ones.
+
+        Like `post_mortem`, this raises `NotSupported` on a control plane that is too old.
+
+        Raises
+        ------
+        ClaimLost
+            If the caller does not hold the job's claim.
+        """
+        self._save_post_mortem(*check_held(inv_id, worker_id, fence), check_bytes(data, "data"))
+
+    def post_mortem(self, inv_id: str) -> tuple[bytes, bool] | None:
+        """Return what `save_post_mortem` has stored, and whether only this user can have written it.
+
+        A control plane refuses a producer token whose user is not the job's owner.
+        """
+        return self._post_mortem(check_id(inv_id))
+
     def tag(self, inv_id: str, add: Iterable[str] = (), remove: Iterable[str] = ()) -> list[str]:
         """Add tags to a job and remove others, and return the resulting tags.
 
@@ -121,6 +162,15 @@ class BasePlane(JournalPlane, OwnerPlane, RulePlane, SpacePlane, WorkerPlane):
             return row is not None and row["state"] == state and not row.get("fence") and not row["attempt"]
 
         return is_unclaimed(State.QUEUED) and self.cancel(inv_id) and is_unclaimed(State.CANCELLED)
+
+    def _interrupt(self, inv_id: str, fence: int, at: float) -> bool:
+        raise not_supported("interrupt")
+
+    def _save_post_mortem(self, inv_id: str, worker_id: str, fence: int | None, data: bytes) -> None:
+        raise not_supported("save_post_mortem")
+
+    def _post_mortem(self, inv_id: str) -> tuple[bytes, bool] | None:
+        raise not_supported("post_mortem")
 
     def _change_tags(self, inv_id: str, add: tuple[str, ...], remove: tuple[str, ...]) -> list[str]:
         raise not_supported("tag")

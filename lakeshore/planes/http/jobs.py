@@ -137,6 +137,18 @@ class HttpJobs(HttpBase):
     def _cancel(self, inv_id: str) -> bool:
         return self._switch("cancel", protocol.CANCEL, inv_id, {State.CANCELLED})
 
+    def _interrupt(self, inv_id: str, fence: int, at: float) -> bool:
+        return self._ask("ok", bool, "interrupt", protocol.INTERRUPT, {"fence": fence, "at": at}, id=inv_id)
+
+    def _save_post_mortem(self, inv_id: str, worker_id: str, fence: int | None, data: bytes) -> None:
+        body = {**self._claim_fields(inv_id, worker_id, fence), "data": data}
+        self._request("save_post_mortem", protocol.SAVE_POST_MORTEM, body)
+
+    def _post_mortem(self, inv_id: str) -> tuple[bytes, bool] | None:
+        response = self._request("post_mortem", protocol.POST_MORTEM, id=inv_id).body
+        data = self._client.read_field("post_mortem", response, "data", bytes, None)
+        return None if data is None else (data, self.trusted)
+
     def _withdraw_job(self, inv_id: str) -> bool:
         try:
             reply = self._request("withdraw", protocol.WITHDRAW, {}, id=inv_id)

@@ -18,7 +18,7 @@ _TYPES = {
     **dict.fromkeys(("limit", "first", "before", "window", "skipped"), "bigint"),
     **dict.fromkeys(("max_bytes", "most", "size", "start"), "bigint"),
     **dict.fromkeys(("priority", "temperature", "from_priority", "lapsed_since"), "float8"),
-    **dict.fromkeys(("delay", "per_minute", "next_at", "due"), "float8"),
+    **dict.fromkeys(("delay", "per_minute", "next_at", "due", "interrupted_at"), "float8"),
     **dict.fromkeys(("any_ending", "succeeded", "paused", "running", "overlap", "held"), "bigint"),
     "from_seq": "bigint",
     **dict.fromkeys(("envelope", "result", "body", "piece", "pair", "argument", "args"), "bytea"),

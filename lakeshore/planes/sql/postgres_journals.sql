@@ -66,7 +66,7 @@ WITH gone AS (
     DELETE FROM tag WHERE seq IN (SELECT seq FROM gone)
 ), journals AS (
     DELETE FROM journal AS j
-    USING gone, unnest(ARRAY['', '.log', '.progress', '.result', '.checkpoint', '.variables']) AS suffix
+    USING gone, unnest(ARRAY['', '.log', '.progress', '.result', '.checkpoint', '.variables', chr(2)]) AS suffix
     WHERE j.ns = gone.ns AND j.id = gone.id || suffix
     RETURNING jid, greatest(jid, 0) >> 40 AS day
 ), days AS MATERIALIZED (

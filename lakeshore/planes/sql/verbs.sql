@@ -86,6 +86,22 @@ UPDATE invocation SET
     lease_until = NULL, lease_boot = NULL
 WHERE ns = :ns AND id = :id AND state = 'running' AND worker_id = :worker AND (:fence IS NULL OR fence = :fence);
 
+-- name: nack_cancel
+UPDATE invocation SET
+    state = 'cancelled', error = :error, traceback = :traceback, finished_at = :now,
+    lease_until = NULL, lease_boot = NULL
+WHERE ns = :ns AND id = :id AND state = 'running' AND worker_id = :worker AND (:fence IS NULL OR fence = :fence);
+
+-- name: interrupt
+-- Whatever returns the job to its queue, or claims it again, overwrites `not_before`, so no later attempt sees this.
+UPDATE invocation SET cancelled_by = :by, not_before = :interrupted_at
+WHERE ns = :ns AND id = :id AND state = 'running' AND fence = :fence;
+
+-- name: was_interrupted
+-- The state does not matter, so that the retry of a completion gets the same answer.
+SELECT 1 AS was_interrupted FROM invocation
+WHERE ns = :ns AND id = :id AND worker_id = :worker AND (:fence IS NULL OR fence = :fence) AND not_before IS NOT NULL;
+
 -- name: release
 UPDATE invocation SET
     state = 'queued', attempt = attempt - 1, not_before = :not_before, error = coalesce(:error, error), started_at = NULL,
@@ -392,10 +408,11 @@ WHERE seq = :seq AND state IN ('succeeded', 'failed', 'cancelled') AND finished_
 DELETE FROM payload WHERE seq = :seq;
 
 -- name: prune_frames
-DELETE FROM frame WHERE jid IN (SELECT jid FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint, :variables));
+DELETE FROM frame WHERE jid IN (
+    SELECT jid FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint, :variables, :id || char(2)));
 
 -- name: prune_journals
-DELETE FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint, :variables);
+DELETE FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint, :variables, :id || char(2));
 
 -- name: prune_dependencies
 DELETE FROM dependency WHERE ns = :ns AND id = :id;

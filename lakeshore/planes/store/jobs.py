@@ -51,6 +51,7 @@ from lakeshore.planes.store.inventories import Inventories
 from lakeshore.planes.store.journals import JournalStore
 from lakeshore.planes.store.lists import ListStore
 from lakeshore.planes.store.owners import OwnerStore
+from lakeshore.planes.store.post_mortems import PostMortemStore
 from lakeshore.planes.store.rules import RuleStore
 from lakeshore.planes.store.sentinels import BATCHED, WAITING
 from lakeshore.planes.store.space import SpaceStore
@@ -73,6 +74,7 @@ _COLDEST = 5e-324
 """Replaces temperature 0. Every difference in priority becomes infinite, so the highest is chosen."""
 _DUE_DELAYED = 2
 """The `kind` of a delayed row that is due, in the statements ``heads_fifo`` and ``heads_filo``."""
+_FAILURES: Final = ("nack_retry", "nack_fail")
 
 
 class Vanished(DispatchError):
@@ -101,7 +103,9 @@ class _EndingStep(NamedTuple):
         return None if fence is None else f"{id}:{fence}:{self.statement}"
 
 
-class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerStore, SpaceStore):
+class Store(
+    JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerStore, PostMortemStore, SpaceStore
+):
     """A plane that stores its jobs, workers and journals in a SQL database."""
 
     _seen: dict[tuple[str, str], float]
@@ -637,7 +641,7 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerS
             refused: dict[str, DispatchError] = {}
             ended: list[tuple[str, State]] = []
             is_repeat = False
-            for statement, group in groupby(steps, key=attrgetter("statement")):
+            for statement, group in groupby(_after_interrupts(tx, steps), key=attrgetter("statement")):
                 same = list(group)
                 counts = tx.update_many(statement, [step.params for step in same])
                 if same[0].target is State.QUEUED:
@@ -743,6 +747,14 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerS
 
         return self._write(work)
 
+    def _interrupt(self, inv_id: str, fence: int, at: float) -> bool:
+        return self.interrupt_as(inv_id, None, fence=fence, at=at)
+
+    def interrupt_as(self, inv_id: str, by: str | None, *, fence: int, at: float) -> bool:
+        """Like `interrupt`, but record who will have cancelled the job if it does not catch the interrupt."""
+        params = {"ns": self._ns, "id": check_id(inv_id), "by": by, "fence": fence, "interrupted_at": at}
+        return self._write(lambda tx: bool(tx.update("interrupt", params)))
+
     def _requeue(self, inv_id: str, resume: bool) -> bool:
         params = {"ns": self._ns, "id": inv_id}
 
@@ -827,6 +839,16 @@ class Store(JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerS
         params = {"ns": self._ns, "queue": queue}
         rows = self._read(lambda tx: tx.rows("workers", params))
         return [row._asdict() for row in rows]
+
+
+def _after_interrupts(tx: Transaction, steps: list[_EndingStep]) -> list[_EndingStep]:
+    """Return the steps, with a cancellation instead of each failure of an attempt that was interrupted."""
+    return [
+        _EndingStep("nack_cancel", State.CANCELLED, step.params)
+        if step.statement in _FAILURES and tx.rows("was_interrupted", step.params)
+        else step
+        for step in steps
+    ]
 
 
 def _claimed_row(tx: Transaction, params: dict[str, Any], seq: int) -> Row:

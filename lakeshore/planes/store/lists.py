@@ -87,6 +87,9 @@ class ListStore(StoreBase):
             "finished_at": row.finished_at,
             "tags": sorted(row.tags.split(",")) if row.tags else [],
         }
+        if row.worker_id is not None and row.not_before is not None:
+            job["not_before"] = None
+            job["interrupted_at"] = row.not_before
         if row.owned_by:
             job["owner"] = row.owned_by
         if row.cancelled_by and row.state == State.CANCELLED:  # a requeue by an older server leaves the name

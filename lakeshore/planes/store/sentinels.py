@@ -3,6 +3,7 @@
 - ``invocation.not_before`` in the year 10000 (`WAITING`): the job is waiting for a dependency.
 - ``invocation.not_before`` in the year 6723 (150000000000, in the statement ``hold``): the job is held,
   because its name is at a limit.
+- ``invocation.not_before`` of a job with a ``worker_id``: when that attempt was last interrupted.
 - ``invocation.after``, as ``ID:FENCE:STATEMENT``: the completion whose commit made this claim, so that a
   retry of that completion finds it. It is unrelated to the argument `after` of `submit`.
 - ``invocation.after`` starting with ``+`` (`BATCHED`): the job was claimed in a batch and may not have
@@ -17,6 +18,7 @@
 - ``job_name.name`` empty: the job's name has been read, and has no limits.
 - ``worker.schema``: 1 if the worker does not support limits, and below 4 if it cannot read content.
 - ``journal.id`` ending in the character U+0001: ``next_seq`` is the last fence of a pruned job.
+- ``journal.id`` ending in the character U+0002: its only frame is the post-mortem of a job.
 - ``journal.stem`` empty: a client of a server has posted to this topic, so it is not trusted.
 - ``journal.jid`` (PostgreSQL): negative for a topic. For a job, the bits above the lowest 40 are the day.
 - The namespace U+0001 followed by ``lakeshore`` (`engine.RESERVED`): tokens, notes and files of servers,

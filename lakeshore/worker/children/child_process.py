@@ -44,6 +44,12 @@ _GATHER_WAIT: Final = 2
 _INT: Final = struct.Struct("i")
 
 
+def _n_unread(descriptor: int) -> int:
+    """Return the number of bytes in a pipe."""
+    (n,) = _INT.unpack(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(_INT.size)))
+    return int(n)
+
+
 class ChildProcess:
     """One child process, and the socket and pipes that connect to it.
 
@@ -68,6 +74,7 @@ class ChildProcess:
         self.is_usable = True
         self.ends_for_stop = False
         self.hash_seed = spawned.hash_seed
+        self.stacks = spawned.stacks
         self._line = self._socket.fileno()
         self._inbox = pipe.Inbox(self._socket)
         self._messages: list[list[Any]] = []
@@ -245,7 +252,7 @@ class ChildProcess:
     def _read_all(self, printed: Callable[[str, str], None]) -> None:
         """Read only what is already in the pipes, because a background process may print forever."""
         for descriptor in tuple(self._outputs):
-            (waiting,) = _INT.unpack(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(_INT.size)))
+            waiting = _n_unread(descriptor)
             while waiting > 0 and (read := self._read(descriptor, printed, min(waiting, _READ))):
                 waiting -= read
 
@@ -293,6 +300,18 @@ class ChildProcess:
         with contextlib.suppress(OSError):
             os.write(self._process.stdin.fileno(), bytes([self._job]))
             self._process.send_signal(signal.SIGTERM)
+
+    @property
+    def runs_only_current(self) -> bool:
+        """Whether the child has begun the current job, and cannot have gone on to another one."""
+        with self._lock:
+            grants = self._spawned.grants
+            return bool(grants) and not self._ahead and not _n_unread(grants[0])
+
+    def interrupt(self) -> None:
+        """Send SIGINT, which also ends a system call, and reaches a handler of the function."""
+        with contextlib.suppress(OSError):
+            self._process.send_signal(signal.SIGINT)
 
     def kill(self) -> None:
         """Kill the child."""

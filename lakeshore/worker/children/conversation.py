@@ -7,6 +7,7 @@ import math
 import signal
 import time
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -39,12 +40,21 @@ _TAIL: Final = 2000
 
 
 class ChildCancelHandle:
-    """Stops the job function in a child process, first with SIGTERM and then with SIGKILL."""
+    """Stops the job function in a child process, first with SIGTERM and then with SIGKILL.
+
+    `with_programs` returns a context after which the function's present programs get SIGINT.
+    """
 
     in_thread = False
 
-    def __init__(self, child: ChildProcess) -> None:
+    def __init__(
+        self,
+        child: ChildProcess,
+        with_programs: Callable[[], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
+    ) -> None:
         self._child = child
+        self._with_programs = with_programs
+        self.is_interrupted = False
         self._terminated_at = self._finishing_at = -math.inf
         self._lock = Lock()
         self._open = True
@@ -69,6 +79,16 @@ class ChildCancelHandle:
             is_storing = self.reason in ("cancelled", "timeout") and now < self._finishing_at + FINISH_SECONDS
             if at_once or (now >= self._terminated_at + KILL_AFTER and not is_storing):
                 self._child.kill()
+
+    def interrupt(self) -> bool:
+        """Send SIGINT to the child and to its programs. Return False if that might hit another job."""
+        if not self._open or self.reason is not None or not self._child.runs_only_current:
+            return False
+        with self._with_programs(), self._lock:
+            if self._open:
+                self.is_interrupted = True
+                self._child.interrupt()
+        return True
 
     def finishing(self) -> None:
         """Record that the function has finished, and that the child is storing a cell's variables."""
@@ -106,6 +126,7 @@ class Conversation:
         self._has_resumed_snapshot = False
         self._is_call = False  # whether the snapshots are those of a call rather than of a cell
         self._holdings: Holdings | None = None
+        self._post_mortem: bytes | None = None
         self._refusal: Failed | None = None  # set if a piece of a large result or a notification is rejected
 
     def begin_call(self) -> None:
@@ -150,7 +171,9 @@ class Conversation:
                 self._cancel.stop("lost")
         if lost is not None:
             raise lost
-        return outcome
+        if self._post_mortem is None or isinstance(outcome, Done):
+            return outcome
+        return replace(outcome, post_mortem=self._post_mortem)
 
     def holdings(self) -> Holdings | None:
         """Return what the child holds after a cell, or None if it must not run another one.
@@ -211,8 +234,6 @@ class Conversation:
             journals.record(*wire.unpack(fields[0]))
         elif kind == "observe":
             journals.observe(fields[0])
-        elif kind == "display":
-            journals.display(wire.unpack(fields[0]), fields[1])
         elif kind == "leaving":
             self._is_leaving = True
         elif kind == "unusable":
@@ -221,6 +242,8 @@ class Conversation:
             self._holdings = Holdings(*fields)
         elif kind == "printed":
             self._child.read_printed(self._print)
+        elif kind == "post_mortem":
+            self._post_mortem = fields[0]
         elif kind == "done":
             return self._unless_stopped(self._refusal or Done(*fields))
         elif kind == "failed":
@@ -383,7 +406,8 @@ class Conversation:
         """Return whether a cell that was killed has got further, and did not run out of memory."""
         usage = self._journals.usage
         lacks_memory = self._child.memory_kills.has_risen() or (usage is not None and usage.is_near_limit)
-        return (self._has_new_snapshot or self._has_new_calls) and not lacks_memory
+        has_got_further = self._has_new_snapshot or self._has_new_calls
+        return has_got_further and not lacks_memory and not self._cancel.is_interrupted
 
 
 def _is_internal(line: str) -> bool:

@@ -35,7 +35,8 @@ Each slot has its own thread and its own child, which leads a process group and 
 slots share the flusher and the heartbeat. `lakeshore.worker.children.spawned` starts the child, and
 `lakeshore.worker.children.pipe` frames the messages. The cells of a notebook run in a separate child, which
 `lakeshore.worker.children.keeper` keeps between them. A job with ranks gets new children; see
-`lakeshore.worker.ranks`.
+`lakeshore.worker.ranks`. Two more pipes, and a thread of the child, tell the worker where the job's code is;
+see `lakeshore.worker.reporting.stack_probes`.
 
 The worker holds the claim, renews the lease, writes the journals and completes the job. A crash of the child
 therefore costs one attempt, and never the worker. With a control plane, the child has a client of its own,
@@ -47,7 +48,8 @@ is taken back.
 
 To stop a job, the worker writes the job's number to the life line and sends SIGTERM. If the job does not
 stop, the worker kills the child. `lakeshore.worker.programs` ends the programs that the job has started. For
-any other SIGTERM, see `lakeshore.worker.sigterm_effects`.
+any other SIGTERM, see `lakeshore.worker.sigterm_effects`. An interrupt is a plain SIGINT, after which the
+child is kept, like a kernel.
 """
 
 from __future__ import annotations
@@ -280,6 +282,7 @@ class ChildRunner:
                     return Stopped("release")
                 return Failed(type(exc).__name__, f"could not start the job's {n_ranks} ranks: {exc}")
             journals = self._begin(job, children[0], is_cell=False)
+            journals.probed = [(child.pid, child.stacks) for child in children]
             group = job.cancel = RankGroup(job, journals, children, partial(self._end_programs, job))
             outcome = group.run()
         journals.close(has_result=isinstance(outcome, Done))
@@ -290,6 +293,7 @@ class ChildRunner:
         job.deadline = time.monotonic() + job.timeout
         journals = Journals(self._plane, job, self._flusher, tee=self._tee, exact=is_cell)
         journals.measured = child.pid, not child.n_jobs
+        journals.probed = [(child.pid, child.stacks)]
         job.saves = Saves(self._plane, job.claimed) if self._is_in_allocation else None
         return journals
 
@@ -300,7 +304,8 @@ class ChildRunner:
         self, child: ChildProcess, job: RunningJob, *, is_cell: bool, is_resumable: bool = False
     ) -> _Ended:
         """Follow a job that was sent to a child until it has finished."""
-        cancel = job.cancel = ChildCancelHandle(child)
+        attempt = Attempt.of(self._store, job.claimed, child.pid)
+        cancel = job.cancel = ChildCancelHandle(child, attempt.interrupting)
         journals = self._begin(job, child, is_cell=is_cell)
         end_programs = partial(self._end_programs, job, child)
         conversation = Conversation(child, cancel, journals, job.claimed, job.saves, end_programs)

@@ -19,6 +19,7 @@ from typing import Final
 from lakeshore import settings
 from lakeshore.base import own_copy
 from lakeshore.worker.cores import thread_limits
+from lakeshore.worker.reporting.stack_probes import StackPipes
 
 _SOCKET_BYTES: Final = 4 * 1024 * 1024
 _START: Final = (
@@ -67,6 +68,8 @@ class Spawned:
         os.set_blocking(self.grants[0], False)  # for both processes
         hang_up, alive = os.pipe()  # it carries no data, and the child exits when it is closed
         self._alive = io.FileIO(alive, "w")
+        self.stacks = StackPipes()
+        questions, answers = self.stacks.theirs
         with theirs, io.FileIO(hang_up):
             try:
                 self.process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
@@ -74,13 +77,13 @@ class Spawned:
                         sys.executable,
                         "-c",
                         _START,
-                        f"{theirs.fileno()} {self.grants[0]} {os.getpid()} {hang_up}",
+                        f"{theirs.fileno()} {self.grants[0]} {os.getpid()} {hang_up} {questions} {answers}",
                         json.dumps(import_path),
                     ],
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
                     stderr=subprocess.PIPE,
-                    pass_fds=(theirs.fileno(), self.grants[0], hang_up),
+                    pass_fds=(theirs.fileno(), self.grants[0], hang_up, questions, answers),
                     process_group=0,
                     env=environment,
                 )
@@ -88,9 +91,11 @@ class Spawned:
                 self.close_lines()
                 self._alive.close()
                 raise
+        self.stacks.close_theirs()
 
     def close_lines(self) -> None:
-        """Close the socket and the pipe."""
+        """Close the socket and the pipes."""
+        self.stacks.close()
         self.socket.close()
         grants, self.grants = self.grants, ()
         for descriptor in grants:

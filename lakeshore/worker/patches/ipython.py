@@ -55,8 +55,10 @@ def patch_builtins(patches: Patches) -> None:
 
 def patch_display(patches: Patches, module: ModuleType) -> None:
     """Redirect what jobs display through `IPython.display`, in a process without a shell."""
+    publish = module.publish_display_data
     replacements = {
         "display": (module.display, _Display(module.display, f"{DISPLAY_MODULE}:display")),
+        "publish_display_data": (publish, _PublishData(publish, f"{DISPLAY_MODULE}:publish_display_data")),
         "clear_output": (module.clear_output, wrap_clear(module.clear_output)),
     }
 
@@ -80,15 +82,15 @@ def wrap_clear(original: Callable[..., Any]) -> Callable[..., Any]:
     return functools.partial(_clear, original)
 
 
-def _publish(publish: Callable[..., Any], data: Any, *args: Any, **kwargs: Any) -> Any:
-    """Replace `publish` of a shell's publisher."""
+def _publish(publish: Callable[..., Any], data: Any, metadata: Any = None, *args: Any, **kwargs: Any) -> Any:
+    """Replace `publish` of a shell's publisher or, without a shell, `publish_display_data`."""
     sink = output.sink()
     if sink is None:
-        return publish(data, *args, **kwargs)
+        return publish(data, metadata, *args, **kwargs)
     if all(_BLANK.fullmatch(str(value)) for value in data.values()):
         return None
     id = (kwargs.get("transient") or {}).get("display_id")
-    return sink.display(display.bounded(dict(data)), id or _area_id())
+    return sink.display(display.bounded(dict(data)), id or _area_id(), metadata)
 
 
 @keep_pickle_name
@@ -123,9 +125,11 @@ def _display_in_job(
         if type(obj).__module__ == OUTPUT_WIDGET_MODULE:  # it has no content yet
             continue
         if kwargs.get("raw") and isinstance(obj, dict):
-            sink.display(display.bounded(dict(obj)), id or _area_id())
+            data, metadata = display.Formatted(display.bounded(dict(obj)), {})
         else:
-            sink.display(display.bundle(obj), id or _area_id())
+            data, metadata = display.formatted(obj)
+        if data:
+            sink.display(data, id or _area_id(), metadata | (kwargs.get("metadata") or {}))
     return handle
 
 
@@ -142,6 +146,15 @@ class _Display(Wrapper):
         if sink is None:
             return self.__wrapped__(*objs, **kwargs)
         return _display_in_job(sink, *objs, **kwargs)
+
+
+class _PublishData(Wrapper):
+    """Replaces `IPython.display.publish_display_data`, which would start a shell. Bokeh uses it."""
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        if _Display.is_off:
+            return self.__wrapped__(*args, **kwargs)
+        return _publish(self.__wrapped__, *args, **kwargs)
 
 
 class _BuiltinDisplay:

@@ -119,6 +119,10 @@ class Attempt:
             with unobserved(), tolerating("delete the record of a job's programs"):
                 (records() / self.mark).unlink(missing_ok=True)
 
+    def interrupting(self) -> contextlib.AbstractContextManager[None]:
+        """Return a context after which the present programs get SIGINT."""
+        return ending.interrupting(self.mark)
+
     def unblock(self) -> None:
         """End the present programs in the background, because the job may be waiting for one of them."""
         if self.has_programs:

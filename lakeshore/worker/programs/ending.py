@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import signal
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Final
 
 from lakeshore.base import posix
@@ -57,6 +59,33 @@ def _end_present(mark: str, recorded: Collection[str], grace: float) -> bool:
     """End the programs with the mark or in the record, and return whether there were any."""
     from lakeshore.base.processes import tree  # a job that succeeds does not need psutil
 
+    found = _present(mark, recorded)
+    tree.stop(found, grace)
+    return bool(found)
+
+
+@contextlib.contextmanager
+def interrupting(mark: str) -> Iterator[None]:
+    """Send SIGINT after the block to the programs that an attempt had before it.
+
+    As under Jupyter's stop button, a program is spared if it has left for a process group of its own.
+    """
+    found: list[Process] = []
+    with unobserved(), tolerating("find the programs of a job"):
+        record = records() / mark
+        if hasattr(os, "fork") and record.exists():
+            found = _present(mark, set(record.read_text().splitlines()))
+    yield
+    own_groups = {process.pid for process in found}
+    for process in found:
+        with contextlib.suppress(Exception):  # it has exited, or belongs to another user
+            if os.getpgid(process.pid) not in own_groups and os.getsid(process.pid) == os.getsid(0):
+                process.send_signal(signal.SIGINT)
+
+
+def _present(mark: str, recorded: Collection[str]) -> list[Process]:
+    from lakeshore.base.processes import tree  # as above
+
     def is_recorded(process: Process) -> bool:
         return unique_name(process.pid) in recorded
 
@@ -70,13 +99,11 @@ def _end_present(mark: str, recorded: Collection[str], grace: float) -> bool:
         # The fork of a worker has that worker's command line. It is recorded, but does not show the mark.
         return exemptions.is_service(command) and (not is_recorded(process) or shows_mark(process))
 
-    found = tree.programs_among(
+    return tree.programs_among(
         tree.all_processes(),
         is_marked=lambda each: is_recorded(each) or shows_mark(each),
         is_exempt=is_shared,
     )
-    tree.stop(found, grace)
-    return bool(found)
 
 
 if __name__ == "__main__":

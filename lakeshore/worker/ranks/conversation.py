@@ -15,7 +15,7 @@ from lakeshore.worker.outcome import Outcome
 from lakeshore.worker.ranks.log import MergedLog
 
 _OF_ALL_RANKS: Final = frozenset(
-    ("content", "resume", "remembered", "result_of", "printed", "done", "failed", "stopped")
+    ("content", "resume", "remembered", "result_of", "printed", "done", "post_mortem", "failed", "stopped")
 )
 """The kinds of message that store nothing. The others count only if they are from rank 0."""
 
@@ -76,11 +76,16 @@ class RankConversation(Conversation):
             self._send_frames(lambda send: send(frames))
         elif kind == "remember":
             self._answer(bool)
-        elif kind == "display" and fields[1] is None:  # a display with an id is redrawn many times
-            self._print("stdout", f"{wire.unpack(fields[0]).get('text/plain', '')}\n")
+        elif kind == "output":
+            self._child.read_printed(self._print, lambda: self._print_display(wire.unpack(fields[0])))
         elif kind in _OF_ALL_RANKS:
             return super()._message(kind, *fields)
         return None
+
+    def _print_display(self, item: dict[str, Any]) -> None:
+        # A display with an id is redrawn many times, and only rank 0 has a result and a stream.
+        if item.keys().isdisjoint(("id", "result", "item")):
+            self._print("stdout", f"{item['display'].get('text/plain', '')}\n")
 
     def _print(self, name: str, text: str) -> None:
         super()._print(name, pipe.CLEARS.sub("", text) if self._rank.number else text)

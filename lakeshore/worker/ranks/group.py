@@ -77,6 +77,10 @@ class RankGroup:
         for rank in self._ranks:
             rank.cancel.stop(self.reason, at_once=at_once)
 
+    def interrupt(self) -> bool:
+        """Do nothing. `lakeshore.operations.interrupts` refuses a job with ranks, and says why."""
+        return True
+
     def run(self) -> Outcome:
         """Run the job on all ranks, and return its outcome once all have exited.
 

@@ -7,7 +7,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final, TypedDict
 
-from lakeshore import wire
+from lakeshore.worker.display import size_of
 
 LOG_FRAMES_A_SECOND: Final = 20
 LOG_LIMIT: Final = 4 * 1024 * 1024
@@ -130,7 +130,7 @@ class LogBuffer:
         bundle, id = item["display"], item.get("id")
         if self._clears_next:
             self.clear(wait=False)
-        size = max(_ITEM_BYTES, sum(map(_data_size, bundle.values())))
+        size = max(_ITEM_BYTES, size_of(bundle))
         if self._displays + size > DISPLAYS_LIMIT:
             if id is None and "result" not in item:
                 self.undisplayed += 1
@@ -181,10 +181,6 @@ class LogBuffer:
 
 def _size(text: str) -> int:
     return len(text) if text.isascii() else len(text.encode("utf-8", "replace"))
-
-
-def _data_size(data: Any) -> int:
-    return len(data if isinstance(data, (str, bytes)) else wire.pack(data))
 
 
 def note_item(text: str) -> dict[str, Any]:

@@ -28,6 +28,7 @@ class Packer:
         self._state = state
         self._named_parts: set[str] = set()
         self.is_shrinking = False  # whether the small parts of a value that is too large are being stored
+        self.has_pickled = False  # whether the latest value needed a pickle
 
     def pack(self, pack: Callable[..., T], value: Any, *args: Any) -> T:
         """Pack a result or a yielded value, and store its large parts."""
@@ -41,6 +42,7 @@ class Packer:
     def pack_into(self, split: Split, pack: Callable[..., T], value: Any, *args: Any) -> T:
         """Call `pack` with the value, or with its pickle if the wire format cannot represent it exactly."""
         limit = self._state.rules.max_payload
+        self.has_pickled = False
         try:
             try:
                 return pack(value, *args, limit=limit, split=split)
@@ -48,6 +50,7 @@ class Packer:
                 if not self._takes_pickle(exc):
                     raise
             split.take()
+            self.has_pickled = True
             return pack(self._pickled(value), *args, limit=limit, split=split)
         except PackError as exc:
             raise self._refused_value(exc, value) from None

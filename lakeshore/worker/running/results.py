@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from lakeshore import wire
+from lakeshore.base import interrupts
 from lakeshore.context import current, written_keys
 from lakeshore.errors import ClaimLost, DispatchError, KeyContractError, PackError
 from lakeshore.functions.yields import Yields, is_key_manifest
@@ -15,7 +16,7 @@ from lakeshore.planes.contract import RESULT_SUFFIX
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.wire.content import Split
 from lakeshore.wire.large import BYTES, Packed, cut
-from lakeshore.worker import result_table
+from lakeshore.worker import rich_values
 from lakeshore.worker.outcome import Document, Done
 from lakeshore.worker.output import COMMIT_BYTES
 from lakeshore.worker.reporting import checkpoints
@@ -40,6 +41,7 @@ class Results:
         self.frames = 0
         self.keys: list[Any] | None = []  # see `checkpoints.Saved`
         self._has_earlier_values = False
+        self._items: rich_values.YieldedItems | None = None
 
     def continue_from(self, saved: checkpoints.Saved) -> None:
         """Continue the stream where it was when a checkpoint was saved."""
@@ -48,7 +50,11 @@ class Results:
         self._has_earlier_values = saved.frames > 0
 
     def emit(self, value: Any) -> None:
-        """Write one yielded value."""
+        """Write one yielded value. An interrupt waits until that is done."""
+        with interrupts.postponed():
+            self._emit(value)
+
+    def _emit(self, value: Any) -> None:
         self._state.check_process("yield")
         self._state.stop_if_affected()
         self._uploads.publish(current(), value)  # a reader of the stream may open the file immediately
@@ -59,6 +65,9 @@ class Results:
         with self._state.claim:
             self._state.sink.values(frames)
         self.frames += len(frames)
+        if self._packer.has_pickled and rich_values.has_panel(self._state.envelope):
+            self._items = self._items or rich_values.YieldedItems(self._state.sink)
+            self._items.show(value)
         if self.keys is not None:
             is_kept = self.frames <= checkpoints.KEYS_KEPT and is_key_manifest(value)
             self.keys = [*self.keys, value] if is_kept else None
@@ -86,6 +95,7 @@ class Results:
 
         The result of such a job is saved as the last value of its stream.
         """
+        self._state.cancel.hold(True)  # the function has returned, so no interrupt may cost its result
         if "process" in self._state.envelope.cfg:  # a `run` cell gives back variables instead of a result
             yielded = [*yielded, *(key.given for key in written_keys())]
         run = current()
@@ -103,13 +113,17 @@ class Results:
 
     def finish(self, value: Any) -> Done:
         """Store the result of the function."""
+        if self._items is not None:
+            self._items.finish()
         if self._is_plain_number(value):  # it has no large parts, needs no pickle, and is no table
             return Done(plain_packb(value), self.frames)
         try:
             packed = self._packed_result(value)
         except (DispatchError, PackError) as exc:
             raise self._after_storing_small_parts(value, "result", exc) from None
-        result_table.show(self._state.envelope, value, packed, self._state.sink.display)
+        envelope = self._state.envelope
+        if rich_values.has_panel(envelope):
+            rich_values.show_result(self._state.sink, value, packed, is_swept="sweep" in envelope.cfg)
         return Done(packed, self.frames)
 
     def _is_plain_number(self, value: Any) -> bool:

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 from lakeshore import wire
-from lakeshore.base import hooks
+from lakeshore.base import hooks, interrupts
 from lakeshore.base.locks import Lock
 from lakeshore.context import current
 from lakeshore.errors import ClaimLost, DispatchError
@@ -69,6 +69,10 @@ class Checkpointer:
 
     def save(self, value: Any, keys: list[str]) -> None:
         """Write a checkpoint. If the worker is draining, stop the function once the checkpoint is stored."""
+        with interrupts.postponed():  # the next checkpoint would continue the parts of an unfinished one
+            self._save(value, keys)
+
+    def _save(self, value: Any, keys: list[str]) -> None:
         self._state.check_process("run.checkpoint")
         self._state.stop_if_affected()
         self._state.sink.has_own_checkpoints = True

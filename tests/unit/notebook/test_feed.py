@@ -13,9 +13,10 @@ import pytest
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk, wire
 from lakeshore.errors import UnknownInvocation
-from lakeshore.notebook.panels import job_feeds as notebook_feed
+from lakeshore.notebook.panels import job_displays
 from lakeshore.notebook.panels import reader as notebook_reader
 from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed, queue_state
+from lakeshore.notebook.render import tail
 from lakeshore.notebook.render.terminal import line_text
 from lakeshore.notebook.render.text import RECORD_ROWS
 from lakeshore.operations.status import PRESENT_SECONDS
@@ -336,9 +337,9 @@ def test_each_frame_is_decoded_once_and_only_the_newest_are_rendered(
     job.emit(*(f"line {n} " + "x" * 60 for n in range(2_000)))
     job.succeed()
     decode = create_autospec(wire.Assembler.feed, side_effect=wire.Assembler.feed)
-    render = Mock(wraps=notebook_feed.show)
+    render = Mock(wraps=tail.show)
     monkeypatch.setattr(wire.Assembler, "feed", decode)
-    monkeypatch.setattr(notebook_feed, "show", render)
+    monkeypatch.setattr(tail, "show", render)
     feed = JobFeed(plane, job.id)
     polls = 0
     while not feed.ended:
@@ -498,7 +499,7 @@ def test_a_worker_whose_process_died_is_noted_before_its_lease_expires(plane: Di
 def test_displays_that_are_large_are_kept_while_they_fit(
     plane: Dispatch, job: Job, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(notebook_feed, "DISPLAY_BYTES", 100)
+    monkeypatch.setattr(job_displays, "DISPLAY_BYTES", 100)
     job.claim()
     display(job, "a" * 40, "b" * 40, "c" * 400)
     job.succeed()
@@ -526,7 +527,8 @@ def test_a_display_of_the_job_is_made_safe(plane: Dispatch, job: Job) -> None:
     job.emit({"display": {"text/plain": "only text"}}, journal=".log")
     feed = JobFeed(plane, job.id)
     feed.poll()
-    assert [figure.html for figure in feed.panel.displays] == ['<div class="lk-html"><b>bold</b></div>']
+    (figure,) = feed.panel.displays
+    assert figure.html == '<div class="lk-html"><b>bold</b></div><div class="lk-mute">removed: scripts</div>'
     assert [line_text(line) for line in feed.panel.log] == ["only text"]
 
 
@@ -537,7 +539,7 @@ def test_the_newest_picture_replaces(plane: Dispatch, job: Job) -> None:
     job.emit(Image.new("L", (10, 20)), Image.new("L", (30, 40)))
     feed = JobFeed(plane, job.id)
     feed.poll()
-    assert feed.panel.figure is not None and "30 × 40" in feed.panel.figure.text
+    assert ["30 × 40" in figure.text for figure in feed.panel.figures] == [True]
     assert len(texts(feed)) == 2 and "10 × 20" in texts(feed)[0]
 
 

@@ -16,12 +16,13 @@ from hypothesis import strategies as st
 from support.long_form import LONG
 
 from lakeshore import Dispatch, SyncQueue, wire
+from lakeshore.notebook.panels import job_displays
 from lakeshore.notebook.panels import job_feeds as notebook_feed
 from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed
 from lakeshore.notebook.render.curves import PLOT_BYTES, record_plots
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.sanitise import MAX_DEPTH, MAX_HTML_BYTES, balanced, sanitise
-from lakeshore.notebook.render.values import bundle_figure
+from lakeshore.notebook.render.values import bundle_figure, display_figure
 
 HUGE = 10**400
 INTS = st.integers() | st.sampled_from([HUGE, -HUGE, 10**4000, 2**63, 10**308, 10**309])
@@ -100,7 +101,7 @@ def followed(plane: Dispatch, *values: Any, log: Any = (), progress: Any = ()) -
 
 def check(feed: JobFeed) -> None:
     """Draw all forms and check their bounds."""
-    shown = (*feed.panel.displays, feed.panel.figure, feed.panel.result)
+    shown = (*feed.panel.figures, feed.panel.result)
     rich = [each for each in shown if isinstance(each, Figure)]
     figure = sum(len(each.html.encode()) for each in rich)
     live, record, text = (part.encode() for part in (feed.html(), feed.record(), feed.text()))
@@ -274,13 +275,13 @@ def test_ordinary_html_keeps_its_shape(html: str, kept: str) -> None:
 def test_many_displays_cost_as_a_few(plane: Dispatch, monkeypatch: pytest.MonkeyPatch) -> None:
     made: list[Any] = []
 
-    def counted(data: dict[str, Any]) -> Figure | None:
+    def counted(data: dict[str, Any], metadata: Any) -> Figure:
         made.append(data)
-        return bundle_figure(data)
+        return display_figure(data, metadata)
 
-    monkeypatch.setattr(notebook_feed, "bundle_figure", counted)
+    monkeypatch.setattr(job_displays, "display_figure", counted)
     feed = followed(plane, log=[{"display": {"text/html": f"<b>{n}</b>"}} for n in range(200)])
-    assert len(made) <= 2 * notebook_feed.DISPLAYS_SHOWN
+    assert len(made) <= 2 * job_displays.DISPLAYS_SHOWN
     feed.poll()
     assert "<b>199</b>" in feed.panel.displays[-1].html
     check(feed)

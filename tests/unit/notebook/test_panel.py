@@ -14,7 +14,7 @@ from lakeshore import Dispatch, SyncQueue, wire
 from lakeshore.errors import Detached, PlaneUnavailable, UnknownInvocation, WaitTimeout
 from lakeshore.notebook.panels.job_feeds import Feed, GroupFeed, JobFeed
 from lakeshore.notebook.panels.live_panel import REDRAW_SECONDS, Panel, show_jobs, show_queue, show_stream
-from lakeshore.notebook.panels.surface import MESSAGES_PER_SECOND, TICK_SECONDS, UI_THREAD, UiThread
+from lakeshore.notebook.panels.surface import MESSAGES_PER_SECOND, TICK_SECONDS, UI_THREAD, Surface, UiThread
 from tests.unit.notebook.conftest import interrupt_inside
 
 
@@ -45,7 +45,7 @@ def shutdown() -> None:
     wait_until(lambda: not panel_threads())  # a thread that was already exiting is not joined
 
 
-class Recorder:
+class Recorder(Surface):
     """A surface that records what it displays."""
 
     live = True

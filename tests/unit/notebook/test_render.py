@@ -194,7 +194,7 @@ def test_a_result_says_more_in_one_line_than_the_last_value() -> None:
 
 def test_a_rich_result_stands_in_the_record_and_once() -> None:
     picture = Figure('<img alt="" src="data:image/png;base64,AA==">', "Figure")
-    state = replace(training(), state="succeeded", result=picture, figure=picture)
+    state = replace(training(), state="succeeded", result=picture, displays=[picture])
     assert render.record_html(state, NOW).count("base64") == 1
     assert "base64" not in render.panel_html(state, NOW) and "Figure" in render.panel_html(state, NOW)
     assert render_text.record_text(state, NOW).count("Figure") == 1
@@ -252,7 +252,8 @@ def test_the_largest_record_stays_under_48_kilobytes() -> None:
 
 
 def test_a_figure_stands_in_the_record_and_apart_from_the_live_panel() -> None:
-    state = replace(training(), figure=Figure('<img alt="" src="data:image/png;base64,AA==">', "loss curve"))
+    figure = Figure('<img alt="" src="data:image/png;base64,AA==">', "loss curve")
+    state = replace(training(), displays=[figure])
     assert "base64" not in render.panel_html(state, NOW)
     assert "base64" in render.figure_html(state)
     assert "base64" in render.record_html(state, NOW)

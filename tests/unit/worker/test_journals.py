@@ -178,16 +178,25 @@ def test_of_a_display_the_last_update_is_kept_beyond_the_limit(plane, flusher, m
     assert bodies(plane, "j.log")[-1] == {"display": {"text/plain": f"{49:20}"}, "id": "bar"}
 
 
-def test_of_many_displays_the_newest_are_kept(plane, flusher):
-    journals, began = journals_of(plane, flusher), time.monotonic()
+def test_a_burst_of_displays_is_kept(plane, flusher):
+    journals = journals_of(plane, flusher)
     for n in range(500):
         journals.display({"text/plain": str(n)})
     journals.close()
-    items = bodies(plane, "j.log")
-    shown = [item["display"]["text/plain"] for item in items if "display" in item]
-    assert shown[-1] == "499"
-    assert len(shown) < most_log_items(began)
-    assert f"{500 - len(shown)} displays" in items[-1]["text"]
+    assert bodies(plane, "j.log") == [{"display": {"text/plain": str(n)}} for n in range(500)]
+
+
+def test_charts_count_towards_the_limit_and_the_result_is_kept_beyond_it(plane, flusher, monkeypatch):
+    monkeypatch.setattr(log_buffer, "DISPLAYS_LIMIT", 1000)
+    journals = journals_of(plane, flusher)
+    chart = {"application/json": {"x": ["value"] * 100}}
+    for _ in range(3):
+        journals.display(chart)
+    journals.output({"display": chart, "result": True})
+    journals.close()
+    first, result, note = bodies(plane, "j.log")
+    assert (first, result) == ({"display": chart}, {"display": chart, "result": True})
+    assert "2 displays dropped" in note["text"]
 
 
 def test_without_a_log_output_goes_only_to_the_tee(plane, flusher):

@@ -1,0 +1,302 @@
+"""Collect what a job displays and its rich values, and decide where each of them appears.
+
+- A series of images appears in the panel, with a slider.
+- If Jupyter's renderers may draw the job's displays, and any display is more than an image, the displays
+  become outputs of the cell, below the panel.
+- Otherwise they appear in the panel, after sanitizing.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from dataclasses import replace
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+from lakeshore.base.short_ids import shorten_ids
+from lakeshore.base.text import one_line, plural
+from lakeshore.notebook.panels.image_series import ImageSeries, Place
+from lakeshore.notebook.panels.script_trust import why_sanitized
+from lakeshore.notebook.render.images import IMAGES, Figure
+from lakeshore.notebook.render.state import PanelState
+from lakeshore.notebook.render.values import (
+    bundle_text,
+    display_figure,
+    figure,
+    is_image,
+    is_rich_bundle,
+)
+from lakeshore.planes.contract import LOG_SUFFIX, Plane
+from lakeshore.worker.display import Formatted, rich_items, size_of, step_caption
+from lakeshore.worker.rich_values import TABLE_ID
+
+FIGURE_SECONDS = 0.5
+"""Minimum interval between two updates of a job's figures."""
+FIRST_OUTPUTS: Final = 36
+DISPLAYS_SHOWN: Final = 8
+"""A cell gets the first and the last displays of a job, since JupyterLab hides outputs after the fiftieth."""
+OUTPUT_BYTES = 16 * 1024 * 1024
+DISPLAY_BYTES = 2 * 1024 * 1024
+"""The total size of the displays below a panel, and within one. The last display is shown at any size."""
+SERIES_IMAGES: Final = 4
+"""The number of consecutive images that form a series."""
+MOST_KEYS: Final = 8
+"""The number of keys of yielded dicts that get their own figure. Further images share one series."""
+_RESULT: Final = "lakeshore-returned"
+
+
+class _Entry(NamedTuple):
+    output: Formatted
+    n_bytes: int
+
+
+class _Source(NamedTuple):
+    """What identifies a series. `item` is None for the images that the job has displayed."""
+
+    is_logged: bool
+    item: str | None
+
+
+_DISPLAYED: Final = _Source(is_logged=True, item=None)
+
+
+class JobDisplays:
+    """The displays and rich values of one job. `refresh` puts them into `panel` and `outputs`.
+
+    Attributes
+    ----------
+    adds_outputs : bool
+        Whether the panel can add outputs to its cell.
+    owner : str or None
+        The job's owner.
+    outputs : list of Formatted
+        The outputs below the panel. An unchanged output remains the same object.
+    """
+
+    def __init__(self, plane: Plane, panel: PanelState) -> None:
+        self._plane = plane
+        self._panel = panel
+        self.adds_outputs = False
+        self.owner: str | None = None
+        self.outputs: list[Formatted] = []
+        self._series: dict[_Source, ImageSeries] = {}
+        self._values: dict[str, Any] = {}
+        """The latest yielded value of each key that is not an image, or its `Figure` once it is drawn."""
+        self._is_changed = False
+        self._refreshed_at = 0.0
+        self._has_chosen = False
+        self._has_ended = False
+        self._reset_entries()
+
+    def _reset_entries(self) -> None:
+        self._entries: dict[str | int, _Entry] = {}  # by id, or by number where there is none
+        self._figures: dict[str | int, Figure] = {}
+        self._ids: set[str] = set()
+        self._n_displays = 0  # including the omitted ones, but not those that only a series has
+        self._next_number = 0
+        self._n_first = FIRST_OUTPUTS  # the number of entries before the omitted ones
+        self._run: list[int] = []  # the numbers of the first few of the latest consecutive images
+
+    def clear(self) -> None:
+        """Forget the displays, as `clear_output` does. The yielded values remain."""
+        self._reset_entries()
+        self._series.pop(_DISPLAYED, None)
+        self._is_changed = True
+
+    def forget_log(self) -> None:
+        """Forget everything that came from the log."""
+        self.clear()
+        self._series = {source: each for source, each in self._series.items() if not source.is_logged}
+
+    def forget_values(self) -> None:
+        """Forget everything that came from the values."""
+        self._values.clear()
+        self._series = {source: each for source, each in self._series.items() if source.is_logged}
+        self._is_changed = True
+
+    def take_value(self, value: Any, start: int) -> None:
+        """Take the rich items of a yielded value, which follows the seq `start`."""
+        for key, item in rich_items(value):
+            self._is_changed = True
+            if is_image(item):
+                self._add_image(_Source(False, key), Place(start, key, step_caption(value)), item)
+            elif key in self._values or len(self._values) < MOST_KEYS:
+                self._values[key] = item
+
+    def take_display(self, item: Mapping[str, Any], start: int) -> str:
+        """Take an item of the log, which follows the seq `start`. Return its text if it only has text."""
+        data = item["display"]
+        id = item.get("id")
+        is_text = data.keys() <= {"text/plain"}
+        if is_text and not isinstance(id, str):
+            return f"{bundle_text(data)}\n"
+        self._is_changed = True
+        if isinstance(id, str):
+            self._keep(id, item)
+        elif item.get("result") and _RESULT not in self._ids:
+            self._keep(_RESULT, item)
+        elif not _is_only_image(data):
+            self._keep(self._new_number(), item)
+        elif isinstance(key := item.get("item"), str):
+            self._add_image(_Source(True, key), Place(start, key, str(item.get("step", ""))), item)
+        else:
+            self._add_image(_DISPLAYED, Place(start, "", ""), item)
+            self._keep_image(item)
+        return ""
+
+    def _new_number(self) -> int:
+        self._next_number += 1
+        return self._next_number
+
+    def _add_image(self, source: _Source, place: Place, image: Any) -> None:
+        if source.item is not None and source not in self._series and len(self._series) >= MOST_KEYS:
+            place = place._replace(caption=f"{source.item} {place.caption}".strip())
+            source = source._replace(item="")
+        if source not in self._series:
+            journal = self._panel.id + (LOG_SUFFIX if source.is_logged else "")
+            name = one_line(source.item or "", 60)
+            self._series[source] = ImageSeries(self._plane, journal, name, is_logged=source.is_logged)
+        self._series[source].add(
+            place._replace(caption=one_line(place.caption, 80)), image, len(self._series)
+        )
+
+    def _keep_image(self, item: Mapping[str, Any]) -> None:
+        """Keep a displayed image in its place, unless it is one of a series."""
+        run = self._run
+        if len(run) == SERIES_IMAGES:
+            return
+        number = self._new_number()
+        self._keep(number, item)
+        self._run = [*run, number]
+        if len(self._run) == SERIES_IMAGES:
+            self._n_displays -= SERIES_IMAGES
+            for each in self._run:
+                self._drop(each)
+
+    def _keep(self, key: str | int, item: Mapping[str, Any]) -> None:
+        if key not in self._ids:
+            self._n_displays += 1
+            self._run = []
+        if isinstance(key, str):
+            self._ids.add(key)
+        metadata = item.get("metadata")
+        output = Formatted(item["display"], metadata if isinstance(metadata, dict) else {})
+        self._entries[key] = _Entry(output, size_of(output.data))
+        self._figures.pop(key, None)
+        while len(self._entries) > 1 and self._is_too_much():
+            self._n_first = min(self._n_first, len(self._entries) - 2)
+            self._drop(next(islice(self._entries, self._n_first, None)))
+
+    def _is_too_much(self) -> bool:
+        n_bytes = sum(entry.n_bytes for entry in self._entries.values())
+        return len(self._entries) > self._n_first + DISPLAYS_SHOWN or n_bytes > OUTPUT_BYTES
+
+    def _drop(self, key: str | int) -> None:
+        self._entries.pop(key, None)
+        self._figures.pop(key, None)
+
+    def choose(self, key: int, position: int) -> None:
+        """Show another image of a series at the next `show_choices`."""
+        for series in list(self._series.values()):
+            if series.key == key:
+                series.choose(position)
+                self._has_chosen = True
+
+    def show_choices(self) -> None:
+        """Update the panel's series if the user has moved a slider."""
+        if self._has_chosen:
+            self._has_chosen = False
+            keys = {series.key for series in self._panel.series}
+            self._panel.series = [each.shown() for each in self._series.values() if each.key in keys]
+
+    def refresh(self, *, has_ended: bool, at_once: bool = False) -> bool:
+        """Update the panel and the outputs if anything is new, and return whether anything was."""
+        self._is_changed = self._is_changed or has_ended != self._has_ended
+        self._has_ended = has_ended
+        is_due = at_once or has_ended or time.monotonic() - self._refreshed_at > FIGURE_SECONDS
+        if not self._is_changed or not is_due:
+            return False
+        self._lay_out()
+        self._is_changed = False  # only now, since the plane may have been unavailable
+        self._refreshed_at = time.monotonic()
+        return True
+
+    def use_outputs(self) -> None:
+        """Let the displays become outputs of the cell from now on."""
+        self.adds_outputs = True
+        self._is_changed = self._is_changed or bool(self._entries)
+        self.refresh(has_ended=self._has_ended, at_once=True)
+
+    def _lay_out(self) -> None:
+        panel = self._panel
+        rich = {key: entry.output for key, entry in self._entries.items() if key != TABLE_ID}
+        reason = ""
+        needs_renderer = any(not _is_plain(output.data) for output in rich.values())
+        if needs_renderer:
+            reason = why_sanitized(self._plane, panel.id, self.owner, adds_outputs=self.adds_outputs)
+        below = rich if needs_renderer and not reason else {}
+        inside = [key for key in self._entries if key not in below]
+        if not below:
+            inside = self._last_fitting(inside)
+        numbers = [key for key in (*below, *inside) if self._is_in_series(key)]
+        has_slider = len(self._series.get(_DISPLAYED, ())) > len(numbers)
+        n_omitted = self._n_displays - len(below) - len(inside)
+        if has_slider:
+            inside = [key for key in inside if key not in numbers]
+        self.outputs = self._with_gap(list(below.values()), n_omitted if below else 0)
+        panel.displays = [self._figure_of(key) for key in inside] + self._value_figures()
+        panel.displays_before = 0 if below else n_omitted
+        panel.sanitized = reason if any(shown.is_incomplete for shown in panel.displays) else ""
+        panel.series = [
+            series.shown() for source, series in self._series.items() if has_slider or source != _DISPLAYED
+        ]
+        panel.shows_result = TABLE_ID in inside or self._shows_result(is_below=_RESULT in below)
+
+    def _shows_result(self, *, is_below: bool) -> bool:
+        """Return whether a display makes the result's text needless. An estimator's text says more."""
+        if _RESULT not in self._entries:
+            return False
+        data = self._entries[_RESULT].output.data
+        return is_rich_bundle(data) or (is_below and "text/html" not in data)
+
+    def _is_in_series(self, key: str | int) -> bool:
+        return isinstance(key, int) and _is_only_image(self._entries[key].output.data)
+
+    def _last_fitting(self, keys: list[str | int]) -> list[str | int]:
+        keys = keys[-DISPLAYS_SHOWN:]
+        while len(keys) > 1 and sum(len(self._figure_of(key).html) for key in keys) > DISPLAY_BYTES:
+            del keys[0]
+        return keys
+
+    def _figure_of(self, key: str | int) -> Figure:
+        if key not in self._figures:
+            drawn = display_figure(*self._entries[key].output)
+            self._figures[key] = replace(drawn, id=key if isinstance(key, str) else None)
+        return self._figures[key]
+
+    def _value_figures(self) -> list[Figure]:
+        for key, value in self._values.items():
+            if not isinstance(value, Figure | None):
+                self._values[key] = figure(value)
+        return [drawn for drawn in self._values.values() if drawn is not None]
+
+    def _with_gap(self, outputs: list[Formatted], n_omitted: int) -> list[Formatted]:
+        if not n_omitted:
+            return outputs
+        first, last = outputs[: self._n_first], outputs[self._n_first :]
+        if not self._has_ended:  # each new display would move the others, which the browser then draws again
+            n_omitted += len(last[:-1])
+            last = last[-1:]
+        command = f"%lakeshore logs {shorten_ids(self._panel.id)}"
+        text = f"{n_omitted:,} earlier {plural(n_omitted, 'display')} omitted here: {command}"
+        return [*first, Formatted({"text/plain": text}, {}), *last]
+
+
+def _is_plain(data: Mapping[str, Any]) -> bool:
+    """Return whether a panel shows a bundle as well as Jupyter's renderers would."""
+    return all(mime == "text/plain" or mime in IMAGES for mime in data)
+
+
+def _is_only_image(data: Mapping[str, Any]) -> bool:
+    return _is_plain(data) and any(mime in data for mime in IMAGES)

@@ -1,0 +1,118 @@
+"""Keep the frames of a job's error where only the job's owner can read their values, and read them.
+
+A private store has the whole record, and so does a control plane, which checks who asks for it. Everybody who
+can open any other store can read all of it. Such a store gets the frames without their values, and the whole
+record stays in the worker's LAKESHORE_HOME. `lakeshore.cells.frames` describes the frames.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final, NamedTuple, TypedDict
+
+from lakeshore import settings, wire
+from lakeshore.base import posix
+from lakeshore.errors import NotSupported, UnpackError
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.planes.place import short_id
+
+MOST_FILES: Final = 100
+"""The number of records that a worker's LAKESHORE_HOME keeps."""
+
+
+class _Record(TypedDict):
+    fence: int
+    attempt: int
+    key: bytes  # random, so that a file is not mistaken for that of another store's job with the same id
+    frames: bytes
+    has_values: bool
+
+
+class PostMortem(NamedTuple):
+    """The frames of the error of one attempt.
+
+    Attributes
+    ----------
+    is_own : bool
+        Whether only this user can have written them, so that their pickles are safe to load.
+    """
+
+    frames: list[Any]
+    attempt: int
+    has_values: bool
+    is_own: bool
+
+
+def save(plane: Plane, claimed: Claimed, worker_id: str, frames: bytes) -> None:
+    """Store the packed frames of an attempt's error. They replace those of an earlier attempt."""
+    own = capabilities(plane)
+    whole = _Record(
+        fence=claimed.fence, attempt=claimed.attempt, key=os.urandom(8), frames=frames, has_values=True
+    )
+    record = whole
+    if not plane.trusted and own.remote is None:
+        _write_file(claimed.id, whole)
+        places = [{**frame, "values": {}, "globals": {}, "arguments": []} for frame in wire.unpack(frames)]
+        record = {**whole, "frames": wire.pack(places), "has_values": False}
+    try:
+        own.save_post_mortem(claimed.id, worker_id, data=wire.pack(record), fence=claimed.fence)
+    except NotSupported:
+        _write_file(claimed.id, whole)
+
+
+def read(plane: Plane, row: Mapping[str, Any]) -> PostMortem | None:
+    """Return the frames of a job's last error, or None if there are none since it was last requeued.
+
+    Raises
+    ------
+    DispatchError
+        If the job belongs to another member.
+    """
+    if not row["error"]:
+        return None
+    record = _read_file(row["id"])
+    is_own = True
+    with contextlib.suppress(NotSupported):
+        stored = capabilities(plane).post_mortem(row["id"])
+        shared = None if stored is None else _unpacked(stored[0])
+        if record is None or shared is None or record["key"] != shared["key"]:
+            record = shared
+            is_own = stored is not None and stored[1]
+    if record is None or not row["fence"] - row["attempt"] < record["fence"] <= row["fence"]:
+        return None
+    return PostMortem(wire.unpack(record["frames"]), record["attempt"], record["has_values"], is_own)
+
+
+def _unpacked(data: bytes) -> _Record | None:
+    with contextlib.suppress(UnpackError):
+        match wire.unpack(data):
+            case {"fence": int(), "attempt": int(), "key": _, "frames": bytes(), "has_values": _} as record:
+                return record  # type: ignore[no-any-return]
+    return None
+
+
+def _path_of(id: str) -> Path:
+    return settings.read().home / "post-mortems" / short_id(id)
+
+
+def _write_file(id: str, record: _Record) -> None:
+    path = _path_of(id)
+    with contextlib.suppress(OSError):  # the frames then lack their values
+        path.parent.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        path.write_bytes(wire.pack(record))
+        newest_first = sorted(path.parent.iterdir(), key=os.path.getmtime, reverse=True)
+        for old in newest_first[MOST_FILES:]:
+            old.unlink(missing_ok=True)
+
+
+def _read_file(id: str) -> _Record | None:
+    path = _path_of(id)
+    with contextlib.suppress(OSError):
+        if os.name != "posix" or posix.is_private(path.parent.stat()):
+            return _unpacked(path.read_bytes())
+    return None

@@ -1,0 +1,88 @@
+"""Only a job's owner or an admin can interrupt it, or read the variables of its frames."""
+
+import contextlib
+
+import pytest
+from released.releases import RELEASES, unpacked
+from support.debugger import debug
+from support.team import Lab
+from support.waiting import wait_until
+
+from lakeshore import DispatchError, InvocationFailed, NotSupported, thunk
+from lakeshore.operations import post_mortems
+from lakeshore.operations.frames import frames_so_far
+from lakeshore.planes.contract import SIBLINGS
+
+TRAIN = """import numpy, time
+def train(mark):
+    note, weights = 'only' + '-for-alice', numpy.arange(3)
+    open(mark, 'w').close()
+    while True:
+        time.sleep(0.01)
+"""
+
+
+def everything_of(plane, job):
+    journals = [frame for suffix in ("", *SIBLINGS) for _, frame in frames_so_far(plane, job + suffix)]
+    return b"".join([plane.envelope(job), repr(plane.get(job)).encode(), *journals])
+
+
+def test_a_member_interrupts_and_debugs_only_their_own_jobs(lab):
+    lab.workers()
+    alice, bob = lab.notebook("alice"), lab.queue("bob")
+    mark = lab.root / "started"
+    alice.ok(f"%%lakeshore submit gpu -q\n{TRAIN}job = train({str(mark)!r})")
+    job = alice.value("job")
+    wait_until(mark.exists)
+    with pytest.raises(DispatchError, match="belongs to alice"):
+        bob.interrupt(job)
+    assert lab.shell("alice", "interrupt", job).returncode == 0
+    wait_until(lambda: bob.status(job)["state"] == "cancelled")
+    assert bob.status(job)["cancelled_by"] == "alice"
+    assert "already finished" in lab.shell("alice", "interrupt", job).stdout
+
+    _, note, weights, _ = debug(alice, "p note", "p weights", cell="%lakeshore debug job")
+    assert note == "'only-for-alice'"
+    assert "--allow-pickled" in weights
+    assert debug(alice, "p weights", cell="%lakeshore debug job --allow-pickled")[1] == "array([0, 1, 2])"
+
+    cell = "%%lakeshore run gpu\ndef fail():\n    note = 'only' + '-for-alice'.lower()\n    1 / 0\nfail()"
+    assert alice.run(cell).error == "ZeroDivisionError"
+    assert debug(alice, "p note")[1] == "'only-for-alice'"
+    cell_job = alice.value("_lakeshore")
+    assert b"only-for-alice" not in everything_of(bob.plane, cell_job)
+    for each in (job, cell_job):
+        assert b"only-for-alice" in lab.plane("admin").post_mortem(each)[0]
+        for name in ("bob", "service"):
+            with pytest.raises(DispatchError):
+                lab.plane(name).post_mortem(each)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("older", ["worker", "server"])
+def test_an_older_worker_or_server_gets_one_sentence(tmp_path, home, monkeypatch, older):
+    def wait_and_fail(folder):
+        import time
+
+        total = 2468
+        (folder / "started").touch()
+        while not (folder / "go").exists():
+            time.sleep(0.01)
+        raise ValueError(total)
+
+    (tmp_path / "release").mkdir()
+    release = {"PYTHONPATH": str(unpacked(RELEASES[-1].commit, tmp_path / "release", "lakeshore"))}
+    with contextlib.closing(Lab(tmp_path, monkeypatch)) as lab:
+        lab.serve(env=release if older == "server" else None)
+        start = ("worker", "start", "--queue", "gpu", "--allow-pickled", "--grace", "1")
+        lab.start("service", *start, env=release if older == "worker" else {"LAKESHORE_HOME": str(home)})
+        q = lab.queue("admin")
+        job = q.submit(thunk(wait_and_fail, tmp_path).with_options(retries=0))
+        wait_until((tmp_path / "started").exists)
+        with pytest.raises(NotSupported, match="too old for interrupts"):
+            q.interrupt(job)
+        (tmp_path / "go").touch()
+        with pytest.raises(InvocationFailed, match="2468"):
+            q.result(job, 60)
+        found = post_mortems.read(q.plane, q.status(job))
+        assert (found is not None) == (older == "server")  # from the worker's LAKESHORE_HOME
