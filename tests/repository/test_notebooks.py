@@ -30,6 +30,7 @@ GUIDE = [
     "14_durable_kernel",
     "15_ranks",
     "16_project",
+    "17_open_job",
 ]
 _THIS_MACHINE = re.compile(r"/(?:tmp|home|root|Users|private|var/folders|workspace)/\w|\blsk_\w")
 _LINK = re.compile(r"\]\(([^)#:]+)\)")
