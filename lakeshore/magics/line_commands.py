@@ -471,7 +471,7 @@ class LineCommands:
             sys.stdout.write(commands.help_of(options.command, options.subcommand))
 
 
-_NOTABLE_BYTES = 100 * 1024 * 1024
+_NOTABLE_BYTES = 4 * 1024 * 1024
 """The list of recent jobs does not mention the size of a smaller store."""
 
 

@@ -550,7 +550,7 @@ def complete(nb: Notebook, text: str) -> list[str]:
 def test_completion(nb: Notebook) -> None:
     nb(JOB)
     id = nb.names["_lakeshore"]
-    assert complete(nb, "%lakeshore st") == ["status", "stream"]
+    assert complete(nb, "%lakeshore st") == ["stack", "status", "stream"]
     assert "cancel" in complete(nb, "%lakeshore ")
     assert complete(nb, "%%lakeshore su") == ["submit"]
     assert complete(nb, "%%lakeshore submit g") == ["gpu"]
