@@ -24,6 +24,12 @@ def train():
     {gate("go")}
     return "fini" + "shed-42"
 job = train()"""
+NOTE_ANSWERS = f"""() => {{
+    const {{ kernel }} = {PANEL}.sessionContext.session;
+    window.answers = [];
+    kernel.iopubMessage.connect((_, {{ header, parent_header }}) => {{
+        if (parent_header.msg_id?.startsWith(kernel.clientId)) answers.push(header.msg_type) }}) }}"""
+"""Records the type of each message with which the kernel answers the extension."""
 N_PANELS = "from lakeshore.notebook.panels.surface import UI_THREAD; print(UI_THREAD.n_panels)"
 
 
@@ -221,13 +227,11 @@ def test_an_untrusted_file_of_an_earlier_release_is_renewed_without_trusting_its
     notebook.cells[2].outputs = [forged]
     nbformat.write(notebook, path)
     tab = open_plain(jupyter, path)
-    tab.page.evaluate(
-        f"""() => {{ window.said = []; {PANEL}.sessionContext.session.kernel.iopubMessage.connect(
-            (_, {{header}}) => ['stream', 'error'].includes(header.msg_type) && said.push(header)) }}"""
-    )
+    tab.page.evaluate(NOTE_ANSWERS)
     tab.page.evaluate(f"{PANEL}.sessionContext.session.kernel.reconnect()")  # the page asks again
     assert tab.execute("import sys; print('lakeshore' in sys.modules, In)") == "False ['']\n"
-    assert len(tab.page.evaluate("said")) == 1
+    wait_until(lambda: tab.page.evaluate("answers.length") >= 2)
+    assert set(tab.page.evaluate("answers")) == {"status"}
 
     tab.execute(LOAD)
     expect(tab.output(0).locator(LIVE)).to_contain_text("0.5")
@@ -236,7 +240,7 @@ def test_an_untrusted_file_of_an_earlier_release_is_renewed_without_trusting_its
         wait_for_text(tab.output(index), "succeeded")
     expect(tab.output(1)).to_contain_text("kept")
     assert tab.page.evaluate("window.hasRun") is None
-    assert len(tab.page.evaluate("said")) == 1
+    assert not {"stream", "error"} & set(tab.page.evaluate("answers"))
     assert texts(outputs(tab)[2]) == forged.data["text/plain"]
     assert not path.with_name("store").exists()
 
