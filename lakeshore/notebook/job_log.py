@@ -53,7 +53,8 @@ def job_log(plane: Plane, id: str, tail: int | None = None) -> Text:
         return Text(text)
     log = _RichLog(text)
     log.parts = parts
-    log.sanitized = why_sanitized(plane, id, (plane.get(id) or {}).get("owner"))
+    row = plane.get(id)
+    log.sanitized = why_sanitized(plane, id, None if row is None else row.get("owner"))
     return log
 
 

@@ -8,12 +8,10 @@ from __future__ import annotations
 import base64
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
-from itertools import islice
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from lakeshore import wire
-from lakeshore.analysis.primitives import PLAIN_TYPES
 from lakeshore.base import panics
 from lakeshore.base.integrations.features import Feature
 from lakeshore.errors import WireError
@@ -35,11 +33,8 @@ _REPRS: Final = (
     ("application/javascript", "_repr_javascript_"),
     ("application/pdf", "_repr_pdf_"),
 )
-_METHODS: Final = (*(name for _, name in _REPRS), "_repr_mimebundle_", "_ipython_display_")
 _IMAGE_ROOM: Final = IMAGE_LIMIT - 4096
 """With its text, an image of this size still fits into one frame, which is all that the web page reads."""
-_MOST_ITEMS: Final = 64
-"""The number of items of a yielded dict that are examined."""
 _SCALED: Final = ("image/png", "image/jpeg")
 _SOURCES: Final = ("text/markdown", "text/latex")
 """The MIME types that serve as plain text for an object with the default `repr`."""
@@ -70,33 +65,6 @@ class Formatted(NamedTuple):
 
     data: dict[str, Any]
     metadata: dict[str, Any]
-
-
-def is_rich(obj: object) -> bool:
-    """Return whether an object may have a form other than plain text."""
-    kind = type(obj)
-    if kind in PLAIN_TYPES or kind in _PLAIN:
-        return False
-    return any(callable(getattr(kind, name, None)) for name in _METHODS) or bool(PLOTTING.for_class(kind))
-
-
-def rich_items(value: Any) -> Iterator[tuple[str, Any]]:
-    """Yield the rich ones among the first items of a dict with their keys, or a rich value with ``""``."""
-    if not isinstance(value, dict):
-        if is_rich(value):
-            yield "", value
-        return
-    for key, item in islice(value.items(), _MOST_ITEMS):
-        if is_rich(item):
-            yield str(key), item
-
-
-def step_caption(value: Any) -> str:
-    """Return a caption such as ``"epoch 3"`` for the rich items of a yielded dict, or ``""``."""
-    for name in ("epoch", "step") if isinstance(value, dict) else ():
-        if type(value.get(name)) is int and value[name].bit_length() < 64:
-            return f"{name} {value[name]}"
-    return ""
 
 
 def size_of(data: Mapping[str, Any]) -> int:

@@ -15,6 +15,7 @@ from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.worker import display
 from lakeshore.worker.output import Sink
+from lakeshore.worker.rich_objects import is_rich, rich_items, step_caption
 
 TABLE_ID: Final = "lakeshore-result"
 """The id of the display with the first rows of a returned table."""
@@ -31,9 +32,9 @@ def has_panel(job: wire.Envelope) -> bool:
 def show_result(sink: Sink, value: Any, packed: bytes | None = None, *, is_swept: bool = False) -> None:
     """Display a result as a cell would, unless a panel can unpack it from `packed`."""
     with suppress(Exception):  # formatting runs the user's code, and the result matters more
-        if not display.is_rich(value) or (is_swept and _is_estimator(value)):
+        if not is_rich(value) or (is_swept and _is_estimator(value)):
             return
-        if packed is not None and len(packed) <= display.IMAGE_LIMIT and display.is_rich(wire.unpack(packed)):
+        if packed is not None and len(packed) <= display.IMAGE_LIMIT and is_rich(wire.unpack(packed)):
             return
         if registry.has_role(type(value), Role.TABLE):
             head = value.head(10)
@@ -61,13 +62,13 @@ class YieldedItems:
     def show(self, value: Any) -> None:
         """Display a yielded value if it is rich, or else its rich items."""
         with suppress(Exception):  # as in `show_result`
-            for key, item in display.rich_items(value):
+            for key, item in rich_items(value):
                 if _is_estimator(item):
                     continue
                 if time.monotonic() < self._due_at.get(key, 0.0):
                     self._skipped[key] = item
                 else:
-                    self._show_item(key, item, display.step_caption(value))
+                    self._show_item(key, item, step_caption(value))
 
     def finish(self) -> None:
         """Display the latest version of each item that was skipped."""

@@ -68,4 +68,6 @@ def test_bokeh_draws_in_the_notebook_from_another_process(k):
     k.ok("from bokeh.plotting import figure, output_notebook, show\noutput_notebook()")
     k.ok("def draw():\n    show(figure())", "%lakeshore worker start charts --process")
     seen = k.run("%%lakeshore submit charts --wait\njob = draw()")
-    assert sum("application/vnd.bokehjs_exec.v0+json" in shown.get("data", ()) for _, shown in seen.outputs) == 1
+    assert (
+        sum("application/vnd.bokehjs_exec.v0+json" in shown.get("data", ()) for _, shown in seen.outputs) == 1
+    )

@@ -106,7 +106,7 @@ def test_a_runner_and_a_later_stream_get_them_too(nb):
     assert "trace-7" in str(plain)
     assert rich_forms(nb.kernel.run("%lakeshore stream job")) == plain
     assert rich_forms(nb.kernel.run("%lakeshore logs job")) == plain
-    assert "removed: a Plotly figure" in nb.kernel.run("%lakeshore stream job --text").text
+    assert "removed: application/vnd.plotly.v1+json" in nb.kernel.run("%lakeshore stream job --text").text
 
 
 def test_a_display_reaches_its_cell_while_the_job_runs(nb):

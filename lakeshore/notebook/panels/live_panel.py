@@ -539,7 +539,7 @@ def _open(plane: Plane, place: Surface, outputs: PanelOutputs, notify: str | Non
         feed: Feed = JobFeed(plane, id, name=subject.name, since=subject.since, offers_load=has_buttons)
     else:
         feed = GroupFeed(plane, subject.ids, name=subject.name, rank=subject.rank)
-    if place.live and PAGES.serve(get_ipython().kernel):
+    if place.live and PAGES.serve(getattr(get_ipython(), "kernel", None)):
         place.record_in(outputs)
     if isinstance(place, WidgetSurface) and shows_notices():  # as in JupyterLab, and unlike in VS Code
         answer_for_panels()

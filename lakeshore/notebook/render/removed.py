@@ -23,8 +23,6 @@ _IN_HTML: Final = {
     "remote images": re.compile(r"""\ssrc=["']?https?:[^\s>]{1,300}\.(?:png|jpe?g|gif|svg)""", re.IGNORECASE),
 }
 _BY_TYPE: Final = {
-    "plotly": "a Plotly figure",
-    "vega": "a Vega chart",
     "javascript": "scripts",
     "text/html": "HTML",
     "text/latex": "the typesetting",

@@ -59,7 +59,7 @@ class Tail:
         """Return the last values. A running text counts as one."""
         entries = (each if type(each) in (Shown, _Strings) else show(each) for each in self._entries)
         self._entries = deque(entries, maxlen=self._rows)  # the values themselves may be large
-        shown = []
+        shown: list[Shown] = []
         for entry in self._entries:
             shown += entry.shown() if type(entry) is _Strings else [entry]
         return shown[-self._rows :]

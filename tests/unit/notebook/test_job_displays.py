@@ -172,7 +172,7 @@ def test_a_store_that_others_can_write_to_needs_consent(home, tmp_path):
     [
         (html('<audio src="data:audio/wav;base64,AA==">no audio</audio>'), "audio"),
         (html('<style>td{color:red}</style><a href="x">link</a>'), "styles, links"),
-        ({"application/vnd.vegalite.v5+json": {}, "text/plain": "chart"}, "a Vega chart"),
+        ({"application/vnd.vegalite.v5+json": {}, "text/plain": "chart"}, "application/vnd.vegalite.v5+json"),
         ({"text/latex": "$x$", "text/plain": "$x$"}, "the typesetting"),
         ({"application/x-<b>": 1}, "application/x-&lt;b&gt;"),
         (html('<style scoped></style><table class="dataframe"></table>'), None),

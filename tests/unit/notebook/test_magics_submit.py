@@ -376,7 +376,7 @@ def test_a_key_with_a_changed_cell(nb: Notebook) -> None:
         shown = nb.run(f"%%lakeshore submit gpu -k '{first}' --text\n{other}").out
         assert "has changed" in shown and "job, stored." in shown and "--key" in shown
         arguments = first[1:] if first.startswith("f(") else ""
-        assert f"stored{arguments} · queued" in shown and f"job {id}" in shown
+        assert f"stored{arguments} · was queued" in shown and f"job {id}" in shown
 
 
 def test_a_fan_out_says_which_job_is_which(nb: Notebook) -> None:
