@@ -289,9 +289,8 @@ def test_mypy_checks_the_function_that_each_hook_calls() -> None:
     imported = {module for _, module in imports(targets)}
     source = "".join(file.read_text("utf-8") for file in ROOT.glob("lakeshore/base/*hooks.py"))
     hooks = re.findall(r'^(\w+).* = _lazy\("(.+)", "(.+)"\)', source, re.MULTILINE)
-    assert len(hooks) == len(
-        imported - {"typing.TYPE_CHECKING", "lakeshore.base.hooks", "lakeshore.base.call_hooks"}
-    )
+    modules = {f"lakeshore.base.{file.stem}" for file in ROOT.glob("lakeshore/base/*hooks.py")}
+    assert len(hooks) == len(imported - modules - {"typing.TYPE_CHECKING"})
     for hook, module, function in hooks:
         assert f"lakeshore.{module}.{function}" in imported
         assert f"hooks.{hook} = {function}\n" in targets.read_text("utf-8")

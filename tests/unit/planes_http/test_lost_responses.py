@@ -74,6 +74,10 @@ def test_every_request_takes_effect_once_though_its_response_is_lost(lossy, conn
     plane.heartbeat("a", "w", fence=1, lease=3600)
     row = plane.get("a")
     assert row["lease_expires_at"] - row["started_at"] > 3000
+    assert plane.interrupt("a", fence=1, at=5.0) is True
+    assert store.get("a")["interrupted_at"] == 5.0
+    plane.save_post_mortem("a", "w", data=b"frames", fence=1)
+    assert plane.post_mortem("a") == (b"frames", False)
     put(plane, DATA, ("a", 1))
     assert got(plane) == DATA
     assert plane.journal_append("a", None, b"0", worker_id="w", fence=1) == 0

@@ -92,7 +92,8 @@ def requests_against(schedule):
     add(403, "producer/submit", {**new, "args_blob": call_envelope(), "function": "other"})
     add(409, "producer/submit-many producer/submit-graph", {"queue": "gpu", "items": [new]})
     add(403, "producer/submit", {**new, "invocation_id": "new", "run_config": {"key": "@alice/baseline"}})
-    add(403, below("invocations/{id}", "cancel withdraw requeue resume"), *jobs)
+    add(403, below("invocations/{id}", "cancel withdraw requeue resume post-mortem"), *jobs)
+    add(403, "invocations/{id}/interrupt", {"id": "running", "fence": 1, "at": 1.0})
     add(403, "invocations/{id}/tags", {"id": "failed", "add": ["x"]})
     add(403, "/page/{ns}/tag", {"job": "failed", "add": "x"})
     add(403, "journals/{id}/trim", *({"id": id} for id in (*journals, "topic")))
@@ -118,7 +119,9 @@ def requests_against(schedule):
 
     add(403, "/v1/daemon/result-chunk", *({"invocation_id": id, "bytes": b"x"} for id in journals))
     add(403, "/v1/daemon/result-chunk", {**claim, "bytes": b"x"})
-    of_workers = "poll announce ack end-many heartbeat release checkpoint checkpoint-chunk cut-log"
+    of_workers = (
+        "poll announce ack end-many heartbeat release checkpoint checkpoint-chunk cut-log post-mortem"
+    )
     add(403, below("/v1/daemon", of_workers) + " holders/report holders/forget /metrics", claim)
     return table
 
