@@ -134,6 +134,16 @@ def test_an_interrupted_job_shows_where_it_was(kernel, q, header, ending):
     assert q.status(kernel.value("_lakeshore"))["attempt"] == 1
 
 
+def test_an_interrupted_cell_returns_its_variables_and_its_frames(kernel, q):
+    request = kernel.send(f"%%lakeshore run process\n{SPIN}so_far = 5\nspin(so_far)")
+    wait_until((kernel.folder / "started").exists)
+    (kernel.folder / "started").unlink()
+    (running,) = q.plane.invocations("process", state="running")
+    assert q.interrupt(running["id"])
+    assert kernel.wait(request).error == "InvocationCancelled"
+    assert debug(kernel, "p doubled, so_far")[1] == "(10, 5)"
+
+
 def test_a_new_kernel_debugs_the_code_as_it_was_and_requeue_says_that_it_runs_that(start, kernel):
     cell = "def work(x):\n    config = Config()\n    return scaling.scale(x)\njob = work(6)"
     kernel.ok("class Config:\n    def __init__(self): self.lr = 0.5")

@@ -58,7 +58,7 @@ def test_every_rejection_is_an_error_of_one_line(shared_kernel: Kernel, shared_p
 def test_tab_and_question_mark(shared_kernel: Kernel) -> None:
     kernel = shared_kernel
     for text, matches in [
-        ("%lakeshore st", ["status", "stream"]),
+        ("%lakeshore st", ["stack", "status", "stream"]),
         ("%%lakeshore submit --dr", ["--dry-run"]),
     ]:
         reply = kernel.client.complete(text, len(text), reply=True, timeout=60)["content"]
