@@ -9,7 +9,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from itertools import islice
 from typing import Any, Final, NamedTuple
@@ -19,6 +19,7 @@ from lakeshore.base.text import one_line, plural
 from lakeshore.notebook.panels.image_series import ImageSeries, Place
 from lakeshore.notebook.panels.script_trust import why_sanitized
 from lakeshore.notebook.render.images import IMAGES, Figure
+from lakeshore.notebook.render.panel import caption_html
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.values import (
     bundle_text,
@@ -28,7 +29,7 @@ from lakeshore.notebook.render.values import (
     is_rich_bundle,
 )
 from lakeshore.planes.contract import LOG_SUFFIX, Plane
-from lakeshore.worker.display import Formatted, size_of
+from lakeshore.worker.display import COLOUR, Formatted, size_of
 from lakeshore.worker.rich_objects import rich_items, step_caption
 from lakeshore.worker.rich_values import TABLE_ID
 
@@ -44,12 +45,14 @@ SERIES_IMAGES: Final = 4
 """The number of consecutive images that form a series."""
 MOST_KEYS: Final = 8
 """The number of keys of yielded dicts that get their own figure. Further images share one series."""
+_HEADING_CHARACTERS: Final = 200
 _RESULT: Final = "lakeshore-returned"
 
 
 class _Entry(NamedTuple):
     output: Formatted
     n_bytes: int
+    heading: str
 
 
 class _Source(NamedTuple):
@@ -96,6 +99,7 @@ class JobDisplays:
         self._ids: set[str] = set()
         self._n_displays = 0  # including the omitted ones, but not those that only a series has
         self._next_number = 0
+        self._printed = ""  # the end of the text since the last display
         self._n_first = FIRST_OUTPUTS  # the number of entries before the omitted ones
         self._run: list[int] = []  # the numbers of the first few of the latest consecutive images
 
@@ -125,6 +129,14 @@ class JobDisplays:
             elif key in self._values or len(self._values) < MOST_KEYS:
                 self._values[key] = item
 
+    def take_text(self, text: str) -> None:
+        """Take printed text, whose last line may be the heading of the next display."""
+        self._printed = (self._printed + text[-_HEADING_CHARACTERS:])[-_HEADING_CHARACTERS:]
+
+    def _heading(self) -> str:
+        line = self._printed.rstrip().rpartition("\n")[2]
+        return "" if "\r" in line else one_line(COLOUR.sub("", line), _HEADING_CHARACTERS)
+
     def take_display(self, item: Mapping[str, Any], start: int) -> str:
         """Take an item of the log, which follows the seq `start`. Return its text if it only has text."""
         data = item["display"]
@@ -142,8 +154,9 @@ class JobDisplays:
         elif isinstance(key := item.get("item"), str):
             self._add_image(_Source(True, key), Place(start, key, str(item.get("step", ""))), item)
         else:
-            self._add_image(_DISPLAYED, Place(start, "", ""), item)
+            self._add_image(_DISPLAYED, Place(start, "", self._heading()), item)
             self._keep_image(item)
+        self._printed = ""
         return ""
 
     def _new_number(self) -> int:
@@ -183,7 +196,8 @@ class JobDisplays:
             self._ids.add(key)
         metadata = item.get("metadata")
         output = Formatted(item["display"], metadata if isinstance(metadata, dict) else {})
-        self._entries[key] = _Entry(output, size_of(output.data))
+        heading = self._entries[key].heading if key in self._entries else self._heading()
+        self._entries[key] = _Entry(output, size_of(output.data), heading)
         self._figures.pop(key, None)
         while len(self._entries) > 1 and self._is_too_much():
             self._n_first = min(self._n_first, len(self._entries) - 2)
@@ -245,8 +259,13 @@ class JobDisplays:
         n_omitted = self._n_displays - len(below) - len(inside)
         if has_slider:
             inside = [key for key in inside if key not in numbers]
-        self.outputs = self._with_gap(list(below.values()), n_omitted if below else 0)
-        panel.displays = [self._figure_of(key) for key in inside] + self._value_figures()
+        if below and n_omitted:
+            self.outputs = self._with_gap(list(below.values()), n_omitted)
+        else:
+            self.outputs = self._with_headings(below)
+        headings = self._headings_of(inside)
+        panel.displays = [_headed(self._figure_of(key), headings.get(key, "")) for key in inside]
+        panel.displays += self._value_figures()
         panel.displays_before = 0 if below else n_omitted
         panel.sanitized = reason if any(shown.is_incomplete for shown in panel.displays) else ""
         panel.series = [
@@ -282,9 +301,21 @@ class JobDisplays:
                 self._values[key] = figure(value)
         return [drawn for drawn in self._values.values() if drawn is not None]
 
+    def _headings_of(self, keys: Collection[str | int]) -> dict[str | int, str]:
+        """Return the printed lines that tell several displays apart, if the cell has room for them."""
+        headings = {key: self._entries[key].heading for key in keys if self._entries[key].heading}
+        return headings if 1 < len(headings) <= FIRST_OUTPUTS + DISPLAYS_SHOWN - len(keys) else {}
+
+    def _with_headings(self, below: dict[str | int, Formatted]) -> list[Formatted]:
+        headings = self._headings_of(below)
+        outputs = []
+        for key, output in below.items():
+            if key in headings:
+                outputs.append(Formatted({"text/plain": headings[key]}, {}))
+            outputs.append(output)
+        return outputs
+
     def _with_gap(self, outputs: list[Formatted], n_omitted: int) -> list[Formatted]:
-        if not n_omitted:
-            return outputs
         first, last = outputs[: self._n_first], outputs[self._n_first :]
         if not self._has_ended:  # each new display would move the others, which the browser then draws again
             n_omitted += len(last[:-1])
@@ -292,6 +323,10 @@ class JobDisplays:
         command = f"%lakeshore logs {shorten_ids(self._panel.id)}"
         text = f"{n_omitted:,} earlier {plural(n_omitted, 'display')} omitted here: {command}"
         return [*first, Formatted({"text/plain": text}, {}), *last]
+
+
+def _headed(drawn: Figure, heading: str) -> Figure:
+    return replace(drawn, html=caption_html(heading) + drawn.html) if heading else drawn
 
 
 def _is_plain(data: Mapping[str, Any]) -> bool:

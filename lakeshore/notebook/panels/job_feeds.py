@@ -21,6 +21,7 @@ from lakeshore.errors import DispatchError, PlaneUnavailable, UnknownInvocation,
 from lakeshore.metrics.numbers import Yielded, add_numbers
 from lakeshore.metrics.reports import Reported
 from lakeshore.notebook import detached_workers, shown_failures
+from lakeshore.notebook.panels.display_note import DisplayNote
 from lakeshore.notebook.panels.job_details import JobDetails
 from lakeshore.notebook.panels.job_displays import JobDisplays
 from lakeshore.notebook.panels.reader import BatchReader, Cursor, WaitNotes, reader_of
@@ -236,8 +237,6 @@ class JobFeed:
             notes += self._delay_notes(row)
             notes += self._details.apply(self.panel, row, self._clock())
             notes += self._take_saving(row)
-            if row["state"] == State.RUNNING and interrupts.is_interrupted(row):
-                notes.append("an interrupt was sent, and the job is still running")
         self.panel.notes = notes
         is_due = (self.panel.not_before or 0.0) <= self._clock()
         self.news = self._summary(), is_due, self._values.seq, self.panel.run_time(self._clock())
@@ -304,7 +303,7 @@ class JobFeed:
 
     def _summary(self) -> tuple[Any, ...]:
         panel = self.panel
-        return panel.state, panel.attempt, tuple(panel.notes), panel.gap, panel.saved
+        return panel.state, panel.is_interrupted, panel.attempt, tuple(panel.notes), panel.gap, panel.saved
 
     def note(self, text: str) -> None:
         """Show a note, such as a connection error, until the next poll."""
@@ -428,6 +427,7 @@ class JobFeed:
             panel.origin = origin_of(self.plane, self.id)
             panel.has_checkpoint = checkpoints.last_attempt(self.plane, panel.origin) > 0
         self.displays.owner = row.get("owner")
+        panel.is_interrupted = interrupts.is_interrupted(row)
         panel.queue = row["queue"]
         panel.state = row["state"]
         panel.attempt = row["attempt"]
@@ -520,7 +520,9 @@ class JobFeed:
         if item.get("clear"):
             self._terminal = Terminal()
             self.displays.clear()
-        if not isinstance(text, str) and isinstance(item.get("display"), dict):
+        if isinstance(text, str) and item.get("stream") != "stderr":
+            self.displays.take_text(text)
+        elif isinstance(item.get("display"), dict):
             text = self.displays.take_display(item, self._log.start)
         if isinstance(text, str):
             self._terminal.feed(text)
@@ -629,6 +631,7 @@ class GroupFeed:
         self._wait_notes = WaitNotes(plane)
         self._shared_paths = SharedPaths(impatient(plane))
         self._snapshot_notes = SnapshotNotes(impatient(plane), ids)
+        self._display_note = DisplayNote(impatient(plane))
         self.panel = SweepState(name, rank=rank)
         self.ended = not ids
         self.news: object = None
@@ -670,7 +673,7 @@ class GroupFeed:
         snapshot_notes = self._snapshot_notes.notes(self.panel.jobs, has_ended=has_finished)
         self.ended = has_finished and not self._snapshot_notes.is_behind
         notes = self._notes() + self._shared_paths.notes(self.panel.jobs, has_ended=self.ended)
-        notes += snapshot_notes
+        notes += snapshot_notes + self._display_note.notes(self.panel.jobs, has_ended=self.ended)
         changed = changed or notes != self.panel.notes
         self.panel.notes = notes
         self.news = hash(tuple((job.state, job.cursor, job.seconds(time.time())) for job in self.panel.jobs))

@@ -54,6 +54,8 @@ class PanelState:
         The images that have a slider.
     sanitized : str
         Why some of the displays are incomplete, or ``""``.
+    is_interrupted : bool
+        Whether this attempt was sent an interrupt.
     shows_result : bool
         Whether a display shows the result.
     displays_before : int
@@ -103,6 +105,7 @@ class PanelState:
     series: list[Series] = field(default_factory=list)
     sanitized: str = ""
     shows_result: bool = False
+    is_interrupted: bool = False
     origin: str = ""
     has_checkpoint: bool = False
     saved: str = ""

@@ -29,6 +29,7 @@ from lakeshore.notebook.render.values import clip
 from lakeshore.operations.best_values import Extremes
 from lakeshore.operations.code_changes import CodeChange, code_changes
 from lakeshore.operations.continuations import continuation_notes
+from lakeshore.operations.interrupts import is_interrupted
 from lakeshore.operations.ranked_effects import Effects
 from lakeshore.operations.ranking import Column, Ranking, sorted_rows
 from lakeshore.operations.saving import is_cell, may_have_snapshots
@@ -561,6 +562,8 @@ def _note(job: SweepJob) -> str:
     """Return a job's error, or its progress and load."""
     row = job.row or {}
     words = [f"attempt {row['attempt']}"] if row.get("attempt", 0) > 1 else []
+    if is_interrupted(row):  # its numbers are those of a shorter run
+        words.append("interrupted")
     if job.state == State.FAILED:
         words.append(_error(job))
     elif job.progress is not None:

@@ -119,6 +119,8 @@ def is_displayed(state: PanelState) -> bool:
 def facts(state: PanelState, now: float) -> list[str]:
     """Return what the panel's heading says after the call: the attempt, the time and the last save."""
     words = [f"attempt {state.attempt}"] if state.attempt > 1 else []
+    if state.is_interrupted:
+        words.append("interrupted")
     if state.state != State.QUEUED:
         seconds = state.run_time(now)
         if seconds is not None:

@@ -11,6 +11,7 @@ from typing import Any
 from lakeshore.base.text import age, first_line
 from lakeshore.notebook import job_refs
 from lakeshore.notebook.submit import hints, planner
+from lakeshore.operations.interrupts import is_interrupted
 from lakeshore.operations.ownership import typed_key
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.contract import Plane
@@ -60,7 +61,8 @@ def existing_key_note(plane: Plane, key: str | None, id: str, *, has_changed: bo
     row = plane.get(id)
     if row is None:
         return ""
-    state = f"{row['state']}, submitted {age(row['submitted_at'])}"
+    ending = " after an interrupt" if is_interrupted(row) else ""
+    state = f"{row['state']}{ending}, submitted {age(row['submitted_at'])}"
     line = f"key {typed_key(row, key)!r} exists ({state}). No new job was submitted"
     if has_changed:
         line += (

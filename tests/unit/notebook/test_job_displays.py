@@ -10,7 +10,7 @@ from PIL import Image
 from lakeshore import Dispatch, SyncQueue, wire
 from lakeshore.cells.consent import give_consent
 from lakeshore.notebook.panels import image_series, job_displays
-from lakeshore.notebook.panels.job_feeds import JobFeed
+from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed
 from lakeshore.notebook.render.values import display_figure
 
 
@@ -53,6 +53,11 @@ class Job:
 def job(home):
     with Dispatch(":memory:") as plane:
         yield Job(plane)
+
+
+def polled(feed):
+    feed.poll()
+    return feed
 
 
 def picture(n):
@@ -206,3 +211,35 @@ def test_a_long_text_shows_its_end(job):
     for shown in (job.feed.html(), job.feed.record(), job.feed.text()):
         assert "word2900" in shown and "word2999" in shown and "word10&" not in shown
     assert "<word" not in job.feed.record()
+
+
+def test_a_printed_line_stays_with_the_display_that_follows_it(job):
+    def section(title, bundle):
+        job.write(".log", [{"stream": "stdout", "text": f"noise\n{title}\n"}, {"display": bundle}])
+
+    section("<a>", image(1))
+    section("b", image(2))
+    assert "&lt;a&gt;" in job.panel.displays[0].html
+    section("c", html("table"))
+    assert job.below == ["<a>", "image 1", "b", "image 2", "c", "table"]
+    for n in range(4):
+        section(f"class {n}", image(n))
+    assert "class 1 · 4 of 6" in job.slide_to(0, 3)
+
+
+def test_a_sweep_points_to_the_displays_of_its_jobs(job):
+    other = SyncQueue("gpu", dispatch=job.plane).submit({"x": 2})
+    job.displays({"text/plain": "text"})
+    assert not any("stream" in note for note in polled(GroupFeed(job.plane, [other, job.id])).panel.notes)
+    job.displays(image(1))
+    assert (
+        f"%lakeshore stream {job.id[-8:]}`" in polled(GroupFeed(job.plane, [other, job.id])).panel.notes[-1]
+    )
+
+
+def test_a_job_that_succeeds_after_an_interrupt_is_marked(job):
+    assert job.plane.interrupt(job.id, fence=1, at=1.0)
+    job.plane.ack(job.id, "w", frame=wire.end_frame(0))
+    assert "succeeded · interrupted" in polled(job.feed).text()
+    other = SyncQueue("gpu", dispatch=job.plane).submit({"x": 2})
+    assert polled(GroupFeed(job.plane, [job.id, other])).text().count("interrupted") == 1
