@@ -38,6 +38,7 @@ _NO_VALUES: Final = (
     "the frames have no variables here. Other users can read this store, so the variables stayed in the "
     "LAKESHORE_HOME of the job's worker. To see them, debug the job with that account on that machine"
 )
+_MOST_NAMED: Final = 10
 _patches = Patches()
 
 
@@ -67,6 +68,36 @@ def attach_frames(error: BaseException, frames: list[Frame] | None, namespace: d
 
     if frames:
         vars(error)[_ATTRIBUTE] = RebuiltFrames(frames, namespace)
+
+
+def failed_among(plane: Plane, ref: str, ids: list[str]) -> str:
+    """Return the job to debug: the only one that `ref` refers to, or else the only one that has failed.
+
+    Raises
+    ------
+    DispatchError
+        If none or several of them have failed.
+    """
+    if len(ids) == 1:
+        return ids[0]
+    rows = [row for row in map(plane.get, ids) if row is not None]
+    failed = [row for row in rows if row["state"] == State.FAILED] or list(filter(_may_have_frames, rows))
+    if len(failed) == 1:
+        return failed[0]["id"]
+    if not failed:
+        raise DispatchError(f"there are no frames to debug, because none of the jobs of {ref} has failed")
+    lines = [f"{len(failed)} of the {len(ids)} jobs of {ref} have failed. To open one, pass its id:"]
+    lines += [f"  {row['id']}  {visible(first_line(row['error'] or '', 80))}" for row in failed[:_MOST_NAMED]]
+    if len(failed) > _MOST_NAMED:
+        lines.append(f"  and {len(failed) - _MOST_NAMED} more")
+    raise DispatchError(shorten_ids("\n".join(lines)))
+
+
+def _may_have_frames(row: JobRow) -> bool:
+    """Return whether a job was interrupted, or is being retried after an error."""
+    if row["state"] == State.CANCELLED:
+        return "interrupted_at" in row
+    return row["state"] != State.SUCCEEDED and bool(row["error"])
 
 
 def debug_job(shell: Any, plane: Plane, id: str) -> None:
@@ -161,14 +192,15 @@ def _ends_in_magic(last: TracebackType | None, magic: CodeType, namespace: dict[
 
 
 def _open(shell: Any, frames: RebuiltFrames, debugger: Callable[[], None]) -> None:
-    with _as_last_traceback(shell, frames.traceback):
+    with _as_last_traceback(shell, frames.error):
         debugger()
 
 
 @contextlib.contextmanager
-def _as_last_traceback(shell: Any, rebuilt: TracebackType) -> Iterator[None]:
-    """Put a traceback in each place where some version of IPython looks for the one to debug."""
-    error = Exception().with_traceback(rebuilt)
+def _as_last_traceback(shell: Any, error: Exception) -> Iterator[None]:
+    """Put an error in each place where some version of IPython looks for the one to debug."""
+    rebuilt = error.__traceback__
+    assert rebuilt is not None
     # IPython skips the first entry of this one, which is normally its own frame.
     shell.InteractiveTB.tb = TracebackType(rebuilt, rebuilt.tb_frame, rebuilt.tb_lasti, rebuilt.tb_lineno)
     try:

@@ -11,15 +11,17 @@ import linecache
 import pickle
 import sys
 import traceback
+from itertools import pairwise
 from pathlib import PurePath
 from types import CodeType, FrameType, FunctionType, TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore.analysis.bytecode import inner_codes
 from lakeshore.analysis.modules import MAIN_MODULES
+from lakeshore.base.text import visible
 
 if TYPE_CHECKING:
-    from lakeshore.cells.frames import Frame, Summary, Value
+    from lakeshore.cells.frames import Frame, Raised, Summary, Value
 
 _HARMLESS: Final = frozenset(("complex", "frozenset", "range", "set", "slice"))
 """The built-in classes that a pickle may use even if somebody else has written it."""
@@ -62,6 +64,13 @@ class _Attributes:
         return f"{type(self).__name__}({attributes})"
 
 
+class _Error(Exception):
+    """Stands for an exception of a job, of which the debugger shows only the repr and the frames."""
+
+    def __repr__(self) -> str:
+        return str(self)
+
+
 class RebuiltFrames:
     """The recorded frames of an error, and the values that the notebook's variables in them had then.
 
@@ -72,7 +81,13 @@ class RebuiltFrames:
         self._frames = frames
         self._namespace = namespace
         self._is_trusted = is_trusted
-        values = [value for frame in frames for value in (frame["values"] or {}).values()]
+        self._chain: list[Raised] = [{"name": "Exception", "arguments": "", "frames": []}]  # of an old worker
+        self._chain = frames[-1].get("chain") or self._chain
+        every = frames + [frame for raised in self._chain for frame in raised["frames"]]
+        scopes = [scope for frame in every for scope in (frame["values"], frame.get("globals")) if scope]
+        values = [value for scope in scopes for value in scope.values()]
+        self._pickled = {each["identity"]: each for each in values if "identity" in each and each["pickled"]}
+        self._loaded: dict[int, Any] = {}
         names = {each["variable"] for value in values for each in value["parts"]}
         names |= {value["summary"]["variable"] for value in values if value["pickled"] is None}
         self._variables = {name: namespace[name] for name in names if name is not None and name in namespace}
@@ -82,13 +97,20 @@ class RebuiltFrames:
         return type(None), ()
 
     @functools.cached_property
-    def traceback(self) -> TracebackType:
-        """A traceback of new frames, which have the places and the local values of the recorded ones."""
+    def error(self) -> Exception:
+        """An exception that looks like the job's in the debugger, with its traceback and its causes."""
+        errors = [_Error(visible(f"{raised['name']}({raised['arguments']})")) for raised in self._chain]
+        errors[0].__traceback__ = self._traceback_of(self._frames)
+        for (effect, cause), raised in zip(pairwise(errors), self._chain[1:], strict=True):
+            effect.__cause__ = cause.with_traceback(self._traceback_of(raised["frames"]))
+        return errors[0]
+
+    def _traceback_of(self, records: list[Frame]) -> TracebackType | None:
+        """Return a traceback of new frames, which have the places and the values of the recorded ones."""
         rebuilt = None
-        for record in reversed(self._frames):
+        for record in reversed(records):
             frame = self._rebuild(record, _file_for(record))
             rebuilt = TracebackType(rebuilt, frame, frame.f_lasti, record["line"])
-        assert rebuilt is not None
         return rebuilt
 
     def _rebuild(self, record: Frame, file: str) -> FrameType:
@@ -112,13 +134,28 @@ class RebuiltFrames:
         return frame
 
     def _load(self, value: Value) -> Any:
+        """Return a value. Variables that were one object in the job get one object."""
+        identity = value.get("identity")
+        if identity is None:
+            return self._unpickle(value)
+        if identity not in self._loaded:
+            self._loaded[identity] = self._unpickle(self._pickled.get(identity, value))
+        return self._loaded[identity]
+
+    def _unpickle(self, value: Value) -> Any:
         summary = value["summary"]
         if value["pickled"] is None:
             return self._stand_in(summary)
         kind = _Unpickler if self._is_trusted else _WaryUnpickler
         with contextlib.suppress(Exception):  # loading runs the user's code, and may import any package
             return kind(value["pickled"], list(map(self._stand_in, value["parts"]))).load()
-        return NotRecorded(summary if self._is_trusted else {**summary, "reason": _UNTRUSTED})
+        if not self._is_trusted:
+            return NotRecorded({**summary, "reason": _UNTRUSTED})
+        # A part that was left out, such as the data of a table, is the likely reason.
+        reasons = (
+            each["reason"] for each in value["parts"] if not (each["variable"] or "definition" in each)
+        )
+        return NotRecorded({**summary, "reason": next(reasons, summary["reason"])})
 
     def _stand_in(self, summary: Summary) -> Any:
         if not self._is_trusted:  # a pickle can call whatever it is given

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import linecache
-import math
 import os
 import pickle
 import sys
@@ -37,16 +36,18 @@ from lakeshore.base.credentials import has_credential_form, is_possible_credenti
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.text import encodable
-from lakeshore.cells import arrays
 from lakeshore.cells.clients import credentials, kinds, search
 from lakeshore.cells.descriptions import describe
 from lakeshore.cells.ending import variables_in
+from lakeshore.cells.frame_copies import COPIES, CREDENTIAL, LARGE, MOST_ITEMS, Examiner, facts_of
 from lakeshore.cells.pickling.picklers import TooLarge
 from lakeshore.functions.pickler import BoundedFile
 from lakeshore.tracking import accesses
 from lakeshore.worker.outcome import PACKAGE
 
 _MOST_FRAMES: Final = 100
+"""The limit for an error, and again for all its causes together."""
+_MOST_CAUSES: Final = 10
 _VALUE_BYTES: Final = 2**20
 _TOTAL_BYTES: Final = 4 * _VALUE_BYTES
 """The limit for all values. Those that turned out to be too large count too, which bounds the time."""
@@ -59,16 +60,15 @@ _MOST_VARIABLES: Final = 300
 _MOST_PARTS: Final = 1000
 _PART_BYTES: Final = 100
 _LONGEST_LINE: Final = 500
-_MOST_ITEMS: Final = 50_000
-"""An array, a container or a string with more items than this is summarized."""
+_MOST_ARGUMENTS: Final = 10
+_LONGEST_MESSAGE: Final = 100
 _CONTEXT_LINES: Final = 10
 _SHORTEST_CREDENTIAL: Final = 8
 _HIDDEN_PACKAGES: Final = ("lakeshore", "IPython")
-_SIZED: Final = (str, bytes, bytearray, list, tuple, dict, set, frozenset)
+_SIZED: Final = (str, list, tuple, dict, set, frozenset)
+_BINARY: Final = (bytes, bytearray)
 _CODE: Final = (type, FunctionType, ModuleType)
 _EVENT_LOOP: Final = ("asyncio", "selectors", "contextlib")
-_LARGE: Final = "it is too large"
-_CREDENTIAL: Final = "it may contain a credential"
 _RECORDED: Final = "_lakeshore_frames"
 
 
@@ -95,11 +95,23 @@ class Summary(TypedDict):
 
 
 class Value(TypedDict):
-    """The value of a local variable. The persistent ids in its pickle are indexes into `parts`."""
+    """The value of a local variable. The persistent ids in its pickle are indexes into `parts`.
+
+    Variables that are the same object have the same `identity`. Only one of them needs to have the pickle.
+    """
 
     summary: Summary
     pickled: bytes | None
     parts: list[Summary]
+    identity: NotRequired[int]
+
+
+class Raised(TypedDict):
+    """An exception of a chain: the name of its class, the text of its arguments, and its frames."""
+
+    name: str
+    arguments: str
+    frames: list[Frame]
 
 
 class Frame(TypedDict):
@@ -117,6 +129,8 @@ class Frame(TypedDict):
         The global variables that its code uses, unless the notebook gets the job's variables.
     excerpt : dict
         The source around `line`, by line number. The kernel's machine may lack the file.
+    chain : list of Raised
+        In the last frame of a job's error: that error, without its frames, and then its causes.
     """
 
     file: str
@@ -128,6 +142,7 @@ class Frame(TypedDict):
     values: dict[str, Value] | None
     globals: NotRequired[dict[str, Value]]
     excerpt: dict[int, str]
+    chain: NotRequired[list[Raised]]
 
 
 def frames_of(error: BaseException, namespace: dict[str, Any] | None = None) -> list[Frame]:
@@ -135,24 +150,56 @@ def frames_of(error: BaseException, namespace: dict[str, Any] | None = None) -> 
 
     `namespace` has the variables of a cell, if the reader will have them too.
     """
+    own = _places_of(error, _MOST_FRAMES)
+    if not own:
+        return []
+    causes = _causes_of(error)
+    tracebacks = [own, *(_places_of(cause, _MOST_FRAMES // len(causes)) for cause in causes)]
+    # The user's innermost frames matter most, so they use the limited space first.
+    frames = list(dict.fromkeys(frame for places in tracebacks for frame, _ in reversed(places)))
+    of_user = _of_user(frames, outermost=own[0][0])
+    by_importance = sorted(frames, key=lambda frame: frame not in of_user)
+    recorder = _Recorder(namespace, by_importance, of_user)
+    values = {frame: recorder.locals_of(frame) for frame in by_importance}
+    used = {frame: recorder.globals_of(frame) for frame in frames}
+    records, *of_causes = (
+        [recorder.frame(frame, line, values[frame], used[frame]) for frame, line in places]
+        for places in tracebacks
+    )
+    records[-1]["chain"] = [recorder.raised(error, []), *map(recorder.raised, causes, of_causes)]
+    return records
+
+
+def _places_of(error: BaseException, limit: int) -> list[tuple[FrameType, int]]:
     found = [(frame, line) for frame, line in traceback.walk_tb(error.__traceback__) if _is_shown(frame)]
     while found and registry.package_of(found[0][0].f_globals.get("__name__")) in _EVENT_LOOP:
         del found[0]
-    if not found:
-        return []
-    if len(found) > _MOST_FRAMES:  # a runaway recursion
-        del found[_MOST_FRAMES // 2 : -_MOST_FRAMES // 2]
-    # The user's innermost frames matter most, so they use the limited space first.
-    frames = [frame for frame, _ in found]
-    of_user = _of_user(frames)
-    by_importance = sorted(frames, key=of_user.__contains__)[::-1]
-    recorder = _Recorder(namespace, by_importance, of_user)
-    values = {frame: recorder.locals_of(frame) for frame in by_importance}
-    records = [recorder.frame(frame, line, values[frame]) for frame, line in found]
-    if namespace is None:
-        for record, frame in zip(records[::-1], frames[::-1], strict=True):
-            record["globals"] = recorder.globals_of(frame)
-    return records
+    if len(found) > limit:  # a runaway recursion
+        del found[limit // 2 : -limit // 2]
+    return found
+
+
+def _causes_of(error: BaseException) -> list[BaseException]:
+    """Return the exceptions that a traceback shows before this one, beginning with the nearest."""
+    chain = [error]
+    while len(chain) <= _MOST_CAUSES:
+        last = chain[-1]
+        cause = last.__cause__
+        if cause is None and not last.__suppress_context__:
+            cause = last.__context__
+        if cause is None or any(cause is each for each in chain):
+            break
+        chain.append(cause)
+    return chain[1:]
+
+
+def _arguments_of(error: BaseException) -> str:
+    """Return the start of an exception's arguments, or of its message if their repr may be costly."""
+    with contextlib.suppress(Exception):  # a user's exception may raise anything
+        is_plain = all(type(each) in (str, int, float) for each in error.args)
+        arguments = error.args[:_MOST_ARGUMENTS] if is_plain else (str(error),)
+        return ", ".join(repr(each[:_LONGEST_LINE] if type(each) is str else each) for each in arguments)
+    return "..."
 
 
 def packed_frames(error: BaseException) -> bytes | None:
@@ -176,10 +223,10 @@ def _is_shown(frame: FrameType) -> bool:
     return not is_generated and registry.package_of(frame.f_globals.get("__name__")) not in _HIDDEN_PACKAGES
 
 
-def _of_user(frames: list[FrameType]) -> set[FrameType]:
+def _of_user(frames: list[FrameType], outermost: FrameType) -> set[FrameType]:
     """Return the frames of the user's code. The job function's package counts, even if it is installed."""
     modules = [frame.f_globals.get("__name__") for frame in frames]
-    package = registry.package_of(modules[0])
+    package = registry.package_of(outermost.f_globals.get("__name__"))
     is_library = package in sys.stdlib_module_names or package in registry.packages()
     return {
         frame
@@ -223,7 +270,7 @@ class _Recorder:
         self._deadline = time.monotonic() + _SECONDS
         self._room = _STORED_BYTES if namespace is None else _TOTAL_BYTES
         self._value_bytes = min(_VALUE_BYTES, self._room // 2)
-        self._recorded: dict[int, tuple[object, Value]] = {}
+        self._recorded: dict[tuple[int, bool], tuple[object, Value]] = {}
         self._verdicts: dict[tuple[str, int], bool] = {}
         self._credentials = [
             value
@@ -259,7 +306,15 @@ class _Recorder:
         is_known = any(each in text for each in self._credentials if len(each) >= _SHORTEST_CREDENTIAL)
         return is_known or (len(text) >= 2 * _SHORTEST_CREDENTIAL and has_credential_form(text))
 
-    def frame(self, frame: FrameType, line: int | None, values: dict[str, Value] | None) -> Frame:
+    def raised(self, error: BaseException, frames: list[Frame]) -> Raised:
+        """Return the record of an exception."""
+        arguments = encodable(_arguments_of(error))
+        arguments = "..." if self._has_credential(arguments) else arguments[:_LONGEST_MESSAGE]
+        return Raised(name=encodable(type(error).__name__), arguments=arguments, frames=frames)
+
+    def frame(
+        self, frame: FrameType, line: int | None, values: dict[str, Value] | None, used: dict[str, Value]
+    ) -> Frame:
         """Return the record of a frame."""
         code = frame.f_code
         line = line or code.co_firstlineno
@@ -274,6 +329,7 @@ class _Recorder:
             module=None if frame.f_globals is self._namespace or module in MAIN_MODULES else str(module),
             arguments=[name for name in named_parameters(code) if name in (values or ())],
             values=values,
+            globals=used,
             excerpt={number: _shown_line(text) for number, text in excerpt.items() if text},
         )
 
@@ -288,8 +344,8 @@ class _Recorder:
         }
 
     def globals_of(self, frame: FrameType) -> dict[str, Value]:
-        """Return the global variables that a frame of the user's code uses."""
-        if frame not in self._of_user:
+        """Return the global variables that a frame of the user's code uses, unless the reader has them."""
+        if frame not in self._of_user or self._namespace is not None:
             return {}
         return {name: self._value(name, value, is_users=True) for name, value in _used_globals(frame).items()}
 
@@ -298,18 +354,18 @@ class _Recorder:
         if not is_users and not _is_data(value):
             summary = self._summary(value, "it belongs to a library")
             return Value(summary=summary, pickled=None, parts=[])
-        if id(value) not in self._names:
-            value = self._without_credentials(name, value)
-        if type(value) is _Withheld:
-            return Value(summary=value.summary, pickled=None, parts=[])
-        if id(value) not in self._recorded:
-            self._recorded[id(value)] = value, self._pickle(value)
-            return self._recorded[id(value)][1]
-        recorded = self._recorded[id(value)][1]
-        if self._namespace is None:  # unlike a pickle, packed frames repeat a value that they share
-            if _size_of(recorded) > max(self._room, _SMALL_BYTES):
-                return Value(summary=self._summary(value, _LARGE), pickled=None, parts=[])
-            self._room -= _size_of(recorded)
+        shown = value if id(value) in self._names else self._without_credentials(name, value)
+        if type(shown) is _Withheld:
+            return Value(summary=shown.summary, pickled=None, parts=[])
+        key = id(value), shown is value
+        if key not in self._recorded:
+            recorded = self._pickle(shown)
+            recorded["identity"] = len(self._recorded)
+            self._recorded[key] = value, recorded
+            return recorded
+        _, recorded = self._recorded[key]
+        if self._namespace is None:  # unlike a pickle, packed frames would repeat a value that they share
+            return {**recorded, "pickled": None, "parts": []}
         return recorded
 
     def _without_credentials(self, name: str, value: Any, depth: int = 3) -> object:
@@ -322,41 +378,44 @@ class _Recorder:
             if any(new is not old for new, old in zip(items, value.values(), strict=True)):
                 return dict(zip(value, items, strict=True))
         return _Withheld(
-            Summary(description=type(value).__name__, reason=_CREDENTIAL, facts={}, variable=None)
+            Summary(description=type(value).__name__, reason=CREDENTIAL, facts={}, variable=None)
         )
 
     def _pickle(self, value: object) -> Value:
         # Numbers and short strings fit even after large values have used up the space.
-        file = BoundedFile(min(self._value_bytes, max(self._room, _SMALL_BYTES)), TooLarge)
-        pickler = _Pickler(file, self)
+        limit_bytes = min(self._value_bytes, max(self._room, _SMALL_BYTES))
+        file = BoundedFile(limit_bytes, TooLarge)
+        pickler = _Pickler(file, self, Examiner(limit_bytes))
         # The filters belong to the whole process, which may be a kernel that is running a cell.
         is_alone = threading.current_thread() is threading.main_thread()
         try:
             with warnings.catch_warnings(action="ignore") if is_alone else contextlib.nullcontext():
                 pickler.dump(value)
         except panics.or_errors() as error:  # a user's object may raise anything
-            reason = _LARGE if isinstance(error, TooLarge) else "it cannot be pickled"
+            reason = LARGE if isinstance(error, TooLarge) else "it cannot be pickled"
             return Value(summary=self._summary(value, reason), pickled=None, parts=[])
         finally:
             self._room -= file.tell() + _PART_BYTES * len(pickler.parts)
         summary = self._summary(value, "it cannot be loaded in the notebook")
         return Value(summary=summary, pickled=file.getvalue(), parts=pickler.parts)
 
-    def stand_in_for(self, obj: Any) -> Summary | None:
+    def stand_in_for(self, obj: Any, examiner: Examiner) -> Summary | None:
         """Return the summary that replaces an object in a pickle, or None to pickle the object."""
         kind = type(obj)
         if kind is _Withheld:
             summary: Summary = obj.summary
             return summary
-        if kind in _SIZED and len(obj) > _MOST_ITEMS:
-            return self._summary(obj, _LARGE)
-        if kind in (str, bytes) and self._has_credential(search.as_text(obj)):
-            return self._summary(obj, _CREDENTIAL)
+        if kind in _SIZED and len(obj) > MOST_ITEMS:
+            return self._summary(obj, LARGE)
+        if kind in _BINARY and len(obj) > examiner.limit_bytes:  # the data of an array or an image
+            return self._summary(obj, LARGE)
+        if (kind is str or kind in _BINARY) and self._has_credential(search.as_text(obj)):
+            return self._summary(obj, CREDENTIAL)
         if kind in ATOMS:
             return None
         if time.monotonic() > self._deadline:
             return self._summary(obj, "recording the frames took too long")
-        facts = _facts_of(obj)
+        facts = facts_of(obj)
         if facts.get("device", "cpu") != "cpu":  # a copy would report the wrong device
             summary = self._summary(obj, f"it is on {facts['device']}")
             summary["variable"] = None
@@ -367,25 +426,23 @@ class _Recorder:
             summary = self._summary(obj, "this notebook does not define it")
             summary["definition"] = [obj.__module__, obj.__qualname__]
             return summary
-        if math.prod(facts.get("shape", ())) > _MOST_ITEMS:
-            return self._summary(obj, _LARGE)
-        if not _is_cheap_to_pickle(obj):
-            return self._summary(obj, "it cannot be copied")
-        return None
+        objection = examiner.objection_to(obj)
+        return None if objection is None else self._summary(obj, objection)
 
     def _summary(self, value: object, reason: str) -> Summary:
         variable = self._names.get(id(value))
-        return Summary(description=describe(value), reason=reason, facts=_facts_of(value), variable=variable)
+        return Summary(description=describe(value), reason=reason, facts=facts_of(value), variable=variable)
 
 
 class _Pickler(pickle.Pickler):
-    def __init__(self, file: BoundedFile, recorder: _Recorder) -> None:
+    def __init__(self, file: BoundedFile, recorder: _Recorder, examiner: Examiner) -> None:
         super().__init__(file, protocol=4)
         self.parts: list[Summary] = []
         self._recorder = recorder
+        self._examiner = examiner
 
     def persistent_id(self, obj: object) -> int | None:
-        summary = self._recorder.stand_in_for(obj)
+        summary = self._recorder.stand_in_for(obj, self._examiner)
         if summary is None:
             return None
         if summary in self.parts[-1:]:  # such as the class of each item of a list
@@ -396,20 +453,14 @@ class _Pickler(pickle.Pickler):
         return len(self.parts) - 1
 
     def reducer_override(self, obj: Any) -> Any:
-        if arrays.is_tensor(obj) and obj.untyped_storage().nbytes() > obj.nbytes:
-            # PyTorch would pickle all the memory that this tensor is a view of.
-            return obj.detach().clone().__reduce_ex__(4)
-        return NotImplemented
+        reduce = COPIES.for_class(type(obj))
+        return (reduce and reduce(obj)) or NotImplemented
 
 
 def _may_be_copy(definition: Any) -> bool:
     """Return whether a class or function may have been sent by value, so that pickle would not find it."""
     module = definition.__module__
     return type(module) is str and (is_users_module(module) or module not in sys.modules)
-
-
-def _size_of(value: Value) -> int:
-    return len(value["pickled"] or b"") + _PART_BYTES * len(value["parts"])
 
 
 def _entries_of(name: str, value: Any) -> dict[str, Any] | None:
@@ -433,30 +484,3 @@ def _is_data(value: object) -> bool:
     if kind in ATOMS:
         return kind not in (str, bytes)
     return registry.has_trait(kind.__module__, Trait.HAS_SHAPES) or is_users_definition(kind)
-
-
-def _facts_of(value: Any) -> dict[str, Any]:
-    facts: dict[str, Any] = {}
-    if registry.has_trait(type(value).__module__, Trait.HAS_SHAPES):
-        with contextlib.suppress(Exception):  # most objects lack some of these attributes
-            facts["shape"] = tuple(map(int, value.shape))
-            facts["ndim"] = len(facts["shape"])
-            facts["dtype"] = str(value.dtype)
-            facts["device"] = str(value.device)
-    return facts
-
-
-def _is_cheap_to_pickle(obj: Any) -> bool:
-    """Return whether pickling an object needs no library's own code, which may save a whole model first."""
-    kind = type(obj)
-    if issubclass(kind, (type, FunctionType)):  # it is pickled by name
-        return "<" not in obj.__qualname__
-    if issubclass(kind, ModuleType):
-        return False
-    for owner in kind.__mro__:
-        package = registry.package_of(owner.__module__)
-        is_known = package in sys.stdlib_module_names or registry.has_trait(package, Trait.HAS_SHAPES)
-        has_hook = not vars(owner).keys().isdisjoint(("__reduce__", "__reduce_ex__", "__getstate__"))
-        if has_hook and not is_known and not is_users_definition(owner):
-            return False
-    return True

@@ -212,10 +212,12 @@ class LineCommands:
         return Text(stack_text(*find_job(options.ref, names)))
 
     def _debug(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
-        from lakeshore.cell_jobs.debugging import debug_job
+        from lakeshore.cell_jobs.debugging import debug_job, failed_among
         from lakeshore.cells.consent import give_consent
 
-        plane, id = find_job(options.ref, names)
+        found, ids = find_sweep(self.shell, options.ref, names)
+        plane = impatient(found)
+        id = failed_among(plane, options.ref, ids)
         if options.allow_pickled:
             give_consent(plane)
         debug_job(self.shell, plane, id)

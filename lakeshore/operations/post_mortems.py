@@ -56,12 +56,23 @@ def save(plane: Plane, claimed: Claimed, worker_id: str, frames: bytes) -> None:
     record = whole
     if not plane.trusted and own.remote is None:
         _write_file(claimed.id, whole)
-        places = [{**frame, "values": {}, "globals": {}, "arguments": []} for frame in wire.unpack(frames)]
+        places = _without_values(wire.unpack(frames))
         record = {**whole, "frames": wire.pack(places), "has_values": False}
     try:
         own.save_post_mortem(claimed.id, worker_id, data=wire.pack(record), fence=claimed.fence)
     except NotSupported:
         _write_file(claimed.id, whole)
+
+
+def _without_values(frames: list[Any]) -> list[Any]:
+    places = []
+    for frame in frames:
+        chain = [
+            {"name": raised["name"], "arguments": "...", "frames": _without_values(raised["frames"])}
+            for raised in frame.get("chain", ())
+        ]
+        places.append({**frame, "values": {}, "globals": {}, "arguments": [], "chain": chain})
+    return places
 
 
 def read(plane: Plane, row: Mapping[str, Any]) -> PostMortem | None:

@@ -8,6 +8,7 @@ from support.projects import project
 from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue
+from lakeshore.base.short_ids import shorten_ids
 
 MODULE = """\
 import dataclasses
@@ -185,6 +186,70 @@ job = leak()"""
     _, known, password, _ = debug(kernel, "p config['lr'], big.shape, small", "p password")
     assert known == "(0.25, (100000000,), 'visible-text')"
     assert "may contain a credential" in password
+
+
+def test_small_objects_of_libraries_are_available_and_keep_their_identity(kernel):
+    cell = """def work():
+    import pathlib, dateutil.tz, pandas as pd
+    df = pd.DataFrame({'n': [1, 2], 'token': ['the', 'cat']})
+    kinds, days = df.token.astype('category'), pd.date_range('2020', periods=2)
+    config = {'df': df, 'start': days[0], 'rng': np.random.default_rng(0), 'path': pathlib.Path('x')}
+    zone, medium, same = dateutil.tz.tzoffset('z', 60), np.arange(20_000), df
+    users = pd.DataFrame({'password': ['sword' + 'fish-1']})
+    notes = pd.Series(['a', 'sk-' + 'Ab1' * 8])
+    raise ValueError
+job = work()"""
+    kernel.run(f"%%lakeshore submit thread --wait\n{cell}")
+    expected = {
+        "p df.token.tolist(), kinds.cat.codes.tolist(), days[1].day": "(['the', 'cat'], [1, 0], 2)",
+        "p config['df'].shape, config['start'].year, config['path'].name": "((2, 2), 2020, 'x')",
+        "p config['rng'].random() == np.random.default_rng(0).random()": "True",
+        "p zone.utcoffset(None).seconds, int(medium[-1]), same is df": "(60, 19999, True)",
+        "p users": "may contain a credential",
+        "p notes": "may contain a credential",
+    }
+    _, *answers, _ = debug(kernel, *expected)
+    for wanted, answer in zip(expected.values(), answers, strict=True):
+        assert wanted in answer
+
+
+@pytest.mark.parametrize("header", ["submit thread --wait", "run process"])
+def test_the_debugger_lists_chained_exceptions_and_opens_the_cause(kernel, header):
+    if not kernel.literal("hasattr(__import__('IPython.core.debugger').core.debugger.Pdb, 'do_exceptions')"):
+        pytest.skip("this debugger has no `exceptions` command")
+    cell = """def parse(row):
+    field = row.upper()
+    return {}[field]
+def load(rows):
+    same = rows
+    try:
+        parse(rows[0])
+    except KeyError as error:
+        raise RuntimeError('bad row') from error
+job = load(['x'])"""
+    kernel.run(f"%%lakeshore {header}\n{cell}")
+    _, listed, same, cause, field, _ = debug(
+        kernel, "exceptions", "p same is rows", "exceptions 0", "p field"
+    )
+    assert listed.split() == "0 KeyError('X') > 1 RuntimeError('bad row')".split()
+    assert "return {}[field]" in cause
+    assert (same, field) == ("True", "'X'")
+
+
+def test_a_sweep_opens_its_only_failed_job_or_names_the_failed_ones(kernel):
+    def sweep(values):
+        cell = f"def invert(n):\n    return 1 / n\nsweep = [invert(n) for n in {values}]"
+        kernel.run(f"%%lakeshore submit thread --wait --retries 0\n{cell}")
+        return kernel.literal("list(sweep)")
+
+    sweep([1, 0])
+    assert debug(kernel, "p n", cell="%lakeshore debug sweep")[1] == "0"
+    ids = sweep([1, 0, 0.0])
+    message = kernel.run("%lakeshore debug sweep").error_text
+    assert [shorten_ids(id) in message for id in ids] == [False, True, True]
+    assert "ZeroDivisionError" in message
+    sweep([1, 2])
+    assert "none of the jobs of sweep has failed" in kernel.run("%lakeshore debug sweep").error_text
 
 
 def test_the_first_error_is_shown_and_opened_while_the_retry_runs(kernel, q):
