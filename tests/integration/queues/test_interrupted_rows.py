@@ -45,7 +45,10 @@ def test_a_request_belongs_to_one_claim_and_turns_its_failure_into_a_cancellatio
 def test_a_shared_store_gets_no_values_and_pruning_deletes_the_frames(plane, home, monkeypatch, tmp_path):
     def fail(parts):
         note = "-".join(parts)
-        raise ValueError(len(note))
+        try:
+            raise KeyError(len(note))
+        except KeyError as error:  # the frames of a cause have the variables too
+            raise ValueError(len(note)) from error
 
     q = SyncQueue("gpu", dispatch=plane)
     job = q.submit(thunk(fail, ["local", "value"]).with_options(retries=1))
@@ -59,5 +62,7 @@ def test_a_shared_store_gets_no_values_and_pruning_deletes_the_frames(plane, hom
     monkeypatch.setenv("LAKESHORE_HOME", str(tmp_path / "other"))
     found = post_mortems.read(plane, q.status(job))
     assert (found.frames[-1]["name"], found.has_values) == ("fail", plane.trusted)
+    assert [raised["name"] for raised in found.frames[-1]["chain"]] == ["ValueError", "KeyError"]
+    assert bool(found.frames[-1]["chain"][1]["frames"][-1]["values"]) == plane.trusted
     assert plane.prune(older_than=0) == 1
     assert plane.post_mortem(job) is None
