@@ -166,6 +166,34 @@ def test_a_loaded_job_of_a_sweep_brings_its_files(notebook, tmp_path):
     assert (tmp_path / "model.pt").read_text() == "mine"
 
 
+OPEN_JOB = """\
+%%lakeshore submit gpu
+import time
+from IPython.display import HTML, display
+def wait():
+    total = 4321 * 2
+    display(HTML("<audio>own</audio>"))
+    yield "waiting"
+    time.sleep(600)
+job = wait()
+"""
+
+
+@pytest.mark.long
+def test_a_call_on_a_host_is_displayed_inspected_interrupted_and_debugged(notebook):
+    kernel = notebook()
+    ok(kernel, "%lakeshore connect gpubox")
+    kernel.ok(OPEN_JOB, "import lakeshore\nq = lakeshore.SyncQueue('gpu')\nnext(q.stream(job, timeout=None))")
+    assert "time.sleep(600)" in ok(kernel, "%lakeshore stack job")
+    ok(kernel, "%lakeshore interrupt job")
+    seen = kernel.run("%lakeshore stream job --wait")
+    assert "<audio>own</audio>" in [shown.get("data", {}).get("text/html") for _, shown in seen.outputs]
+    request = kernel.send("%lakeshore debug job", allow_stdin=True)
+    kernel.answer("p total")
+    kernel.answer("q")
+    assert "8642" in kernel.wait(request).text
+
+
 @pytest.mark.long
 def test_the_examples_of_the_guide_run(notebook):
     kernel = notebook()
