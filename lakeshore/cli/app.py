@@ -41,8 +41,8 @@ _SECTIONS: Final[dict[str, dict[str, Callable[..., object]]]] = {
         "open": open_page,
     },
     "Manage jobs and queues": {
-        "interrupt": jobs.interrupt,
         "cancel": jobs.cancel,
+        "interrupt": jobs.interrupt,
         "requeue": jobs.requeue,
         "tag": jobs.tag,
         "rename": jobs.rename,

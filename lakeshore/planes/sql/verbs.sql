@@ -409,10 +409,10 @@ DELETE FROM payload WHERE seq = :seq;
 
 -- name: prune_frames
 DELETE FROM frame WHERE jid IN (
-    SELECT jid FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint, :variables, :id || char(2)));
+    SELECT jid FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint, :variables, :post_mortem));
 
 -- name: prune_journals
-DELETE FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint, :variables, :id || char(2));
+DELETE FROM journal WHERE ns = :ns AND id IN (:id, :log, :progress, :large, :checkpoint, :variables, :post_mortem);
 
 -- name: prune_dependencies
 DELETE FROM dependency WHERE ns = :ns AND id = :id;

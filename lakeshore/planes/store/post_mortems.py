@@ -11,7 +11,7 @@ from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.engine import RESERVED, Transaction
 
 SUFFIX: Final = "\x02"
-"""The statements that prune or measure the journals of a job also have this character."""
+"""PostgreSQL's statement that prunes the journals of a job also has this character."""
 
 
 class PostMortemStore(StoreBase):

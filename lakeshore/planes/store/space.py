@@ -17,7 +17,7 @@ from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.blobs import free_bytes
 from lakeshore.planes.contract import LONGEST_SPAN
 from lakeshore.planes.space import DROPPED_TAG, KEEP_TAG, JobSize, Removal, Space
-from lakeshore.planes.store import checkpoints
+from lakeshore.planes.store import checkpoints, post_mortems
 from lakeshore.planes.store.content import StoreWithContent
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.lists import ALL
@@ -116,9 +116,10 @@ class SpaceStore(StoreWithContent):
             if tx.update("prune_row", {"seq": seq, "cut": cut}):
                 tx.rows("prune_payload", {"seq": seq})
                 tx.rows("prune_tags", {"seq": seq})
-                tx.rows("prune_frames", self._journal_ids(id))
-                tx.rows("prune_journals", self._journal_ids(id))
-                tx.rows("prune_dependencies", self._journal_ids(id))
+                journals = {**self._journal_ids(id), "post_mortem": id + post_mortems.SUFFIX}
+                tx.rows("prune_frames", journals)
+                tx.rows("prune_journals", journals)
+                tx.rows("prune_dependencies", journals)
                 removed += 1
         return removed
 

@@ -13,7 +13,7 @@ import pytest
 from support import postgres_server
 from support.waiting import wait_until
 
-from lakeshore import HttpDispatch
+from lakeshore import HttpDispatch, SyncQueue, run_worker, thunk
 from lakeshore.conformance import check
 from lakeshore.planes.sqlite.transfer import SqliteEndpoint
 from lakeshore.planes.store import transfer
@@ -230,3 +230,25 @@ class _Open:
 
     def close(self) -> None:
         pass
+
+
+def test_an_interrupted_job_keeps_its_frames_until_it_is_pruned(two):
+    here, there = two
+
+    def count(parts):
+        note = "-".join(parts)
+        while True:
+            yield len(note)
+            time.sleep(0.05)
+
+    q = SyncQueue("gpu", dispatch=here)
+    job = q.submit(thunk(count, ["local", "value"]))
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(run_worker, SyncQueue("gpu", dispatch=there), once=True, allow_pickled=True)
+        next(q.stream(job))
+        assert q.interrupt(job)
+    assert q.status(job)["state"] == "cancelled"
+    assert b"local-value" in here.post_mortem(job)[0]
+    assert here.prune(older_than=0) == 1
+    here.submit("gpu", b"e", id=job)
+    assert here.post_mortem(job) is None

@@ -127,7 +127,13 @@ def test_the_next_attempt_ends_what_is_left_of_its_own_job(q, daemon, programs, 
     id = work("job", then_check(launch), id="same")
     programs.started("job", 2)
     programs.started("other", 2)
-    first.send_signal(signal.SIGSTOP)
+
+    def suspend(transaction):
+        """Run inside a write, so that the worker is not suspended with the store's lock."""
+        first.send_signal(signal.SIGSTOP)
+        wait_until(lambda: psutil.Process(first.pid).status() == psutil.STATUS_STOPPED)
+
+    q.plane._write(suspend)
     daemon()
     q.result(id, timeout=60)
     assert len(programs.running("other")) == 2
