@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Protocol
 
@@ -27,6 +28,9 @@ class Gate(Protocol):
 
 
 current: ContextVar[Gate | None] = ContextVar("lakeshore_interrupts", default=None)
+
+listeners: list[Callable[[str], None]] = []
+"""The workers of this process. Each is told at once the id of a job that this process has interrupted."""
 
 
 def own_gate() -> Gate | None:

@@ -10,6 +10,8 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
+from lakeshore.base.interrupts import listeners
+from lakeshore.base.switches import quick_switches
 from lakeshore.errors import NotSupported
 from lakeshore.operations.actions import cancel
 from lakeshore.planes.base import capabilities
@@ -63,6 +65,11 @@ def interrupt(plane: Plane, ids: Iterable[str]) -> dict[str, Interrupt]:
     DispatchError
         If the token may not cancel one of the jobs.
     """
+    with quick_switches():  # the job may be computing in a thread of this process
+        return _interrupt_all(plane, ids)
+
+
+def _interrupt_all(plane: Plane, ids: Iterable[str]) -> dict[str, Interrupt]:
     rows = {id: plane.get(id) for id in ids}
     # The queued jobs go first, since the worker of an interrupted job would start one of them.
     queued = [id for id, row in rows.items() if row is not None and row["state"] == State.QUEUED]
@@ -92,6 +99,8 @@ def _interrupt(plane: Plane, id: str) -> Interrupt:
             if obstacle is not None:
                 return Interrupt(False, obstacle)
             if capabilities(plane).interrupt(id, fence=row["fence"], at=time.time()):
+                for listener in listeners.copy():
+                    listener(id)
                 return Interrupt(True)
         except NotSupported:
             return Interrupt(False, _OLDER)

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from queue import Empty, SimpleQueue
 from typing import Final, Protocol, TypeVar
 
+from lakeshore.base import interrupts
 from lakeshore.base.locks import Lock
 from lakeshore.base.retry import Backoff, retry
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable, StoreMoved
@@ -179,6 +180,13 @@ class Heartbeat(threading.Thread):
         """Check all jobs immediately."""
         self._woken.put(None)
 
+    def _read_row_now(self, id: str) -> None:
+        with self._lock:
+            jobs = [job for job in self._jobs if job.claimed.id == id]
+        for job in jobs:
+            job.check_at = 0.0
+            self.wake()
+
     def close(self) -> None:
         """Stop the thread."""
         self._closed = True
@@ -188,6 +196,13 @@ class Heartbeat(threading.Thread):
 
     def run(self) -> None:
         """Check the jobs at every tick. This is the thread's main function."""
+        interrupts.listeners.append(self._read_row_now)
+        try:
+            self._check_until_closed()
+        finally:
+            interrupts.listeners.remove(self._read_row_now)
+
+    def _check_until_closed(self) -> None:
         pause, submits_at = self._tick, 0.0
         while not self._closed:
             with contextlib.suppress(Empty):

@@ -14,14 +14,15 @@ import threading
 import time
 import uuid
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Protocol
 
 from IPython.core.getipython import get_ipython
 
 from lakeshore.base.locks import Lock
 from lakeshore.base.short_ids import shorten_ids
+from lakeshore.base.switches import quick_switches
 from lakeshore.notebook.panels import busy_kernel
 from lakeshore.notebook.panels.cell_outputs import CellOutputs
 from lakeshore.notebook.panels.displays import Display as Display
@@ -32,7 +33,6 @@ from lakeshore.states import State
 from lakeshore.worker import output
 
 TICK_SECONDS = 0.1
-SWITCH_SECONDS = 0.0001
 MESSAGES_PER_SECOND = 50
 """Limit for all panels together. A browser needs 5 to 10 ms for each message, and queues the rest."""
 BYTES_PER_SECOND = 80_000
@@ -169,7 +169,7 @@ class UiThread:
                 stopping = self._stopping
             n_messages = 0
             n_updated = 0
-            with _quick_switches():
+            with quick_switches():
                 for panel in panels:
                     if stopping or self._stopping:
                         panel.close()
@@ -185,23 +185,6 @@ class UiThread:
                     return
             pause = max(TICK_SECONDS, n_messages / MESSAGES_PER_SECOND) - (time.monotonic() - began)
             self._wake.wait(max(0.01, pause))
-
-
-@contextmanager
-def _quick_switches() -> Iterator[None]:
-    """Shorten the interpreter's switch interval for one round of updates.
-
-    Each SQLite or socket call releases the GIL. While a cell computes, reacquiring the GIL takes a whole
-    interval (5 ms by default), so a round would take a second: https://github.com/python/cpython/issues/52194
-    """
-    before = sys.getswitchinterval()
-    sys.setswitchinterval(min(before, SWITCH_SECONDS))
-    ours = sys.getswitchinterval()
-    try:
-        yield
-    finally:
-        if sys.getswitchinterval() == ours:  # a cell may have set its own interval
-            sys.setswitchinterval(before + 1e-7)  # Python rounds the value down to microseconds
 
 
 UI_THREAD = UiThread()
