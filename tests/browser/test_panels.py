@@ -128,6 +128,7 @@ def test_the_buttons_do_what_they_say_and_leave_a_record_alone(front: Front) -> 
     expect(again.get_by_role("button", name="Run again", exact=True)).to_have_count(1)
     again.get_by_role("button", name="Cancel").press("Enter")
     again.locator(f"{VISIBLE_RECORD}[data-state=cancelled]").wait_for()
+    expect(again.locator(".lakeshore-view")).to_have_count(0)  # it shows the record until it is replaced
     saved = front.save()
     kinds = [[set(out["data"]) for out in cell["outputs"]] for cell in saved["cells"] if cell["outputs"]]
     assert kinds == [[{"text/html", "text/plain"}] * 2] * 3
