@@ -189,6 +189,8 @@ def by_rank():
 def test_each_rank_has_its_stack(q, daemon):
     job = q.submit(thunk(by_rank).with_options(ranks=3))
     daemon(PYTHONPATH=str(Path(__file__).parents[3]))
+    # Until then, some ranks may still be importing this module.
+    wait_until(lambda: functions_in(stack_text(q.plane, job)) == ["by_rank", "by_rank", "sleep_long"], 60)
     first, others = seen(q, job, "In ranks 1, 2:").split("In ranks 1, 2:")
     assert "In rank 0:" in first
     assert functions_in(others) == ["by_rank", "sleep_long"]
