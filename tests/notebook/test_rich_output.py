@@ -2,6 +2,8 @@
 
 import json
 import re
+import sqlite3
+from contextlib import closing
 
 import pytest
 from support.submitting import Submitter
@@ -156,3 +158,21 @@ def test_only_the_latest_version_of_a_yielded_chart_is_shown(nb):
     ((data, _),) = rich_forms(seen)
     assert "bar-19" in str(data)
     assert nb.kernel.value("[sorted(value) for value in q.stream(job)]") == [["chart", "n"]] * 20
+
+
+def test_stream_with_allow_pickled_trusts_a_shared_store_from_then_on(nb):
+    submit(nb, "display(HTML('<audio>own</audio>'))")
+    store = nb.root / "home" / "dispatch.sqlite"
+    shared = nb.folder / "shared.sqlite"
+    with closing(sqlite3.connect(store)) as source, closing(sqlite3.connect(shared)) as copy:
+        source.backup(copy)
+    shared.chmod(0o666)
+    nb.ok(f"%lakeshore plane {shared}", "job = str(job)")
+    try:
+        seen = nb.kernel.run("%lakeshore stream job")
+        assert rich_forms(seen) == [] and "--allow-pickled" in seen.text
+        for flags in ("--allow-pickled", ""):
+            seen = nb.kernel.run(f"%lakeshore stream job {flags}")
+            assert rich_forms(seen) == [({"text/html": "<audio>own</audio>"}, {})]
+    finally:
+        nb.ok("%lakeshore plane default")
