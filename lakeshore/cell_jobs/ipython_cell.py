@@ -20,6 +20,7 @@ from lakeshore.notebook import detached_workers, job_refs
 from lakeshore.notebook.arguments import Parser
 from lakeshore.notebook.panels.live_panel import show_jobs
 from lakeshore.notebook.panels.surface import shows_notices
+from lakeshore.notebook.submit.assigning import assign_ids, variables_of
 from lakeshore.notebook.submit.following import existing_key_note, follow, variables_hint
 from lakeshore.notebook.submit.planner import Plan
 from lakeshore.notebook.submit.whole_compiler import variables_assigned_last
@@ -45,6 +46,7 @@ def submit_cell(
     run = Run(shell, _run_options(options), plane)
     cell = run.prepare(header, body, number, loads=False)
     assert cell is not None  # the planner rejects an empty cell
+    cell.place["variables"] = " ".join(variables_of(plan, options))
     result = variables_assigned_last(cell.code.tree)
     cell = cell._replace(idempotency_key=own_key(plane, options.key), delay=options.delay, result=result)
     with held_variables_of(shell).revealed():
@@ -53,7 +55,7 @@ def submit_cell(
         with run.submitter() as submitter:
             new_id = submitter.add(cell, inputs)
     (id,) = submitter.ids
-    shell.user_ns.update({name: id for name in (options.out, "_lakeshore") if name})
+    assign_ids(shell.user_ns, plan, options, id)
     # A worker that stops with the kernel would skip the job, so this also applies to a named queue.
     detached_workers.ensure(plane, options.queue)
     say([*run.notes, *inputs.notes])

@@ -192,6 +192,8 @@ def keeping(namespace: dict[str, Any], keep: Mapping[str, Any], sink: Sink) -> I
     ----------
     keep : mapping
         ``"names"`` selects the variables. ``"bytes"`` limits their total size; the smallest are kept first.
+        A cell that resumes lists the names that it has ``"assigned"``, since its snapshot replaces all others
+        with copies.
     """
     wanted: Collection[str] | None = keep.get("names")
     job = running.current()
@@ -206,20 +208,22 @@ def keeping(namespace: dict[str, Any], keep: Mapping[str, Any], sink: Sink) -> I
         found = globals_of_copies(job)
         return {name: found[name] for name in found if not wanted or name.partition(".")[0] in wanted}
 
-    def version_of(value: object) -> tuple[int, bytes | None]:
-        return id(value), None if is_jobs_module(value, job) else digest_of(value, namespace)
+    def version_of(name: str, value: object) -> tuple[int | None, bytes | None]:
+        digest = None if is_jobs_module(value, job) else digest_of(value, namespace)
+        may_be_copy = digest is not None and "assigned" in keep and name not in keep["assigned"]
+        return None if may_be_copy else id(value), digest
 
     def store() -> None:
         now = chosen()
         changed = {
             name: by_name(value, job)
             for name, value in now.items()
-            if name not in before or before[name] != version_of(value)
+            if name not in before or before[name] != version_of(name, value)
         }
         for name, value in of_copies().items():
             # A partial copy gains globals when its source runs, and those are no changes.
             is_comparable = name in in_modules or name.rpartition(".")[0] in complete
-            if is_comparable and in_modules.get(name) != version_of(value):
+            if is_comparable and in_modules.get(name) != version_of(name, value):
                 changed[name] = value
         table = Table(namespace)
         table.reduce_class = functools.partial(reduce_class, job)
@@ -229,8 +233,8 @@ def keeping(namespace: dict[str, Any], keep: Mapping[str, Any], sink: Sink) -> I
         write_ending(sink, ending, parcel)
 
     with hidden():
-        before = {name: version_of(value) for name, value in chosen().items()}
-        in_modules = {name: version_of(value) for name, value in of_copies().items()}
+        before = {name: version_of(name, value) for name, value in chosen().items()}
+        in_modules = {name: version_of(name, value) for name, value in of_copies().items()}
     complete = complete_copies(job)
     try:
         yield

@@ -31,6 +31,7 @@ from lakeshore.cells.settings import process_settings
 from lakeshore.cells.stored import Stored, parcel_in
 from lakeshore.errors import DispatchError, PickleRefused, UnpackError
 from lakeshore.functions.transport import check_runtime
+from lakeshore.operations.kept_variables import has_only_snapshots
 from lakeshore.operations.saving import may_have_snapshots
 from lakeshore.operations.stored import Ending
 from lakeshore.operations.summary import is_resumable_call
@@ -117,7 +118,7 @@ def _read(plane: Plane, id: str, *, now: bool) -> _Source:
     check_variables(row)
     if row["state"] in TERMINAL:
         return _read_finished(plane, row)
-    if not now and is_resumable_call(plane, id):
+    if not now and has_only_snapshots(plane, id):
         raise DispatchError(
             f"job {id} is still {row['state']}, and a function keeps no variables once it has returned. Get "
             "those of its latest snapshot with now=True (--now for %lakeshore load)."
@@ -143,7 +144,7 @@ def _envelope(plane: Plane, id: str) -> wire.Envelope:
 
 def _read_finished(plane: Plane, row: JobRow) -> _Source:
     stored = Stored(plane, row["id"])
-    if not is_resumable_call(plane, row["id"]):  # a cancelled cell may still be storing its variables
+    if not has_only_snapshots(plane, row["id"]):  # a cancelled cell may still be storing its variables
         stored.read_all(row)
     if stored.is_complete:
         assert stored.ending is not None
@@ -206,7 +207,9 @@ def load(
         applied = apply(ending, source.parcel(), table, values)
     if source.frames is not None:
         assign_locals(source.frames, applied, values)
-        applied.assigned += [name for name in names if name in values and name not in applied.assigned]
+        of_cell = envelope.cfg.get("keep", {}).get("assigned", ())
+        wanted = dict.fromkeys([*names, *of_cell])
+        applied.assigned += [name for name in wanted if name in values and name not in applied.assigned]
     inspection.drop_live(applied, values)
     updated = list(ending.get("changed", ()))
     objects = list(table.objects)

@@ -27,6 +27,7 @@ from lakeshore.errors import (
     UnknownInvocation,
     WaitTimeout,
 )
+from lakeshore.notebook import cell_targets
 from lakeshore.notebook.notes import abridged
 from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.tables import say
@@ -64,8 +65,9 @@ def evaluate(name: str, text: str, namespace: dict[str, Any]) -> Any:
 def resolve(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: bool = False) -> list[str]:
     """Return the ids that a REF refers to. Raise `UnknownInvocation` if it is unknown or ambiguous.
 
-    A REF is an id, its start or end, a key, a name, or a variable in `namespace` that contains ids. If
-    `newest` is true, a name that several jobs share selects the newest job and prints a note.
+    A REF is an id, its start or end, a key, a name, a variable in `namespace` that contains ids, or the
+    variable that a whole cell assigns last. If `newest` is true, a name that several jobs share selects the
+    newest job and prints a note.
     """
     held = held_by(plane, ref, namespace)
     if held:
@@ -86,8 +88,11 @@ def find_own(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: bo
         If only other notebooks have jobs with this generated name.
     """
     ids = find_ids(plane, ref)
-    if not ids and newest and ref.isidentifier() and not any(ids_in(namespace.get(ref))):
-        return _once_assigned_to(plane, ref)
+    if not ids and ref.isidentifier() and not any(ids_in(namespace.get(ref))):
+        if (of_cell := cell_targets.job_of(ref)) is not None:
+            return [] if plane.get(of_cell) is None else [of_cell]
+        if newest:
+            return _once_assigned_to(plane, ref)
     if not is_generated(ref) and (len(ids) < 2 or not newest):
         return ids
     senders = senders_of(plane, ids)
@@ -117,9 +122,11 @@ def _once_assigned_to(plane: Plane, name: str) -> list[str]:
 def held_by(plane: Plane, ref: str, namespace: Mapping[str, Any]) -> list[str]:
     """Return the ids in the variable `ref` if all of them are jobs on this plane, or else an empty list."""
     held = list(ids_in(namespace.get(ref)))
-    if any(plane.get(id) is None for id in held):
-        return []
-    return held
+    of_cell = cell_targets.job_of(ref, held) if held else None
+    if of_cell is not None and plane.get(of_cell) is not None:
+        say([f"{ref} still holds an earlier id; using job {of_cell}, whose cell has assigned {ref} since"])
+    ids = held if of_cell is None else [of_cell]
+    return [] if any(plane.get(id) is None for id in ids) else ids
 
 
 def chosen(
@@ -137,7 +144,9 @@ def chosen(
         )
     variable = ""
     held = list(ids_in(namespace.get(ref)))
-    if held:
+    if of_cell := cell_targets.job_of(ref, held):
+        variable = f" (the last cell that assigned {ref} was {of_cell}, which is not a job on {plane!r})"
+    elif held:
         variable = f" (the variable {ref} holds {held[0]}, which is not a job on {plane!r})"
     elif ref in namespace:
         variable = f" (the variable {ref} does not hold a job id)"

@@ -15,7 +15,7 @@ from IPython.core.error import UsageError
 from lakeshore.base.text import exact_duration, plural, size
 from lakeshore.context import run
 from lakeshore.errors import DispatchError
-from lakeshore.notebook import job_refs, sweep_refs
+from lakeshore.notebook import cell_targets, job_refs, sweep_refs
 from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.notebook.planes import flag, impatient
 from lakeshore.notebook.tables import Count
@@ -35,7 +35,8 @@ _AMPLE_BYTES: Final = 20 * 1024**3
 
 def jobs_to_delete(plane: Plane, ref: str, namespace: Mapping[str, Any], notebook: str | None) -> list[str]:
     """Return the ids that a REF refers to. Some jobs of a variable may have been deleted already."""
-    held = [id for id in job_refs.ids_in(namespace.get(ref)) if plane.get(id) is not None]
+    ids = list(job_refs.ids_in(namespace.get(ref)))
+    held = [] if cell_targets.job_of(ref, ids) else [id for id in ids if plane.get(id) is not None]
     return held or sweep_refs.resolve(plane, ref, namespace, notebook, newest=False)
 
 

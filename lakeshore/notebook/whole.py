@@ -22,6 +22,7 @@ from typing import Any
 
 from lakeshore.analysis.bytecode import globals_read, is_function
 from lakeshore.cells.last_value import as_result
+from lakeshore.cells.resume.calls.whole_names import RUNNER
 from lakeshore.notebook import unstarted
 
 RESULT = "__lakeshore_result__"
@@ -120,6 +121,8 @@ def start(cell: tuple[bytes, str, str], namespace: dict[str, Any]) -> Any:
 
     if is_function(code):  # the cell yields
         return FunctionType(code, namespace, "<module>")(finish)
+    if (run_with_snapshots := namespace.pop(RUNNER, None)) is not None:
+        return finish(run_with_snapshots(code, source))
     namespace.pop(RESULT, None)
     coroutine = eval(code, namespace)  # noqa: S307 - as above
     if coroutine is not None:

@@ -367,9 +367,9 @@ def _panel(notebook):
     [
         ("--ranks 2", "def f(): pass\njob = f()", "run.checkpoint"),
         ("", "async def f(): pass\njob = f()", "is async"),
-        ("", "total = sum(range(3))", "run --background"),
+        ("", "for n in range(3):\n    yield n", "Move a loop that yields into a function"),
     ],
-    ids=["ranks", "async", "whole cell"],
+    ids=["ranks", "async", "cell that yields"],
 )
 def test_what_cannot_resume_is_refused_before_it_is_stored(notebook, flags, cell, fix):
     notebook.enter({})

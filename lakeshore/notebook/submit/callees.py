@@ -16,13 +16,20 @@ from typing import Any, TypeGuard
 from IPython.core.error import UsageError
 
 from lakeshore.analysis import lazy_imports
-from lakeshore.analysis.modules import find_own, is_installed, names_installed_module
+from lakeshore.analysis.modules import (
+    find_own,
+    find_source,
+    is_installed,
+    is_own,
+    names_installed_module,
+    namespace_of,
+)
 from lakeshore.analysis.scopes import (
     FUNCTIONS,
     name_of_alias,
     yields,
 )
-from lakeshore.analysis.syntax import called_name, last_name, statements_in
+from lakeshore.analysis.syntax import called_name, last_name, root_name, statements_in
 from lakeshore.functions.source import kind_of
 
 _WRAPPERS = frozenset({"partial", "lru_cache", "cache", "udf"})
@@ -33,17 +40,24 @@ _WRAPPERS = frozenset({"partial", "lru_cache", "cache", "udf"})
 class Callee:
     """A called function as written in the cell, and its module (None if the cell defines the function).
 
-    If it `is_lazy`, a call only creates a generator or a coroutine.
+    If it `is_lazy`, a call only creates a generator or a coroutine. Release 0.5 submitted the whole cell for
+    a function that `may_stay`, so a cell that is ambiguous because of one is not refused.
     """
 
     text: str
     is_lazy: bool
     module: str | None = None
+    may_stay: bool = False
+
+    @property
+    def is_editable(self) -> bool:
+        """Whether the function is in an editable package of the user's."""
+        return names_installed_module(self.module) and is_own(sys.modules[str(self.module)])
 
     @property
     def is_users(self) -> bool:
         """Whether the function is the user's own code rather than part of an installed library."""
-        return not names_installed_module(self.module)
+        return not names_installed_module(self.module) or self.is_editable
 
 
 def is_function(value: object) -> TypeGuard[Callable[..., Any]]:
@@ -85,8 +99,10 @@ class Callees:
                 module = self._module(base, shadowed)
                 value = getattr(module, attr, None)
                 # `plt.show()` is one step of a job, but `train.run()` from the user's module is the job.
-                if module is not None and is_function(value) and not is_installed(module):
-                    return Callee(ast.unparse(func), kind_of(value) != "sync")
+                if module is not None and is_function(value) and (is_own(module) or not is_installed(module)):
+                    nodes = self._bound.get(root_name(base) or "", ())
+                    may_stay = is_installed(module) or any(isinstance(n, ast.ImportFrom) for n in nodes)
+                    return Callee(ast.unparse(func), kind_of(value) != "sync", may_stay=may_stay)
         return None
 
     def is_users(self, func: ast.expr) -> bool:
@@ -161,9 +177,23 @@ class Callees:
                         module = _import(alias.name, self.only)
                         # `import a.b as c` binds the submodule, but `import a.b` binds the package.
                         value = module if alias.asname else sys.modules.get(name)
+                    case [ast.ImportFrom(module=str(home), level=0, names=names)]:
+                        original = next(a.name for a in names if name_of_alias(a) == name)
+                        value = _own_member(home, original, self.only)
             case ast.Attribute(value=base, attr=attr):
                 value = getattr(self._module(base, shadowed), attr, None)
         return value if isinstance(value, ModuleType) else None
+
+
+def _own_member(package: str, name: str, only: str | None) -> object:
+    """Return the value of ``from package import name`` if that may be a module of the user's."""
+    if find_own(package.partition(".")[0]) is None:  # the kernel need not import a library for a job
+        return None
+    member = f"{package}.{name}"
+    if member not in sys.modules and find_source(member) is None:
+        return namespace_of(sys.modules.get(package)).get(name)
+    # An attribute of the package hides its submodule.
+    return getattr(_import(package, only), name, None) or _import(member, only)
 
 
 def _refuse_unknown(node: ast.ImportFrom, home: str, name: str, module: ModuleType) -> None:

@@ -24,12 +24,13 @@ from typing import Any
 from IPython.core.error import UsageError
 
 from lakeshore import settings, wire
-from lakeshore.analysis.scopes import as_module, loads
+from lakeshore.analysis.scopes import as_module, awaits, loads, yields
 from lakeshore.base import hooks, posix
 from lakeshore.base.text import age, size, timestamp
 from lakeshore.cells.call_settings.rank_seeds import seeded_states
 from lakeshore.cells.call_settings.sender import variables_digest
 from lakeshore.cells.pickling.picklers import call_digest
+from lakeshore.cells.resume.calls.whole_names import STATEMENTS
 from lakeshore.errors import CaptureTooLarge
 from lakeshore.functions import transport
 from lakeshore.functions.arguments import read_calls
@@ -39,7 +40,7 @@ from lakeshore.notebook import detached_workers, job_refs, whole, windows
 from lakeshore.notebook.disturbances.watch import WATCH
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.submit import hints, planner, result_calls, seeds, source
-from lakeshore.notebook.submit.callees import is_function
+from lakeshore.notebook.submit.assigning import assign_ids, variables_of
 from lakeshore.notebook.submit.duplicates import duplicate_note
 from lakeshore.notebook.submit.following import existing_key_note, follow, variables_hint
 from lakeshore.notebook.tables import Table, say
@@ -140,11 +141,11 @@ def submit(
     if plan.shape == "ipython":
         hooks.submit_ipython_cell(shell, plan, options, header, body, plane=plane, number=number)
         return
-    if plan.shape == "cell" and options.resume:
+    if plan.shape == "cell" and options.resume and (yields(code.tree) or awaits(code.tree)):
         raise UsageError(
-            f"--resume continues a function, but this cell would be submitted as a whole ({plan.label}). End "
-            "the cell with a call of one of your own functions, which may call a method such as "
-            "trainer.fit(). Alternatively, use `%%lakeshore run --background`, which resumes a whole cell"
+            "--resume cannot continue a cell that uses `yield` or `await` outside a function. Move a loop "
+            "that yields into a function, and end the cell with its call. Submit a cell that awaits without "
+            "--resume, and save its progress with run.checkpoint"
         )
     _register_source(plan, code)
     if plan.shape == "call":
@@ -321,7 +322,7 @@ def _submit_calls(
         shape = job_refs.map_shape(shape, lambda call: call.id)
     if repeats is not None:
         say([repeats])
-    shell.user_ns.update({name: shape for name in (*plan.targets, options.out, "_lakeshore") if name})
+    assign_ids(shell.user_ns, plan, options, shape)
     if options.starts_worker and windows.needs_thread(plane):
         hooks.ensure_thread(plane, options.queue)
     elif options.starts_worker:
@@ -358,6 +359,10 @@ def _make_calls(
             call.cfg["keep"] = {"bytes": options.keep}
         elif options.keep != ():
             call.cfg["keep"] = {"names": list(options.keep or ())}
+        if options.resume:
+            setattr(function, STATEMENTS, plan.statements)
+            if "keep" in call.cfg:
+                call.cfg["keep"]["assigned"] = sorted(code.bound)
         return call, [call]
     allowed = flags | ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
     local = compile(shell.transform_ast(plan.local), plan.filename, "exec", allowed, dont_inherit=True)
@@ -376,7 +381,7 @@ def _make_calls(
     calls: list[Call] = []
 
     def collect(fn: Any, /, *args: Any, **kwargs: Any) -> Call:
-        if not is_function(fn):
+        if not callable(fn):  # a decorator may return any callable, such as a command of click
             raise UsageError(
                 f"cannot submit {getattr(fn, '__name__', type(fn).__name__)}: expected a function, got "
                 f"{type(fn).__name__}. Check what the cell assigns to this name"
@@ -496,7 +501,7 @@ def _submissions(
     ids: Sequence[str | None] = [None]
     stored_key = own_key(batch.plane, options.key)
     keys: Sequence[str | None] = [stored_key]
-    variables = [name for name in (*plan.targets, options.out) if name]
+    variables = variables_of(plan, options)
     calls[0].cfg["origin"]["variables"] = " ".join(variables)  # all calls share their origin
     if len(calls) > 1:
         members = Members.new([options.name or call.name for call in calls], stored_key, variables)

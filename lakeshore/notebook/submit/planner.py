@@ -42,7 +42,7 @@ from lakeshore.notebook.submit.hints import assigned_names, local_work, may_chan
 from lakeshore.notebook.submit.idle_calls import IdleCalls
 from lakeshore.notebook.submit.result_calls import with_results
 from lakeshore.notebook.submit.source import Source
-from lakeshore.notebook.submit.whole_compiler import compile_module, with_watched
+from lakeshore.notebook.submit.whole_compiler import compile_module, with_value, with_watched
 
 Shape = Literal["call", "def", "cell", "ipython"]
 COLLECT = "__lakeshore_call__"
@@ -75,11 +75,14 @@ class Plan:
     after : tuple of ast.stmt
         For shape "call": the statements that run in the notebook once the job is submitted.
     targets : tuple of str
-        For shape "call": the variables that receive the job id, or the structure of ids.
+        The variables that the last statement assigns. For shape "call", they receive the job id, or the
+        structure of ids. For a whole cell, they only name its job.
     fn : str or None
         For shape "def": the name of the function.
     code : CodeType or None
         For shape "cell": the compiled cell, for `whole.make_function`.
+    statements : ast.Module or None
+        For shape "cell": the tree of that code, which gets save points under ``--resume``.
     captures : mapping of str to int
         For shape "cell": the notebook variables that are sent with the job, and the line that reads each.
     results : mapping
@@ -100,6 +103,7 @@ class Plan:
     targets: tuple[str, ...] = ()
     fn: str | None = None
     code: CodeType | None = None
+    statements: ast.Module | None = None
     captures: Mapping[str, int] = field(default_factory=dict)
     results: Mapping[str, Any] = field(default_factory=dict)
     assigned: tuple[str, ...] = ()
@@ -183,16 +187,10 @@ class _Planner:
     def as_calls(self) -> Plan | None:
         """Plan a last statement that is a call, or a list, tuple, dict or comprehension of calls."""
         last = self.body[-1]
-        targets: tuple[str, ...] = ()
-        match last:
-            case ast.Expr(value=value):
-                pass
-            case ast.Assign(targets=[*names], value=value) if all(isinstance(t, ast.Name) for t in names):
-                targets = tuple(t.id for t in names if isinstance(t, ast.Name))
-            case ast.AnnAssign(target=ast.Name(id=target), value=ast.expr() as value):
-                targets = (target,)
-            case _:
-                return None
+        targets = _targets_of(last)
+        value = getattr(last, "value", None)
+        if value is None or not (targets or isinstance(last, ast.Expr)):
+            return None
         elements = list(_elements(value))
         calls: list[_JobCall] = []
         for node, shadowed in elements:
@@ -201,6 +199,8 @@ class _Planner:
                 if callee is not None:
                     calls.append(_JobCall(node, callee, shadowed))
         if len(calls) < len(elements):
+            return None
+        if any(call.callee.may_stay and self.has_users_call(call) for call in calls):
             return None
         for call in calls:
             self.refuse_nested(call.node, call.callee, call.shadowed)
@@ -252,10 +252,16 @@ class _Planner:
                 ):
                     raise _never_runs(node.value)
 
+    def has_users_call(self, call: _JobCall) -> bool:
+        """Return whether the arguments of a call contain a call of one of the user's functions."""
+        inner = _calls_below([*call.node.args, *call.node.keywords])
+        callees = (self.callees.of(each.func, call.shadowed) for each in inner)
+        return any(callee is not None and callee.is_users for callee in callees)
+
     def refuse_nested(self, call: ast.Call, outer: Callee, shadowed: frozenset[str]) -> None:
         for inner in _calls_below([*call.args, *call.keywords]):
             callee = self.callees.of(inner.func, shadowed)
-            if callee is not None and callee.is_users:
+            if callee is not None and callee.is_users and not (callee.may_stay or callee.is_editable):
                 raise UsageError(
                     f"line {inner.lineno}: cannot tell which call to submit, because {callee.text}(...) is "
                     f"nested inside {outer.text}(...). To run the inner call in the kernel, assign its "
@@ -301,7 +307,8 @@ class _Planner:
                         )
         n_lines = len(self.source.lines) - 1
         label = f"the whole cell, {n_lines} {plural(n_lines, 'line')}"
-        plan = self.make("cell", f"cell-{self.number}", label, ast.Module([], []))
+        targets = _targets_of(self.body[-1])
+        plan = self.make("cell", f"cell-{self.number}", label, ast.Module([], []), targets=targets)
         assigned = assigned_names(self.source.bound)
         if self.source.uses_ipython and not yields(self.source.tree) and "result_of(" not in self.source.text:
             # This engine does not run the last value, so nothing is last.
@@ -315,10 +322,12 @@ class _Planner:
         free = free_names(sent.tree, flags=self.flags)
         own = [name for name in free if name in self.namespace and not _is_exit(self.namespace[name])]
         captures = {name: free[name] for name in (*own, *results) if name in free}
-        code = compile_module(with_watched(sent.tree, self.idle), plan.filename, flags=self.flags)
+        watched = with_watched(sent.tree, self.idle)
+        code = compile_module(watched, plan.filename, flags=self.flags)
         return replace(
             plan,
             code=code,
+            statements=with_value(watched),
             captures=captures,
             results=results,
             assigned=assigned,
@@ -382,6 +391,16 @@ class _Planner:
                 f"the whole cell is submitted because of line {other.lineno}, but the cell never calls "
                 f"{last.name}. Call {last.name} on the last line, or add --fn {last.name}"
             )
+
+
+def _targets_of(statement: ast.stmt) -> tuple[str, ...]:
+    """Return the variables to which a statement assigns its whole value, if it assigns nothing else."""
+    match statement:
+        case ast.Assign(targets=targets) if all(isinstance(each, ast.Name) for each in targets):
+            return tuple(each.id for each in targets if isinstance(each, ast.Name))
+        case ast.AnnAssign(target=ast.Name(id=target), value=ast.expr()):
+            return (target,)
+    return ()
 
 
 def _never_runs(call: ast.Call) -> UsageError:

@@ -27,7 +27,7 @@ def compile_module(tree: ast.Module, filename: str, *, flags: int = 0) -> CodeTy
     The value of the last expression or assignment becomes the result, except in an async generator. Python
     does not allow `yield` at module level, so a cell that yields becomes a function with global variables.
     """
-    tree = _with_value(tree)
+    tree = with_value(tree)
     if yields(tree):
         return _compile_generator(tree, filename, flags)
     *body, last = tree.body
@@ -106,7 +106,7 @@ def _statement_at(source: str, place: ast.AST) -> ast.stmt:
     return statement
 
 
-def _with_value(tree: ast.Module) -> ast.Module:
+def with_value(tree: ast.Module) -> ast.Module:
     """Return the cell with the value of its final assignment appended as an expression."""
     last = tree.body[-1]
     variables = variables_assigned_last(tree)

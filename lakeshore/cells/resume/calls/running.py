@@ -1,6 +1,7 @@
 """Run a submitted call as a cell that takes snapshots, in a process that runs no other job meanwhile."""
 
 from __future__ import annotations
+import __future__
 
 import ast
 import contextlib
@@ -11,10 +12,11 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
 from pathlib import Path
-from types import FunctionType, MethodType
+from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, cast
 
 from lakeshore.analysis import bytecode, function_copies, modules
+from lakeshore.analysis.parsing import is_future_import
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.imports import patched
 from lakeshore.base.patching import tolerating
@@ -22,6 +24,8 @@ from lakeshore.cells.clients import lending, standard
 from lakeshore.cells.request import Cell, Snapshots
 from lakeshore.cells.resume.calls.session import ADVANCE, ARGS, CODE, FUNCTION, KWARGS, CallSession
 from lakeshore.cells.resume.calls.stream import RESULT, YIELDED, Stream
+from lakeshore.cells.resume.calls.whole_cell import WholeCellSession, as_call
+from lakeshore.cells.resume.calls.whole_names import RUNNER, STATEMENTS
 from lakeshore.cells.resume.files import backups
 from lakeshore.cells.resume.job_session import latest_snapshot
 from lakeshore.cells.resume.process.user_code import UserCode
@@ -43,6 +47,8 @@ from lakeshore.worker.running.state import RunState
 
 _FILE: Final = str(Path(__file__).with_name("<call>"))
 """The file name of the cell. It is within the package, so that tracebacks omit its frame."""
+
+_FUTURES: Final = __future__.annotations.compiler_flag  # the other features are always on
 
 
 class ResumingCall:
@@ -70,11 +76,14 @@ class ResumingCall:
         job = self._state.claimed.id
         function = _python_function(self._variables[FUNCTION])
         namespace = _namespace_for(function)
-        namespace.update(self._variables)
-        self._variables.clear()
         try:
             with self._prepared(function):
-                result = self._run(function, namespace)
+                if function is not None and STATEMENTS in vars(function):
+                    namespace = function.__globals__
+                    namespace[RUNNER] = functools.partial(self._run_cell, function)
+                    result = function()
+                else:
+                    result = self._run_call(function, namespace)
         except Exception:  # the job may be requeued, and then continue from its snapshot
             environment.discard(job, may_be_requeued=True)
             raise
@@ -102,15 +111,37 @@ class ResumingCall:
         ):
             yield
 
-    def _run(self, function: FunctionType | None, namespace: dict[str, Any]) -> Any:
+    def _run_call(self, function: FunctionType | None, namespace: dict[str, Any]) -> Any:
+        namespace.update(self._variables)
+        self._variables.clear()
+        cell = self._cell(CODE, _FILE, namespace[FUNCTION], [*namespace[ARGS], *namespace[KWARGS].values()])
+        obstacle = _obstacle_of(function, namespace[FUNCTION])
+        return self._run(CallSession, cell, ast.parse(CODE), 0, namespace, obstacle)
+
+    def _run_cell(self, function: FunctionType, code: CodeType, source: str) -> Any:
+        """Run the statements of a whole cell in place of its `code`, once its function has prepared that."""
+        statements = [each for each in vars(function)[STATEMENTS].body if not is_future_import(each)]
+        tree = as_call(ast.Module(statements or [ast.Pass(lineno=1, col_offset=0)], []))
+        strings = list(bytecode.string_literals(code))
+        cell = self._cell(ast.unparse(tree), code.co_filename, function, strings)
+        with _showing({code.co_filename: f"# {source}"}):  # its first line is the magic
+            return self._run(WholeCellSession, cell, tree, code.co_flags & _FUTURES, function.__globals__)
+
+    def _run(
+        self,
+        kind: type[CallSession],
+        cell: Cell,
+        tree: ast.Module,
+        flags: int,
+        namespace: dict[str, Any],
+        obstacle: str | None = None,
+    ) -> Any:
         sink = self._state.sink
-        cell = self._cell(namespace)
         earlier = latest_snapshot(cell, sink)
         stream = Stream(namespace, self._results, earlier)
         namespace[ADVANCE] = stream.advance
         reads = Reads(lambda uses: None, ())  # the result of a call is not reused, so it has no inputs
-        session = CallSession(cell, namespace, stream, sink, reads, earlier)
-        obstacle = _obstacle_of(function, namespace[FUNCTION])
+        session = kind(cell, namespace, stream, sink, reads, earlier)
         with (
             accesses.watching(functools.partial(_note_setting, reads)),
             session.running(),
@@ -118,22 +149,22 @@ class ResumingCall:
         ):
             if obstacle is not None:
                 session.name_obstacle(obstacle)
-            tree = ast.fix_missing_locations(session.flow.transform(ast.parse(CODE)))
+            tree = ast.fix_missing_locations(session.flow.transform(tree))
+            code = compile(tree, cell["file"], "exec", flags, dont_inherit=True)
             try:
-                exec(compile(tree, _FILE, "exec", dont_inherit=True), namespace)  # noqa: S102 - our own code
+                exec(code, namespace)  # noqa: S102 - the job's own code
             finally:  # the session belongs to the job's own process
                 os_process.exit_if_forked(sink.process, sys.exception())
         self.yields.continue_from(stream.yielded.keys)
         return namespace[RESULT]
 
-    def _cell(self, namespace: dict[str, Any]) -> Cell:
+    def _cell(self, code: str, file: str, function: object, arguments: list[Any]) -> Cell:
         """Return the parts of a `Cell` that snapshots use."""
-        arguments = [*namespace[ARGS], *namespace[KWARGS].values()]
-        codes = UserCode.of_value(namespace[FUNCTION]).codes
+        codes = UserCode.of_value(function).codes
         literals = chain.from_iterable(bytecode.string_literals(each.code) for each in codes)
         parts = {
-            "code": CODE,
-            "file": _FILE,
+            "code": code,
+            "file": file,
             "texts": sorted({*literals, *strings_among(parts_of(arguments))}),
             "own_files": self._option["store"],
             "environment": {},
