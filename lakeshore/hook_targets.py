@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from lakeshore.base import call_hooks, frame_hooks, hooks
+    from lakeshore.base import call_hooks, client_hooks, frame_hooks, hooks
     from lakeshore.cell_jobs.fetch import bring_back_all
     from lakeshore.cell_jobs.ipython_cell import submit_cell
     from lakeshore.cell_jobs.reuse.call_identity import identify
@@ -12,6 +12,8 @@ if TYPE_CHECKING:
     from lakeshore.cells.call_settings.rank_seeds import seeded_states, starting_from
     from lakeshore.cells.call_settings.sender import read
     from lakeshore.cells.call_values import as_variable
+    from lakeshore.cells.clients.of_calls.job import using
+    from lakeshore.cells.clients.of_calls.sending import ClientSender, may_have_keys, without_keys
     from lakeshore.cells.ending import keeping
     from lakeshore.cells.frames import packed_frames
     from lakeshore.cells.generators import kept
@@ -36,6 +38,10 @@ if TYPE_CHECKING:
     call_hooks.read_surroundings = read
     call_hooks.seeded_states = seeded_states
     call_hooks.starting_from = starting_from
+    client_hooks.client_sender = ClientSender
+    client_hooks.may_have_keys = may_have_keys
+    client_hooks.using_clients = using
+    client_hooks.without_keys = without_keys
     frame_hooks.packed_frames = packed_frames
     hooks.before_reading_key = before_reading
     hooks.before_writing_key = before_writing

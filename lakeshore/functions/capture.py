@@ -264,23 +264,33 @@ def _full_name(kind: type) -> str:
 
 
 def explain(
-    fn: object, names: Sequence[Captured], culprit: object, reason: str, fails: Callable[[object], bool]
+    fn: object,
+    names: Sequence[Captured],
+    culprit: object,
+    reason: str,
+    fails: Callable[[object], bool],
+    obstacle: str | None = None,
 ) -> str:
     """Return an error message with the name, type and location of an unserializable value, and the fix.
 
     `culprit` is the object that could not be serialized, or None if it is unknown. If it is unknown or not
     reachable from `names`, each value is tested with `fails`, which returns whether serializing it fails.
+    An `obstacle` is the state that keeps a client from being sent, and may end with its own fix.
     """
     paths = [(name, path_to(name.value, culprit)) for name in names] if culprit is not None else []
     candidates = [(name, path) for name, path in paths if path is not None]
     candidates = candidates or [(name, "") for name in names if fails(name.value)]
     label = label_of(fn)
+    reason = obstacle or reason
     if not candidates:
         kind = "" if culprit is None else f" ({type_name(culprit)})"
         return f"cannot send {label}() by value: {reason}{kind}. {_ANY_FIX}"
     name, path = min(candidates, key=lambda candidate: len(candidate[1]))
     culprit = culprit if path else name.value
     what, fix = _describe_type(type(culprit)) or ("", _ANY_FIX)
+    if obstacle is not None:
+        what, _, own_fix = obstacle.partition(". ")
+        fix = f"{own_fix}." if own_fix else fix
     if isinstance(culprit, ModuleType) and culprit.__name__ == "__main__":
         what = "__main__, which is the whole notebook or script"
         fix = "Refer to the individual names that you need instead of the whole module."

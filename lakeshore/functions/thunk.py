@@ -14,7 +14,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, Unpack, cast
 from weakref import WeakKeyDictionary
 
-from lakeshore.base import call_hooks
+from lakeshore.base import call_hooks, client_hooks
 from lakeshore.base.warning import warn_user
 from lakeshore.context import active_context
 from lakeshore.errors import PackError, TransportError
@@ -503,13 +503,16 @@ class Thunk:
                 args=self.args,
                 kwargs=self.kwargs,
                 split=split,
+                plane=plane,
             )
             from lakeshore.functions.results import shown  # loads cloudpickle, too
 
-            cfg["shown"] = [
-                pack([shown(value) for value in self.args]),
-                pack({name: shown(value) for name, value in self.kwargs.items()}),
-            ]
+            shown_args = [shown(value) for value in self.args]
+            shown_kwargs = {name: shown(value) for name, value in self.kwargs.items()}
+            if "clients" in described and described["clients"]["has_keys"]:
+                shown_args = [client_hooks.without_keys(value) for value in shown_args]
+                shown_kwargs = {name: client_hooks.without_keys(each) for name, each in shown_kwargs.items()}
+            cfg["shown"] = [pack(shown_args), pack(shown_kwargs)]
         elif known:
             described, code, setup, parts = known[0]
             if parts and split is not None:
@@ -521,7 +524,7 @@ class Thunk:
                 pushed = with_code(fn, remote, force=transport == "ref")
             if pushed is None:
                 described = sending.describe(
-                    fn, strings, transport=transport, capture_limit=limit, split=split
+                    fn, strings, transport=transport, capture_limit=limit, split=split, plane=plane
                 )
                 code = None
             else:

@@ -9,18 +9,20 @@ from __future__ import annotations
 import functools
 import hashlib
 import io
+import itertools
 import pickle
 import platform
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 import cloudpickle
 
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_users_module
+from lakeshore.base import client_hooks
 from lakeshore.base.text import nearest
 from lakeshore.base.text import size as shown_size
 from lakeshore.base.warning import warn_user
@@ -47,6 +49,7 @@ from lakeshore.functions.pickler import (
     size_of,
     try_load,
 )
+from lakeshore.functions.project import running, surroundings
 from lakeshore.functions.project.mentions import is_self_contained
 from lakeshore.functions.reference import by_reference, from_registry, resolve_mounted, resolve_reference
 from lakeshore.functions.source import Block, label_of, qualname_of, register_lines, source_text, where
@@ -58,6 +61,7 @@ from lakeshore.wire.large import LARGE, Source
 from lakeshore.wire.pieces import Assembled, is_plain_recipe, names_in
 
 if TYPE_CHECKING:
+    from lakeshore.planes.contract import Plane
     from lakeshore.shipping.git_trees.mount import Mount
 
 __all__ = ["capture_report", "describe", "resolve"]
@@ -69,6 +73,7 @@ WHOLE_CELL = "_lakeshore_cell"
 """An attribute that marks a function as the wrapper of a whole cell, so that messages say "the cell"."""
 
 _named_parts: WeakKeyDictionary[Split, set[str]] = WeakKeyDictionary()
+_with_keys: WeakSet[Split] = WeakSet()
 
 _RUNTIME = {
     "python": platform.python_version(),
@@ -88,6 +93,7 @@ def describe(
     kwargs: Mapping[str, Any] | None = None,
     split: Split | None = None,
     strings: frozenset[str] | None = None,
+    plane: Plane | None = None,
 ) -> dict[str, Any]:
     """Serialize a function and return the envelope's `fn` field.
 
@@ -106,6 +112,8 @@ def describe(
     strings : frozenset of str, optional
         For the call of a job, `needs.names_in` its other arguments. The result then has the call's `Needs`
         under ``needs``, if there are any. The caller must replace that entry.
+    plane : Plane, optional
+        The plane of that job. In a notebook, the call may then have clients, as a ``run`` cell may.
 
     Raises
     ------
@@ -135,8 +143,8 @@ def describe(
     source, qualname, place = source_text(body), qualname_of(fn), where(body)
     is_complete = not args and not kwargs and is_self_contained(body) and capture.travels(body)
     has_project = strings is not None and not is_complete
-    call = _Call(body, args, kwargs, label_of(fn), capture_limit, split)
-    pickler, blob, buffers, is_full = call.pickled_with_project(strings) if has_project else call.pickled()
+    call = _Call(body, args, kwargs, label_of(fn), capture_limit, split, plane)
+    pickler, blob, buffers, is_full, clients = call.pickled(strings if has_project else None)
     size = len(blob) + sum(view.nbytes for view in buffers)
     is_split = is_full or (size >= LARGE and split is not None and split.is_possible())
     if size > WARN_BYTES and not is_split:
@@ -161,6 +169,8 @@ def describe(
         described["sources"] = list(map(list, pickler.blocks.values()))
     if args or kwargs:
         described["bound"] = True
+    if clients is not None:
+        described["clients"] = clients
     if needs is not None:
         described["needs"] = needs
     if is_plain and pickler.by_name_only and not is_split and (needs is None or needs.is_lasting):
@@ -191,14 +201,27 @@ def with_needs(reference: dict[str, Any], strings: frozenset[str]) -> dict[str, 
 
 
 class _Pickled(NamedTuple):
+    """A call's pickle. `clients` is the envelope's field of that name, if the call needs one."""
+
     pickler: Any
     blob: bytes
     buffers: list[memoryview]
     is_full: bool
+    clients: Any = None
+
+
+class _Unpicklable(CaptureError):
+    """One manner of pickling has failed. Explaining that takes long, so it waits until all have failed."""
+
+    def __init__(self, culprit: object, error: Exception, make: Callable[..., Pickler] = Pickler) -> None:
+        super().__init__()
+        self.culprit = culprit
+        self.error = error
+        self.make = make
 
 
 class _Call(NamedTuple):
-    """A function with the arguments that are pickled together with it."""
+    """A function with the arguments that are pickled together with it. Only a job has a `plane`."""
 
     body: Callable[..., Any]
     args: Sequence[Any]
@@ -206,41 +229,105 @@ class _Call(NamedTuple):
     label: str
     limit: int | None
     split: Split | None
+    plane: Plane | None
 
-    def pickled_with_project(self, strings: frozenset[str] | None) -> _Pickled:
+    def pickled(self, strings: frozenset[str] | None) -> _Pickled:
+        """Pickle the call, with its project if it has `strings`. Check that it loads and is small enough."""
+        try:
+            return self._checked(self._dumped(Pickler)) if strings is None else self._with_project(strings)
+        except _Unpicklable as failure:
+            refusal = _capture_error(self.body, self.args, self.kwargs, failure)
+            cause = failure.error
+        raise refusal from cause
+
+    def _with_project(self, strings: frozenset[str]) -> _Pickled:
         """Pickle the call in the first manner that works."""
-        from lakeshore.functions.project.call_pickler import CallPickler, in_first_manner  # as above
+        from lakeshore.functions.project.call_pickler import MANNERS, CallPickler  # as above
 
         kind = getattr(type(self.body), "pickler_class", CallPickler)
-        return in_first_manner(
-            lambda manner: self.pickled(kind, strings=strings, manner=manner), CaptureError
-        )
+        may_have_clients = self.plane is not None and _is_of_notebook()
+        # The reducers of cells come second, since every release loads an ordinary pickle. A copy of a module
+        # has the notebook's clients, so it is still better than an import.
+        attempts = itertools.product((False, True) if may_have_clients else (False,), MANNERS)
+        failures: dict[bool, CaptureError] = {}
+        for has_reducers, manner in sorted(attempts, key=lambda each: _imports_modules(each[1])):
+            options = {"strings": strings, "manner": manner}
+            try:
+                if has_reducers:
+                    return self._with_clients(kind, options, has_reducers=True)
+                pickled = self._dumped(functools.partial(kind, **options))
+                if may_have_clients and self._may_have_keys(pickled.pickler):
+                    return self._with_clients(kind, options, has_reducers=False)
+                return self._checked(pickled)
+            except CaptureError as failure:
+                failures.setdefault(has_reducers, failure)
+        raise failures[may_have_clients]
 
-    def pickled(self, kind: type[Pickler] = Pickler, **options: Any) -> _Pickled:
-        """Pickle the call, and check that it loads and is within the limit."""
-        body, args, kwargs, label, limit, split = self
+    def _may_have_keys(self, pickler: Pickler) -> bool:
+        """Return whether a library has pickled its client itself, as Requests does with all its headers."""
+        if self.split is not None and self.split in _with_keys:
+            return True  # the pickler does not look into the containers that an earlier call has pickled
+        classes = [rules.kind for rules in pickler._accepted.values()]
+        return bool(classes) and client_hooks.may_have_keys(classes)
+
+    def _with_clients(self, kind: type[Pickler], options: dict[str, Any], *, has_reducers: bool) -> _Pickled:
+        """Pickle the call without the credentials of its clients."""
+        sender = client_hooks.client_sender(self.plane, lambda: capture.captured(*self[:3]))
+        copies_modules = not _imports_modules(options["manner"])
+        make = sender.pickler(kind, has_reducers=has_reducers, copies_modules=copies_modules)
+        pickled = self._dumped(functools.partial(make, **options))
+        if sender.finds_keys(pickled.pickler):
+            pickled = self._dumped(functools.partial(make, **options))
+        if sender.has_replaced and self.split is not None:
+            _with_keys.add(self.split)
+        if not (has_reducers or sender.has_replaced):
+            return self._checked(pickled)
+        return self._checked(pickled, is_slow=True)._replace(clients=sender.hand_over())
+
+    def _dumped(self, make: Callable[..., Pickler]) -> _Pickled:
+        body, args, kwargs, label, _, split, _ = self
         file = SmallFile()
-        pickler = kind(file, label, splits=None if split is None else split.is_possible, **options)
+        pickler = make(file, label, splits=None if split is None else split.is_possible)
         call = functools.partial(body, *args, **kwargs) if args or kwargs else body
         try:
             pickler, blob, buffers = pickler.apart(call, file, None if split is None else split.pickles)
         except PlaneUnavailable:  # from asking the plane whether it stores content
             raise
         except Exception as error:  # a user's object may raise anything when pickled
-            raise _capture_error(body, args, kwargs, pickler.last, error) from error
-        # Loading large data takes long, so a batch tries only its first call that uses the same modules.
+            raise _Unpicklable(pickler.last, error, _alike(pickler)) from error
+        return _Pickled(pickler, blob, buffers, file.is_full)
+
+    def _checked(self, pickled: _Pickled, *, is_slow: bool = False) -> _Pickled:
+        """Return a pickle if it loads and is within the limit."""
+        pickler, blob, buffers, is_full, _ = pickled
+        split = self.split
+        # Loading large data or clients takes long, so a batch tries only its first call with these modules.
         trial = frozenset(pickler.used)
-        if pickler.risky and not (file.is_full and split is not None and trial in split.trials):
+        if pickler.risky and not ((is_full or is_slow) and split is not None and trial in split.trials):
             try:
                 try_load(blob, buffers)
             except Exception as error:  # or when unpickled
-                raise _capture_error(body, args, kwargs, None, error) from error
+                raise _Unpicklable(None, error, _alike(pickler)) from error
             if split is not None:
                 split.trials.add(trial)
         size = len(blob) + sum(view.nbytes for view in buffers)
-        if limit is not None and size > limit:
-            _check_size(body, args, kwargs, size, limit)
-        return _Pickled(pickler, blob, buffers, file.is_full)
+        if self.limit is not None and size > self.limit:
+            _check_size(self.body, self.args, self.kwargs, size, self.limit)
+        return pickled
+
+
+def _imports_modules(manner: object) -> bool:
+    return getattr(manner, "imports_modules", False)  # after an upgrade, its class may be older
+
+
+def _alike(pickler: Pickler) -> Callable[..., Pickler]:
+    """Return what creates a pickler that accepts the same objects, for the search for a culprit."""
+    return pickler.fresh if hasattr(pickler, "rules") else Pickler
+
+
+def _is_of_notebook() -> bool:
+    """Return whether a notebook or one of its jobs submits. Only they record how clients were created."""
+    return surroundings._notebook_shell() is not None or running.current() is not None
 
 
 def _stored(blob: bytes, buffers: list[memoryview], split: Split | None) -> dict[str, Any]:
@@ -294,15 +381,13 @@ def _check_size(
 
 
 def _capture_error(
-    fn: Callable[..., Any],
-    args: Sequence[Any],
-    kwargs: Mapping[str, Any],
-    culprit: object,
-    error: Exception,
+    fn: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], failure: _Unpicklable
 ) -> CaptureError:
+    culprit, error = failure.culprit, failure.error
+
     def fails(value: object) -> bool:
         file = io.BytesIO()
-        pickler = Pickler(file, "")
+        pickler = failure.make(file, "")
         try:
             pickler.dump(value)
             if pickler.risky:
@@ -315,7 +400,8 @@ def _capture_error(
     names = list(capture.captured(fn, args, kwargs))
     if isinstance(error, RecursionError):  # a notebook takes half a minute to render a thousand frames
         error.__traceback__ = error.__context__ = None
-    text = capture.explain(fn, names, culprit, reason, fails)
+    advice = str(error) if type(error).__name__ == "Obstacle" else None  # a client has its own explanation
+    text = capture.explain(fn, names, culprit, reason, fails, advice)
     return CaptureError(_of_a_cell(text, label_of(fn)) if hasattr(fn, WHOLE_CELL) else text)
 
 

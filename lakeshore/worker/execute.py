@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore import settings, wire
-from lakeshore.base import frame_hooks, hooks, interrupts, thread_jobs
+from lakeshore.base import client_hooks, frame_hooks, hooks, interrupts, thread_jobs
 from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.context import RunContext, job_context
 from lakeshore.errors import (
@@ -186,14 +186,22 @@ class _Run:
         self, mount: Mount | None, relocate: MoveCall | None, project: JobProject | None
     ) -> Done | Failed:
         """Record the frames of an error while the process still has the job's modules."""
-        try:
-            return self._load_and_call(mount, relocate, project)
-        except BaseException as error:
-            if self._may_be_debugged(error):
-                self._state.cancel.hold(True)
-                with tolerating("record the frames of the error"):
-                    self.post_mortem = frame_hooks.packed_frames(error)
-            raise
+        with self._using_clients():
+            try:
+                return self._load_and_call(mount, relocate, project)
+            except BaseException as error:
+                if self._may_be_debugged(error):
+                    self._state.cancel.hold(True)
+                    with tolerating("record the frames of the error"):
+                        self.post_mortem = frame_hooks.packed_frames(error)
+                raise
+
+    def _using_clients(self) -> AbstractContextManager[object]:
+        """Return the context for a call that has clients, or whose snapshots may have some."""
+        fn, rules = self._state.envelope.fn, self._state.rules
+        if not rules.allow_pickled or not ("clients" in fn or resumable.resumes(fn)):
+            return _NO_CONTEXT
+        return client_hooks.using_clients(fn, self._state.note, rules.is_child)
 
     def _may_be_debugged(self, error: BaseException) -> bool:
         state = self._state

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from lakeshore.base.integrations import libraries
 from lakeshore.base.integrations.features import Feature
 from lakeshore.base.integrations.registry import package_of
+from lakeshore.cells.clients import received
 from lakeshore.cells.clients.places import Place
 
 T = TypeVar("T")
@@ -77,7 +78,7 @@ def has_own_pickle(obj: object) -> bool:
 def remember_loaded(client: T) -> T:
     """Add an object to `known` and `loaded`, and return it."""
     loaded[id(client)] = client
-    return remember(client)
+    return remember(received.add(client))
 
 
 def with_kinds(clients: list[Any] | None = None) -> list[tuple[Any, Client]]:

@@ -90,7 +90,10 @@ class Place:
             self._identity = self._identity or identity_of(self.path)
             if identity_of(self.path) != self._identity:
                 raise Obstacle(f"its file {Path(self.path).name} has been replaced or deleted")
-            sent = SentPath(self._name(is_far=is_far), is_far and job.folder is not None)
+            # The worker of a call may have another directory, and is never in a copy on this machine.
+            is_in_place = not is_far and getattr(pickler.table, "is_for_call", False)
+            name = self.path if is_in_place else self._name(is_far=is_far)
+            sent = SentPath(name, is_far and job.folder is not None)
         if sent.is_only_workers and pickler.table.reduce_live is None:
             raise Obstacle(f"it has the file {sent.path} open, which is on the worker's machine")
         pickler.files.add(sent.path)

@@ -7,7 +7,7 @@ import importlib
 import io
 from typing import Any
 
-from lakeshore.cells.clients import calls, sqlite
+from lakeshore.cells.clients import calls, received, sqlite
 from lakeshore.cells.clients.calls import Recorded
 from lakeshore.cells.clients.kinds import CLIENTS, Client, remember_loaded
 from lakeshore.cells.clients.places import Place, SentPath
@@ -98,7 +98,7 @@ def new_connection(engine: Any, options: sqlite.Pairs, pragmas: sqlite.Pairs) ->
     """Return a connection to a file."""
     connection = engine.connect().execution_options(**dict(options))
     sqlite.set_pragmas(connection.connection.dbapi_connection, pragmas)
-    return connection
+    return received.add(connection)
 
 
 def closed_connection(kind: Any, engine: Any) -> Any:

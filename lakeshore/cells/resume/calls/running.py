@@ -18,9 +18,9 @@ from typing import Any, Final, cast
 from lakeshore.analysis import bytecode, function_copies, modules
 from lakeshore.analysis.parsing import is_future_import
 from lakeshore.base.integrations import registry
-from lakeshore.base.integrations.imports import patched
-from lakeshore.base.patching import tolerating
-from lakeshore.cells.clients import lending, standard
+from lakeshore.base.patching import Assigned, tolerating
+from lakeshore.cells.clients import kinds, lending, received
+from lakeshore.cells.clients.of_calls.rebinding import with_recorders
 from lakeshore.cells.request import Cell, Snapshots
 from lakeshore.cells.resume.calls.session import ADVANCE, ARGS, CODE, FUNCTION, KWARGS, CallSession
 from lakeshore.cells.resume.calls.stream import RESULT, YIELDED, Stream
@@ -30,7 +30,6 @@ from lakeshore.cells.resume.files import backups
 from lakeshore.cells.resume.job_session import latest_snapshot
 from lakeshore.cells.resume.process.user_code import UserCode
 from lakeshore.cells.settings import environment
-from lakeshore.cells.settings.base import RECORDERS
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.project import module_origins, running
 from lakeshore.functions.project.mentions import parts_of, strings_among
@@ -102,12 +101,13 @@ class ResumingCall:
         with (
             _showing(self._option["sources"]),
             _as_own_code(function),
+            with_recorders(),
             _recording_modules(),
             lending.in_job(list(self._option["sources"].values())),
             reporting_looks(),
             reporting_entropy(),
             native.reporting(),
-            patched(RECORDERS, standard.PATCHES),
+            Assigned(received.collected, None),  # the clients of a snapshot may be those of a module
         ):
             yield
 
@@ -145,7 +145,7 @@ class ResumingCall:
         with (
             accesses.watching(functools.partial(_note_setting, reads)),
             session.running(),
-            lending.borrowing((), reads),
+            lending.borrowing(set(kinds.known), reads),
         ):
             if obstacle is not None:
                 session.name_obstacle(obstacle)
