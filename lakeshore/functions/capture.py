@@ -13,8 +13,9 @@ from weakref import WeakKeyDictionary
 
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.dynamic import may_use_undefined_names
-from lakeshore.analysis.modules import is_installed, names_installed_module
+from lakeshore.analysis.modules import is_fixed_module, is_installed, names_installed_module
 from lakeshore.analysis.parts import closure_of
+from lakeshore.base.integrations.registry import package_of
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.reference import reference_of
 from lakeshore.functions.source import block_of, extra_globals, inner_function, label_of, shown_file
@@ -102,15 +103,44 @@ def captured(fn: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Iter
             yield Captured("self", "bound object", item.__self__, function)
         elif item is fn and not isinstance(item, (FunctionType, BodyWrapper, functools.partial, MethodType)):
             yield Captured(label_of(item), "callable", item, function)
+        if _is_librarys_wrapper(function):
+            yield Captured(label_of(item), "callable", function, None)
+            queue += _users_functions_in(function)
+            continue
         for used in names_of(function):
             value = used.value
             if isinstance(value, (type, FunctionType, MethodType, BodyWrapper)):
+                if _is_librarys_wrapper(value):  # the user has named the wrapper, but none of its variables
+                    yield used
+                    queue += _users_functions_in(value)
+                    continue
                 if travels(value):
                     queue.append(value)
                 if not isinstance(value, MethodType):
                     continue
             if not isinstance(value, ModuleType) or travels(value):
                 yield used
+
+
+def _is_librarys_wrapper(value: object) -> bool:
+    """Return whether a function is sent by value, although its code is that of a library."""
+    if type(value) is not FunctionType or not travels(value):
+        return False
+    home = value.__globals__.get("__name__")
+    return type(home) is str and is_fixed_module(home) and package_of(home) != "lakeshore"
+
+
+def _users_functions_in(wrapper: Any) -> list[object]:
+    """Return the functions that a library has wrapped, in any number of layers, as far as they are sent."""
+    wrappers = [wrapper]
+    found: list[object] = []
+    for each in wrappers:  # the list grows in this loop
+        for value in closure_of(each).values():
+            if _is_librarys_wrapper(value):
+                wrappers += [] if value in wrappers else [value]
+            elif isinstance(value, (type, FunctionType)) and travels(value):
+                found.append(value)
+    return found
 
 
 def undefined(functions: Sequence[FunctionType]) -> Iterator[Captured]:
@@ -285,7 +315,8 @@ def explain(
     if not candidates:
         kind = "" if culprit is None else f" ({type_name(culprit)})"
         return f"cannot send {label}() by value: {reason}{kind}. {_ANY_FIX}"
-    name, path = min(candidates, key=lambda candidate: len(candidate[1]))
+    # A wrapper also leads to the variables of the user's function within it, which explain more.
+    name, path = min(candidates, key=lambda each: (_is_librarys_wrapper(each[0].value), len(each[1])))
     culprit = culprit if path else name.value
     what, fix = _describe_type(type(culprit)) or ("", _ANY_FIX)
     if obstacle is not None:
@@ -297,6 +328,10 @@ def explain(
     user = "" if name.user is None or inner_function(fn) is name.user else f" (in {name.user.__qualname__}())"
     line = line_of(name)
     part = f", in which {(name.name + path)!r} is a {type_name(culprit)}" if path else ""
+    if path and _is_librarys_wrapper(name.value):
+        part = (
+            f", which {name.value.__globals__['__name__']} has made, and which holds a {type_name(culprit)}"
+        )
     place = f" It is used in {line}." if line else ""
     return (
         f"cannot send {label}() by value: it captures the {name.kind} {name.name!r}{user} "

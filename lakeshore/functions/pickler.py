@@ -19,7 +19,7 @@ from cloudpickle import cloudpickle as engine
 
 from lakeshore.analysis import bytecode, lazy_imports
 from lakeshore.analysis.code_objects import constructor_arguments
-from lakeshore.analysis.modules import find_own, is_installed, is_own
+from lakeshore.analysis.modules import find_own, is_installed, is_own, namespace_of
 from lakeshore.base import panics
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Trait
@@ -33,6 +33,7 @@ from lakeshore.functions import (
     capture,
     copies,
     deferred,
+    markers,
     named_types,
     outlines,
     reducers,
@@ -44,6 +45,7 @@ from lakeshore.functions.branches import heavy_branches
 from lakeshore.functions.columns import Columns
 from lakeshore.functions.completions import COMPLETIONS, Completion, left_parts
 from lakeshore.functions.layouts import LAYOUTS, Layout
+from lakeshore.functions.library_modules import reduce_library_module
 from lakeshore.functions.project import running
 from lakeshore.functions.project.record import CHANGES, COPY
 from lakeshore.functions.reference import by_reference, goes_by_value
@@ -104,13 +106,17 @@ class _Rules(NamedTuple):
     layout: Layout | None
     completion: Completion | None
     is_compiled_function: bool
+    may_have_markers: bool
 
 
 def _rules_for(kind: type) -> _Rules:
     completion = COMPLETIONS.for_class(kind)
     if completion is not None and kind in copyreg.dispatch_table:  # the user has chosen another pickle
         completion = None
-    return _Rules(kind, LAYOUTS.for_class(kind), completion, kind.__name__ in built_modules.FUNCTION_TYPES)
+    is_compiled_function = kind.__name__ in built_modules.FUNCTION_TYPES
+    return _Rules(
+        kind, LAYOUTS.for_class(kind), completion, is_compiled_function, markers.may_have_markers(kind)
+    )
 
 
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
@@ -205,6 +211,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, obj: Any) -> Any:
         """Return the reduction of `obj`. The pickler calls this for each object."""
         kind = type(obj)
+        if kind is markers.Deferred:
+            return obj.reduced
         if issubclass(kind, running.JobsModule):
             return self._reduce_jobs_module(obj)
         if windows.IS_WINDOWS and (portable := windows.reduce(obj, may_be_unused=self._has_whole_module)):
@@ -232,6 +240,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 complete = _complete_class(obj, reduced, evaluates=self.evaluates_annotations)
                 return self._with_registration(obj, complete)
             return reduced
+        elif issubclass(kind, ModuleType) and (named := reduce_library_module(obj)) is not None:
+            self.used.add(namespace_of(obj)["__name__"])
+            return named
         elif kind is ModuleType:
             if not is_installed(obj) or (goes_by_value(obj.__name__) and is_own(obj)):
                 self.by_name_only = False
@@ -243,8 +254,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             if type(kind) is type and kind in named_types.KINDS:
                 return self._named_types.reduce(obj)
             if isinstance(obj, BodyWrapper):
-                named = by_reference(cast("Callable[..., Any]", obj)) is not None
-                return NotImplemented if named else obj.by_parts()
+                is_named = by_reference(cast("Callable[..., Any]", obj)) is not None
+                return NotImplemented if is_named else obj.by_parts()
             if self._is_standard_stream(obj):
                 return getattr, (sys, "stdout" if obj is sys.stdout else "stderr")
             if not hasattr(kind, "__module__"):  # such as the pointers of SWIG
@@ -261,7 +272,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 if capture.is_refused(kind):
                     raise Culprit(f"a {capture.type_name(obj)} cannot be sent to another process")
                 self._accepted[id(kind)] = _rules_for(kind)
-            _, layout, completion, is_compiled_function = self._accepted[id(kind)]
+            _, layout, completion, is_compiled_function, may_have_markers = self._accepted[id(kind)]
+            if may_have_markers and (place := self._place_of_marker(obj)) is not None:
+                return markers.reduce_marker(obj, place, self._defer)
             if is_compiled_function and (built := self._reduce_built(obj)) is not None:
                 return built
             self.risky = self.risky or not always_loads(kind.__module__)
@@ -276,6 +289,14 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                     return reduce()
             return layout.reduce(obj)
         return super().reducer_override(obj)
+
+    def _place_of_marker(self, obj: object) -> markers.Place | None:
+        """Return where the other process has an object that `markers.may_have_markers`, if it is one."""
+        return markers.place_of(obj)
+
+    def _defer(self, function: Callable[..., Any], arguments: tuple[Any, ...]) -> object:
+        """Return a part of a reduction that loads as the result of a call."""
+        return markers.Deferred(function, arguments)
 
     def _reduce_built(self, member: Any) -> Any:
         """Reduce a function or a class that the notebook has compiled. Return None for any other."""
@@ -325,7 +346,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         file.is_too_large = self._needs_parts
         try:
             with contextlib.suppress(_Full):
-                self.dump(self.framed(value))
+                self._dump_framed(value, self, file)
                 return self, file.getvalue(), self.buffers
         finally:
             file.is_too_large = None  # a reference cycle would keep the value alive
@@ -339,6 +360,10 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             with contextlib.suppress(Exception):  # the search reads users' objects, and only saves space
                 finer, data = self._in_parts(value, memo, heavy_branches(value))
         return finer, *bundles.bundled(data, finer.buffers)
+
+    def _dump_framed(self, value: object, dumper: pickle.Pickler, file: io.BytesIO) -> None:
+        """Write a value for `apart`, with this pickler or with one that follows its rules."""
+        dumper.dump(self.framed(value))
 
     def _needs_parts(self, size_bytes: int) -> bool:
         least_bytes = bundles.LEAST_BYTES if self.buffers else LARGE
@@ -355,7 +380,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             dumper = SeparatingPickler(file, finer, finer._buffer_callback, memo, branches)
         try:
             with panics.AsErrors():
-                dumper.dump(finer.framed(value))
+                finer._dump_framed(value, dumper, file)
         finally:
             self.last = finer.last
         return finer, file.getvalue()

@@ -22,6 +22,7 @@ from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.errors import PackError
 from lakeshore.functions.capture import path_to
+from lakeshore.functions.markers import Deferred
 from lakeshore.functions.pickler import PROTOCOL, Pickler, SmallFile, dumps, loads
 from lakeshore.metrics.numbers import numbers_in
 from lakeshore.wire import Pickled, pack_apart, readers
@@ -51,8 +52,19 @@ class _ResultPickler(Pickler):
         if is_named and (
             obj.__module__ not in sys.modules or obj.__module__ == "__main__" or self._is_local(obj)
         ):
-            return find_class, (obj.__module__, _name_of(obj), dumps(obj))
+            return find_class, (obj.__module__, _name_of(obj), _copy_or_import(obj))
         return None
+
+
+def _copy_or_import(obj: Any) -> bytes:
+    """Return a pickle for a reader that lacks a definition. A module's class may use a lock, for example."""
+    try:
+        return dumps(obj)
+    except Exception:
+        if obj.__module__ == "__main__":
+            raise
+    module = Deferred(import_module, (obj.__module__,))
+    return dumps(Deferred(operator.attrgetter(_name_of(obj)), (module,)))
 
 
 def _name_of(obj: Any) -> str:

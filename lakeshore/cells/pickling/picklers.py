@@ -283,6 +283,9 @@ class VariablePickler(Pickler):
         _, passes = self._tried[key]
         return passes
 
+    def _defer(self, function: Callable[..., Any], arguments: tuple[Any, ...]) -> object:
+        return Call(function, arguments)
+
     def _is_standard_stream(self, obj: object) -> bool:
         # While a cell runs, `redirect_stdout` may have put one of its variables there.
         return self.table.reduce_live is None and super()._is_standard_stream(obj)

@@ -2,39 +2,22 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from collections.abc import Iterator
 from types import FunctionType
 from typing import Any, Final
 
-from lakeshore.analysis import bytecode
+from lakeshore.analysis import bytecode, set_up_names
 from lakeshore.analysis.modules import is_installed, is_standard_or_ours, namespace_of
+from lakeshore.analysis.set_up_names import is_setter, is_untracked
 from lakeshore.analysis.side_effects import side_effects_of
 from lakeshore.base.integrations import libraries
-from lakeshore.base.integrations.registry import facts_of, package_of
+from lakeshore.base.integrations.registry import package_of
 from lakeshore.cells.resume.process.addresses import Address
 from lakeshore.cells.resume.process.user_code import home_of, ignoring_errors, layers_of
 
-_IGNORED: Final = re.compile(
-    # They belong to one process.
-    r"(IPython|ipykernel|ipywidgets|google\.colab|lakeshore|atexit|signal|faulthandler|colorama|gc)\b"
-    r"|sys\.(std|modules|meta_path|settrace|setprofile|\w+hook)"
-    # They travel with the environment, or with the other settings.
-    r"|sys\.(path|setrecursionlimit)|os\.environ"
-)
-_IGNORED_CALLS: Final = re.compile(
-    r"(builtins|functools|os|posix|asyncio|nest_asyncio|random|warnings|dotenv|psutil)\."
-    r"|logging\.(basicConfig|getLogger|root|config)|.*\.set_verbosity"
-)
-"""Functions whose effects travel with the other settings, or are no set-up."""
-_SETTER: Final = re.compile(
-    r"(set|enable|disable|(un)?register|config|use(_|$)|init(?!ial_)|(un)?patch|activate|add_|reset|update$)"
-    r"|(?!get).*([sS]eed(?<!initial_seed)|_limits?$)"
-)
-"""Names that announce a set-up. Only these are recognized in compiled code, whose state cannot be seen."""
-_ACTION: Final = re.compile(r"(^|_)(download|log|login|save|write|dump|show|plot|print|finish|close)(_|$)")
-"""Names of calls that are made for what they do outside the process, whatever they also remember."""
+__all__ = ["Probe", "is_seeding", "is_setter", "is_tracked", "may_set_up"]
+
 _CONTAINERS: Final = (dict, list, set)
 _MOST_ITEMS: Final = 1000
 
@@ -42,16 +25,7 @@ _MOST_ITEMS: Final = 1000
 def is_tracked(address: Address) -> bool:
     """Return whether an address is in an installed library, and no other mechanism is responsible for it."""
     module = sys.modules.get(address.module)
-    return module is not None and not _is_untracked(str(address)) and is_installed(module)
-
-
-def _is_untracked(name: str) -> bool:
-    return bool(_IGNORED.match(name) or re.match(facts_of(package_of(name)).untracked, name))
-
-
-def is_setter(name: str) -> bool:
-    """Return whether the name of a function announces that it sets something up."""
-    return bool(_SETTER.match(name))
+    return module is not None and not is_untracked(str(address)) and is_installed(module)
 
 
 def is_seeding(function: Address) -> bool:
@@ -61,10 +35,7 @@ def is_seeding(function: Address) -> bool:
 
 def may_set_up(function: Address, name: str) -> bool:
     """Return whether a call needs a closer look. `name` is its last attribute."""
-    carried = facts_of(package_of(function.module)).carried_calls
-    if _IGNORED_CALLS.match(str(function)) or re.match(carried, str(function)):
-        return False
-    return is_setter(name) or not _ACTION.search(name)
+    return set_up_names.may_set_up(str(function), name)
 
 
 class Probe:
@@ -119,7 +90,7 @@ class Probe:
         elif depth and type(value) is not FunctionType and package_of(home_of(value)) == self._package:
             for name, each in list(libraries.attributes_of(value).items()):
                 is_class_data = type(each) in (int, dict) and issubclass(type(value), type)
-                if not (is_class_data and _is_untracked(f"{home_of(value)}.{value.__name__}.{name}")):
+                if not (is_class_data and is_untracked(f"{home_of(value)}.{value.__name__}.{name}")):
                     numbers += self._numbers_of(each, depth - 1)
         return numbers
 

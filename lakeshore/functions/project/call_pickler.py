@@ -24,12 +24,21 @@ from lakeshore.analysis.modules import (
 from lakeshore.analysis.parsing import WORD
 from lakeshore.analysis.source_scan import depends_on_machine, has_set_up, words_in
 from lakeshore.base.credentials import is_certain_credential, is_credential_name, is_possible_credential
+from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.text import size, some
 from lakeshore.base.warning import warn_user
-from lakeshore.functions.pickler import BoundedFile, Pickler, try_load
+from lakeshore.functions.pickler import BoundedFile, Culprit, try_load
 from lakeshore.functions.project import cached_results, changes, guesses, running, sources
-from lakeshore.functions.project.copying import CopyingPickler, Step
+from lakeshore.functions.project.configuring import libraries_set_up_by
+from lakeshore.functions.project.copying import Step
 from lakeshore.functions.project.fingerprints import Known, remembering
+from lakeshore.functions.project.importing import (
+    ImportingPickler,
+    in_own_library,
+    neighbors,
+    packages_imported_with,
+    trial_pickler,
+)
 from lakeshore.functions.project.mentions import (
     IMPORTS_BY_NAME,
     INSPECTS_MODULES,
@@ -68,13 +77,21 @@ class Manner(NamedTuple):
         Whether a module object gets all of its globals, instead of those that the code names.
     has_extras : bool
         Whether the pickle has values that the call does not refer to.
+    imports_modules : bool
+        Whether the job imports the user's modules, as that of a `run` cell does, instead of getting copies.
     """
 
     has_whole_modules: bool = True
     has_extras: bool = True
+    imports_modules: bool = False
 
 
-MANNERS: Final = (Manner(), Manner(has_extras=False), Manner(has_whole_modules=False))
+MANNERS: Final = (
+    Manner(),
+    Manner(has_extras=False),
+    Manner(has_whole_modules=False),
+    Manner(imports_modules=True),
+)
 
 
 class _Offer(NamedTuple):
@@ -96,7 +113,7 @@ def in_first_manner(pickle_in: Callable[[Manner], T], failure: type[Exception]) 
         raise
 
 
-class CallPickler(CopyingPickler):
+class CallPickler(ImportingPickler):
     """The pickler of a submitted call.
 
     `strings` are the `names_in` the arguments that are not in the pickle.
@@ -108,6 +125,8 @@ class CallPickler(CopyingPickler):
         super().__init__(*args, **kwargs)
         self.strings = strings
         self.manner = manner
+        if manner.imports_modules:
+            self.imported = packages_imported_with(neighbors())
         self.needs = Needs()
         self.left_out: set[str] = set()
         self.withheld: set[str] = set()
@@ -172,7 +191,8 @@ class CallPickler(CopyingPickler):
         successor = None if self.original(func.__module__) else changes.successor_of(func)
         if successor is not None and successor.__code__ is func.__code__:
             return operator.getitem, ((successor,), 0)
-        return super()._dynamic_function_reduce(func)
+        reduced = super()._dynamic_function_reduce(func)
+        return in_own_library(func, reduced) if self.manner.imports_modules else reduced
 
     def _state_of(self, name: str, names: dict[str, Any]) -> dict[str, Any]:
         if not self.manner.has_whole_modules:
@@ -233,7 +253,8 @@ class CallPickler(CopyingPickler):
         imports = {name for name in imports if not _is_of_library(name)}
         named = {name for name in self.used - self.sent.keys() if _is_own(name)}
         packages = {name.partition(".")[0] for name in third_party(self.used | mentions.imports)}
-        if registering := sources.registering_with(packages, self.sent):
+        registering = sources.registering_with(packages, self.sent) | self._configuring(packages, imports)
+        if registering:
             self.needs.fields["registering"] = sorted(registering)
             named |= registering
         imports_by_name = not IMPORTS_BY_NAME.isdisjoint(mentions.names)
@@ -248,6 +269,24 @@ class CallPickler(CopyingPickler):
         self.needs.bundle = sources.bundle_for(wanted)
         self.needs.is_lasting = False
 
+    def _configuring(self, packages: set[str], imports: set[str]) -> set[str]:
+        """Return the modules that the job imports before it gets the notebook's settings, for their set-up.
+
+        They set one of these packages up, or are among the `imports` of the call's functions.
+        """
+        found = set()
+        for name in neighbors() if packages or imports else ():
+            module = None if name in self.sent else sources.source_of(name)
+            if module is None or not module.imports(name).isdisjoint(self.sent):
+                continue
+            used = set(map(package_of, module.imports(name)))
+            wanted = used if name in imports else used & packages
+            if wanted and not wanted.isdisjoint(
+                libraries_set_up_by(name)
+            ):  # the first test spares the parsing
+                found.add(name)
+        return found
+
     def _unsent(self, name: str, wanted: Iterable[str]) -> dict[str, Any]:
         """Return those of some globals that the copy of a module lacks, and that were not tried before."""
         names = self.original(name) or {}
@@ -257,7 +296,7 @@ class CallPickler(CopyingPickler):
         return {key: names[key] for key in sorted(keys)}
 
     def _add_fitting(self, name: str, values: dict[str, Any], limit_bytes: int = SPARE_BYTES) -> None:
-        if fitting := _fitting(values, limit_bytes):
+        if fitting := _fitting(values, limit_bytes, self.imported):
             self.add_globals(name, fitting)
 
     def _add_open_modules(self) -> None:
@@ -324,7 +363,7 @@ class CallPickler(CopyingPickler):
             values = {key: value for key, value in values.items() if not is_data(value)}
         if name in self.sent:
             self._add_fitting(name, values)
-        elif values and _fits(values, SPARE_BYTES):
+        elif values and _fits(values, SPARE_BYTES, self.imported):
             self.add_globals(name, values)
 
     def _steps_of_changes(self) -> list[Step]:
@@ -350,9 +389,10 @@ class CallPickler(CopyingPickler):
         required, guessed, optional = (self._untried(name, each) for each in offer)
         values = {}
         if self.manner.has_extras:
-            values = _fitting(optional, SPARE_BYTES)
-            values |= {path: value for path, value in guessed.items() if _loads(value)}
-            values |= _fitting_changes(name, required)
+            optional_bytes = CHANGE_BYTES if self.is_imported(name) else SPARE_BYTES
+            values = _fitting(optional, optional_bytes, self.imported)
+            values |= {path: value for path, value in guessed.items() if _loads(value, self.imported)}
+            values |= _fitting_changes(name, required, self.imported)
         for offered, unsent in ((required, self.left_out), (guessed, self.withheld)):
             lost = offered.keys() - values.keys()
             unsent.update(f"{name}.{path}" for path in lost if self._is_missed(name, path, offered[path]))
@@ -372,7 +412,7 @@ class CallPickler(CopyingPickler):
         if path in self._mentions.names or not _is_private_and_starts_empty(name, path):
             return True
         # What has no pickle there is typically a connection, which the job opens again.
-        return isinstance(_error_of(value, CHANGE_BYTES), OverflowError)
+        return isinstance(_error_of(value, CHANGE_BYTES, self.imported), OverflowError)
 
     def _untried(self, name: str, values: dict[str, Any]) -> dict[str, Any]:
         new = {
@@ -400,6 +440,8 @@ class CallPickler(CopyingPickler):
         for name, state in states.items():
             shared = {path: value for path, value in state.objects.items() if id(value) in held}
             optional = state.opaque | shared
+            if self.is_imported(name):
+                optional |= self._computed_by_import(name, state)
             sources_of_values = modules[name].imports(name) & differing.keys() if differing else ()
             if any(differing[each] & words_in(modules[name].source) for each in sources_of_values):
                 optional |= changes.constants_of(name)
@@ -419,6 +461,12 @@ class CallPickler(CopyingPickler):
             self._note_state(name, state)
             self._note_unsent(name, state.unchecked | withheld | secrets)
         return found
+
+    def _computed_by_import(self, name: str, state: changes.State) -> dict[str, Any]:
+        """Return the data that a copy would have. Another import may compute another time or random split."""
+        values = changes.constants_of(name) | state.objects
+        read = {path: value for path, value in values.items() if self._is_read(path)}
+        return {path: value for path, value in read.items() if not is_possible_credential(path, value)}
 
     def _is_unread_secret(self, path: str, value: object) -> bool:
         return not self._is_read(path) and _is_secret(path, value)
@@ -455,12 +503,20 @@ class CallPickler(CopyingPickler):
                 unsent[name] = sorted(paths.union(unsent.get(name, ())))
 
     def _finish(self) -> None:
+        if lost := sorted(name for name in self.left_out if package_of(name) in self.imported):
+            # A copy would be refused too. The value of a new import must not take the place of the user's.
+            raise Culprit(
+                f"the present value of {some(lost, _MOST_NAMED)} cannot be pickled, or is too large"
+            )
         fields = self.needs.fields
         copied = set(self.sent)
         reads_globals = "__main__" in self._mentions.open_modules
         has_target = any(text.startswith("__main__") for text in self.needs.strings)
         if self.manner.has_extras and (reads_globals or has_target or self._mentions.may_unpickle):
-            spares = spares_for(self.sent, self.needs.strings, has_functions=reads_globals or has_target)
+            has_functions = reads_globals or has_target
+            spares = spares_for(
+                self.sent, self.needs.strings, has_functions=has_functions, imported=self.imported
+            )
             self.needs.spares = spares.pickles
             self.needs.is_lasting = False
             copied |= spares.copied
@@ -525,22 +581,22 @@ def _is_private_and_starts_empty(name: str, path: str) -> bool:
     return imported is None or (type(imported) in (list, set, dict) and not imported)
 
 
-def _fitting_changes(name: str, values: dict[str, Any]) -> dict[str, Any]:
+def _fitting_changes(name: str, values: dict[str, Any], imported: frozenset[str]) -> dict[str, Any]:
     """Return the changed values that can be pickled, and have not grown too much."""
-    fitting = _fitting(values, CHANGE_BYTES)
+    fitting = _fitting(values, CHANGE_BYTES, imported)
     origin = recorded_origins().get(name)
-    imported = {} if origin is None else origin.fingerprints
+    recorded = {} if origin is None else origin.fingerprints
     for path in values.keys() - fitting.keys():
-        imported_bytes = getattr(imported.get(path), "size_bytes", 0)  # an older record has none
-        if imported_bytes and _fits(values[path], CHANGE_BYTES + imported_bytes):
+        imported_bytes = getattr(recorded.get(path), "size_bytes", 0)  # an older record has none
+        if imported_bytes and _fits(values[path], CHANGE_BYTES + imported_bytes, imported):
             fitting = {**fitting, path: values[path]}
     return {path: value for path, value in values.items() if path in fitting}
 
 
-def _loads(value: object) -> bool:
+def _loads(value: object, imported: frozenset[str]) -> bool:
     """Return whether a guess is small enough and loads. Otherwise it would take the other changes with it."""
     file = BoundedFile(CHANGE_BYTES, OverflowError)
-    pickler = Pickler(file, "")
+    pickler = trial_pickler(file, imported)
     try:
         pickler.dump(value)
         if pickler.risky:
@@ -550,21 +606,21 @@ def _loads(value: object) -> bool:
     return True
 
 
-def _error_of(value: object, limit_bytes: int) -> Exception | None:
+def _error_of(value: object, limit_bytes: int, imported: frozenset[str]) -> Exception | None:
     """Return why a value cannot be pickled. Exceeding the limit is an `OverflowError`."""
     try:
-        Pickler(BoundedFile(limit_bytes, OverflowError), "").dump(value)
+        trial_pickler(BoundedFile(limit_bytes, OverflowError), imported).dump(value)
     except Exception as error:  # noqa: BLE001 - a user's object may raise anything
         return error.with_traceback(None)
     return None
 
 
-def _fits(value: object, limit_bytes: int) -> bool:
-    return _error_of(value, limit_bytes) is None
+def _fits(value: object, limit_bytes: int, imported: frozenset[str]) -> bool:
+    return _error_of(value, limit_bytes, imported) is None
 
 
-def _fitting(values: dict[str, Any], limit_bytes: int) -> dict[str, Any]:
+def _fitting(values: dict[str, Any], limit_bytes: int, imported: frozenset[str]) -> dict[str, Any]:
     """Return the values that can be pickled, each within a limit."""
-    if not values or _fits(values, limit_bytes):
+    if not values or _fits(values, limit_bytes, imported):
         return values
-    return {name: value for name, value in values.items() if _fits(value, limit_bytes)}
+    return {name: value for name, value in values.items() if _fits(value, limit_bytes, imported)}

@@ -16,7 +16,7 @@ from lakeshore.analysis.modules import is_users_definition
 from lakeshore.base.credentials import is_possible_credential
 from lakeshore.functions.guessed import definition_has_credential
 from lakeshore.functions.pickler import BoundedFile
-from lakeshore.functions.project.copying import CopyingPickler
+from lakeshore.functions.project.importing import ImportingPickler
 from lakeshore.functions.project.record import WHOLE
 
 SPARE_BYTES: Final = 1024 * 1024
@@ -44,7 +44,7 @@ class _HasCredential(Exception):
     """A definition in a spare contains a possible credential itself, so no global can be left out instead."""
 
 
-class _SparePickler(CopyingPickler):
+class _SparePickler(ImportingPickler):
     """Refers by name to the definitions that the job has anyway. `known` has the `id` of each."""
 
     known: Container[int] = ()
@@ -106,7 +106,9 @@ def _is_suspect(name: str, value: Any) -> bool:
     return any(map(definition_has_credential, (value, *functions)))
 
 
-def spares_for(sent: Mapping[str, set[str]], strings: Iterable[str], *, has_functions: bool) -> Spares:
+def spares_for(
+    sent: Mapping[str, set[str]], strings: Iterable[str], *, has_functions: bool, imported: frozenset[str]
+) -> Spares:
     """Pickle each class that is not among the `sent` globals.
 
     A definition that one of the call's `strings` names, as in ``__main__.Model``, is no guess.
@@ -123,6 +125,7 @@ def spares_for(sent: Mapping[str, set[str]], strings: Iterable[str], *, has_func
         file = BoundedFile(SPARE_BYTES, OverflowError)
         pickler = _SparePickler(file, name) if name in named else _GuessPickler(file, name, verdicts)
         pickler.known = known
+        pickler.imported = imported
         try:
             pickler.dump(pickler.framed(value))
         except _HasCredential:

@@ -1,0 +1,83 @@
+"""A submitted call has what the import of its modules does to libraries, and the markers of libraries."""
+
+import contextlib
+
+import pytest
+from support.configured_modules import LOCKED, REGISTRY, WITHOUT_LIBRARIES, check, registering
+from support.submitting import Submitter
+
+
+@pytest.fixture(scope="module", params=["thread", "automatic"])
+def nb(request, tmp_path_factory):
+    with contextlib.closing(Submitter(tmp_path_factory.mktemp("set-up"), request.param)) as submitter:
+        (packages,) = submitter.root.glob("env/lib/python*/site-packages")
+        (packages / "registry.py").write_text(REGISTRY)
+        yield submitter
+
+
+@pytest.mark.parametrize("name", WITHOUT_LIBRARIES)
+def test_jobs_give_the_result_of_a_direct_call(nb, name):
+    check(nb, WITHOUT_LIBRARIES[name])
+
+
+def test_each_job_has_the_registration_of_its_submission(nb):
+    def version(n):
+        return {"work.py": f"import registry\nregistry.remember('v', lambda: {n} * N)\nN = 1\n{fit}"}
+
+    fit = "def fit():\n    return registry.get('v')()"
+    nb.enter(version(1), "import work")
+    with nb.busy():
+        nb.submit("work.fit()", "first")
+        nb.ok("work.N = 2")
+        nb.submit("work.fit()", "second")
+        nb.write(version(30))
+        nb.ok("importlib.reload(work)")
+        nb.submit("work.fit()", "third")
+    assert [nb.result(name) for name in ("first", "second", "third")] == [1, 2, 30]
+
+
+def test_a_module_that_only_computes_is_still_copied(nb):
+    source = "import random, registry\nopen('imports', 'a').write('x')\nDATA = [1, 2]\nrandom.shuffle(DATA)\n"
+    nb.enter({"work.py": source + "print(registry.entries)\ndef fit():\n    return sum(DATA)"}, "import work")
+    assert nb.call("work.fit()") == 3
+    assert (nb.folder / "imports").read_text() == "x"
+
+
+def test_a_lock_that_the_notebook_has_imported_is_that_of_its_module(nb):
+    cell = "from work import lock, is_locked\ndef check():\n    with lock:\n        return is_locked()"
+    nb.enter({"work.py": LOCKED + "def is_locked():\n    return lock.locked()"}, cell)
+    assert nb.call("check()") is True
+
+
+def test_a_string_stays_a_marker_beside_large_data(nb):
+    cell = "import argparse\nrows = list(map(str, range(300_000)))\nflag = argparse.SUPPRESS"
+    nb.enter({}, cell, "def check():\n    return len(rows), flag is argparse.SUPPRESS")
+    assert nb.call("check()") == (300_000, True)
+
+
+def test_a_job_returns_an_instance_of_an_imported_module(nb):
+    model = "class Model:\n    def fit(self):\n        with lock:\n            return self"
+    nb.enter({"work.py": LOCKED + model}, "import work\ndef train():\n    return work.Model().fit()")
+    nb.submit("train()")
+    assert nb.ok("model = %lakeshore result job --timeout 60", "type(model) is work.Model") == "True"
+
+
+def test_a_change_that_cannot_be_pickled_is_refused(nb):
+    source = (
+        registering("s", "registry.register('s', int)") + "rows = None\ndef first():\n    return next(rows)"
+    )
+    nb.enter({"work.py": source}, "import work\nwork.rows = (n for n in [1])")
+    seen = nb.kernel.run(f"%%lakeshore submit {nb.queue}\njob = work.first()")
+    assert seen.status == "error" and "rows" in seen.text
+
+
+def test_the_refusal_for_a_librarys_function_names_the_users_variable(nb):
+    source = (
+        "rows = (n for n in [1])\ndef wrap(function):\n    state = [rows]\n    return lambda: function(state)"
+    )
+    (packages,) = nb.root.glob("env/lib/python*/site-packages")
+    (packages / "wrapping.py").write_text(source)
+    nb.enter({}, "import wrapping\ncounted = wrapping.wrap(len)\ndef train():\n    return counted()")
+    seen = nb.kernel.run(f"%%lakeshore submit {nb.queue}\njob = train()")
+    assert seen.status == "error" and "the global 'counted'" in seen.text, seen.text
+    assert "state" not in seen.text.replace("execution state", "")
