@@ -165,6 +165,31 @@ def placed(value, place):
 
 
 MODULES = {
+    "TorchScript in a module": Project(
+        {"work.py": "import torch\n@torch.jit.script\ndef double(x):\n    return 2 * x"},
+        "import torch\nfrom work import double\ndef fit(): return double(torch.ones(1)).item()",
+        "fit()",
+        ("torch",),
+    ),
+    "log file of a module": Project(
+        {
+            "work.py": "from loguru import logger\nlogger.remove()\nlogger.add('a.log', format='{message}')\n"
+            "def fit():\n    logger.info('step')\n    return open('a.log').read()"
+        },
+        "import work",
+        "work.fit()",
+        ("loguru",),
+    ),
+    "resolver of a module": Project(
+        {
+            "work.py": "from omegaconf import OmegaConf\n"
+            "OmegaConf.register_new_resolver('twice', lambda x: 2 * x, replace=True)\n"
+            "def fit(): return OmegaConf.create({'size': '${twice:4}'}).size"
+        },
+        "import work",
+        "work.fit()",
+        ("omegaconf",),
+    ),
     "lock of a module": Project(
         {"work.py": "import threading\nlock = threading.Lock()\ndef fit():\n    with lock: return 3"},
         "import work",

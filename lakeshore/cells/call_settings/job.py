@@ -20,6 +20,7 @@ from lakeshore.cells.call_settings import log_handlers, records, replay, values,
 from lakeshore.cells.call_settings.alike import ALIKE
 from lakeshore.cells.call_settings.records import Value
 from lakeshore.cells.settings import environment, process_settings
+from lakeshore.cells.settings.configurations import CONFIGURATIONS
 from lakeshore.cells.settings.process_settings import is_equal
 from lakeshore.errors import ClaimLost, JobCancelled, RuntimeMismatch
 from lakeshore.functions.pickler import loads
@@ -137,6 +138,9 @@ class _OnThread(_Job):
                 files -= log_handlers.files_in(log_handlers.read())
                 differing += [f"the log file {file}" for file in sorted(files)]
             self._undo.callback(self._name_the_rest)
+        else:  # the notebook may have gone on to the next configuration of a sweep
+            configurations = [each for each in loaded if each.name in CONFIGURATIONS.for_module(each.module)]
+            differing += self._differing(configurations)
         self._name(differing)
 
     def _put(self, value: Value) -> None:
