@@ -109,6 +109,8 @@ class Lineage:
         The modules that the notebook has imported, in order, as keys.
     seeded : set of str
         The global generators that were given a seed.
+    seeded_by_cells : set of str
+        Those of them that the notebook's own code has seeded, as opposed to a job on one of its threads.
     set_by_imports : set of str
         The environment variables that modules have set. A worker gets them by importing those modules.
     replaced : dict
@@ -123,6 +125,7 @@ class Lineage:
         self._has_loaded = False
         self.imports: dict[str, None] = {}
         self.seeded: set[str] = set()
+        self.seeded_by_cells: set[str] = set()
         self.set_by_imports: set[str] = set()
         self.replaced: dict[str, float] = {}
         self._shell = shell
@@ -276,6 +279,8 @@ class Lineage:
         for name, state in changed.items():
             if "seeds" in traits or generators.was_just_seeded(name, state):
                 self.seeded.add(name)
+        if "seeds" in traits and step is not None and statement.words.isdisjoint(("submit", "thunk")):
+            self.seeded_by_cells.update(changed)
         seeded = {name: state for name, state in changed.items() if self.is_seeded(name)}
         has_drawn = len(seeded) < len(changed)
         self.imports |= dict.fromkeys(statement.imports)

@@ -12,7 +12,7 @@ from lakeshore.analysis.parsing import WORD, compile_source
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.base.patching import tolerating
 from lakeshore.cells import generators
-from lakeshore.cells.call_settings.rank_seeds import seeded_states
+from lakeshore.cells.call_settings.rank_seeds import _seeding_calls, _seeds, seeded_states
 from lakeshore.functions.source import inner_function
 
 _SPLITS: Final = re.compile(r"\b(random_split|train_test_split|randperm|permutation)\b")
@@ -21,8 +21,8 @@ _SPLITS: Final = re.compile(r"\b(random_split|train_test_split|randperm|permutat
 class Seeding(Protocol):
     """What the kernel has recorded about the seeds of its random generators."""
 
-    seeded: set[str]
-    """The generators for which a statement has called a seeding function."""
+    seeded_by_cells: set[str]
+    """The generators for which a statement of the notebook has called a seeding function."""
 
     def is_seeded(self, name: str, /) -> bool:
         """Return whether the state of a generator follows from a seed."""
@@ -59,7 +59,24 @@ def _names_seed(source: str, namespace: dict[str, Any]) -> bool:
             found.add_values(namespace.get(word) for word in dict.fromkeys(WORD.findall(source)))
         for each in () if code is None else all_codes(code):
             found.add_statement(each, namespace)
-    return any("seed" in name.lower() for name in found.names | found.words)
+    if any("seed" in name.lower() for name in found.names | found.words):
+        return True
+    with tolerating("find out whether a job sets a seed"):
+        return any(
+            b"seed" in text.lower() for text in _unloaded_sources(found.words | {*WORD.findall(source)})
+        )
+    return False
+
+
+def _unloaded_sources(words: set[str]) -> list[bytes]:
+    """Return the user's scripts, and the modules that only the job imports, which some words may name."""
+    from lakeshore.functions.project import sources  # few submissions get this far
+    from lakeshore.functions.project.import_path import has_entry
+
+    named = {word for word in words if has_entry(word.partition(".")[0])}
+    members = {f"{package}.{word}" for package in named for word in words if word.isidentifier()}
+    bundle = sources.bundle_for(sources.Wanted(frozenset(named | members)))
+    return [module.source for module in bundle.modules.values() if not module.mark]
 
 
 def _hint(shell: Any, seeding: Seeding, states: dict[str, Any], source: str) -> str | None:
@@ -67,9 +84,7 @@ def _hint(shell: Any, seeding: Seeding, states: dict[str, Any], source: str) -> 
     shell._lakeshore_random_states = states or earlier
     known = generators.generators_of(registry.imported())
     loaded = [name for name in known if libraries.loaded(name) is not None]
-    seeded = [name for name in loaded if seeding.is_seeded(name)]
-    # If no seeding call was seen, a library may have seeded the generator.
-    names = " and ".join(name for name in seeded if name in seeding.seeded or "random" in source)
+    names = " and ".join(name for name in loaded if _has_notebooks_seed(shell, seeding, name, source))
     if names and not states:
         return (
             f"the notebook's seed for {names} does not apply to the job. "
@@ -81,6 +96,15 @@ def _hint(shell: Any, seeding: Seeding, states: dict[str, Any], source: str) -> 
             "the same numbers. To get different numbers, set another seed"
         )
     return None
+
+
+def _has_notebooks_seed(shell: Any, seeding: Seeding, name: str, source: str) -> bool:
+    """Return whether a cell has seeded a generator. Its state may also show the seed of a job on a thread."""
+    if name in getattr(seeding, "seeded_by_cells", ()):  # after an upgrade, the record may be older
+        return True
+    # The cells before `%load_ext lakeshore` have no record.
+    may_draw = "random" in source and seeding.is_seeded(name)
+    return may_draw and any(_seeds(function, name) for function in _seeding_calls(shell.user_ns))
 
 
 def hint_for_ranks(shell: Any, seeding: Seeding, source: str, fn: object, n_jobs: int) -> str | None:
