@@ -145,26 +145,38 @@ def compile_copy(
     captured = ", ".join((*code.co_cellvars, *code.co_freevars))
     declaration = f"nonlocal {', '.join(shared)}" if shared else "pass"
     assignment = f"[{', '.join(variables)}] = {slot}" if variables else "pass"
+    start = f"{declaration}\n{assignment}\n{slot} = lambda: ({captured})\nwith {releasing}: pass"
+    body: Any = on_first_line(start, code)
+    body[-1].body = statements
+    return compile_with(definition, body, shared)
+
+
+def on_first_line(source: str, code: CodeType) -> list[ast.stmt]:
+    """Parse statements, and give all of their nodes the first line of a function."""
+    line = code.co_firstlineno
+    place = ast.Pass(lineno=line, end_lineno=line, col_offset=0, end_col_offset=0)
+    tree = ast.parse(source)
+    for node in ast.walk(tree):
+        ast.copy_location(node, place)
+    return tree.body
+
+
+def compile_with(
+    definition: Definition, statements: list[ast.stmt], shared: Collection[str] = ()
+) -> CodeType:
+    """Return the code of a function with other statements. The `shared` variables become free ones."""
+    code = definition.code
     # The outer function provides the free variables. Declaring the copy as a global, under a name that need
     # not be an identifier, gives the functions that it defines their usual qualified names.
-    outer: Any = ast.parse(
-        f"def __outer__({', '.join({*code.co_freevars, *shared})}):\n"
-        " global copy\n"
-        " def copy():\n"
-        f"  {declaration}\n"
-        f"  {assignment}\n"
-        f"  {slot} = lambda: ({captured})\n"
-        f"  with {releasing}: pass"
-    ).body[0]
+    free = ", ".join({*code.co_freevars, *shared})
+    outer: Any = on_first_line(f"def __outer__({free}):\n global copy\n def copy(): pass", code)[0]
     declared, function = outer.body
     function.args = _without_values(definition.node.args)
-    line = code.co_firstlineno
-    on_first_line = ast.Pass(lineno=line, end_lineno=line, col_offset=0, end_col_offset=0)
-    for node in ast.walk(outer):
-        ast.copy_location(node, on_first_line)
+    for node in ast.walk(function.args):
+        ast.copy_location(node, function)
     declared.names = [code.co_qualname]
     function.name = code.co_qualname
-    function.body[-1].body = statements
+    function.body = statements
     if definition.class_name is not None:
         around: Any = ast.parse(f"class {definition.class_name}: pass").body[0]
         around.body = [outer]

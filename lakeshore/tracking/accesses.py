@@ -95,6 +95,9 @@ _UNREPORTED: Final = frozenset(
 _ALL_EVENTS: Final = frozenset(
     {"open", "os.chdir", "os.putenv", *_OUTSIDE, *COMMANDS, *_READS, *_CHANGES, *_UNREPORTED}
 )
+_READ_OF_CODE: Final = "object.__getattr__"
+"""The event for reading a function's ``__code__``. Frames raise it too, so it is only heard on request."""
+_heard: Final = set(_ALL_EVENTS)
 _REPEATS: Final = "repeated open"
 _IMPORTERS: Final = ("importlib", "_frozen_importlib", "pkgutil", "pkg_resources")
 """Modules that list the directories of `sys.path` to find packages. These reads are not data inputs."""
@@ -149,12 +152,16 @@ def _listed(listener: Any, listeners: dict[Any, Container[str]], events: Contain
         _wanting_reads.append(listener)
     listeners[listener] = events
     shortcuts.clear()
+    if _READ_OF_CODE in events:
+        _heard.add(_READ_OF_CODE)
     try:
         yield
     finally:
         shortcuts.clear()
         listeners.pop(listener, None)  # a forked process has none
         skip_reads(listener)
+        if _READ_OF_CODE in events and not any(_READ_OF_CODE in each for each in listeners.values()):
+            _heard.discard(_READ_OF_CODE)
 
 
 def add_shortcut(arguments: tuple[Any, ...], shortcut: Callable[[], object]) -> None:
@@ -215,7 +222,7 @@ def is_tracking_itself(caller: FrameType) -> bool:
     return caller.f_globals is globals() or caller.f_globals is vars(stamps)
 
 
-def audit(event: str, arguments: tuple[Any, ...], events: frozenset[str] = _ALL_EVENTS) -> None:
+def audit(event: str, arguments: tuple[Any, ...], events: Container[str] = _heard) -> None:
     """Report an audit event to the listeners. This is the hook for `sys.addaudithook`."""
     # Every call of `id` gets here. `events` is a parameter because Python sets the globals to None at exit.
     if event not in events:
@@ -245,7 +252,7 @@ def audit(event: str, arguments: tuple[Any, ...], events: frozenset[str] = _ALL_
                     listener(event, arguments)
             except Exception:  # noqa: BLE001, S112 - the other listeners still need the event
                 continue
-        if event in _UNREPORTED:
+        if event in _UNREPORTED or event == _READ_OF_CODE:
             return
         if event == "os.putenv":
             _report_setting(*map(os.fsdecode, arguments))

@@ -14,6 +14,7 @@ from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer, unpack
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume import live, position, variables
+from lakeshore.cells.resume.entries.calls import Entries
 from lakeshore.cells.resume.flow import Flow
 from lakeshore.cells.resume.pace import DEPTHS
 from lakeshore.cells.resume.reducers import Reducers
@@ -22,6 +23,10 @@ _files = (f"<generated cell {n}>" for n in itertools.count())
 
 
 class Killed(BaseException):
+    pass
+
+
+class StartsAgain(BaseException):
     pass
 
 
@@ -41,6 +46,14 @@ class Attempt:
         self.saved = None
         self.file = next(_files)
         self.flow = Flow(names, self.file, self.on_point, pytest.fail)
+        self.flow.entries = Entries(self.flow, self)
+        self.obstacles = []
+
+    def name_obstacle_at(self, depth, obstacle):
+        self.obstacles.append(obstacle)
+
+    def start_again(self, reason):
+        raise StartsAgain(reason)
 
     def on_point(self, point):
         self.lines.append(point.place.statement.lineno)

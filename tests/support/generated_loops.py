@@ -6,10 +6,14 @@ import random
 import textwrap
 
 START = """
-import contextlib, random
+import contextlib, functools, random
+import click
 random.seed(5)
-total, trace, shared = 1, [], {"items": []}
+total, trace, shared = 1, [], {"items": [], "sum": 0}
 alias = shared["items"]
+
+counts = type('Counts', (), {})()
+counts.sum = 0
 
 class Batches:
     '''Its `__iter__` starts it again, so calling that twice would show.'''
@@ -35,11 +39,28 @@ class Block:
         trace.append(f"exit {self.name} {kind and kind.__name__}")
         return self.swallows and kind is KeyError
 
+class Mode(contextlib.ContextDecorator):
+    '''A library calls it on the way to a function. It counts its blocks, so entering twice would show.'''
+    n_entered = 0
+    def __enter__(self):
+        self.n_entered += 1
+        self.draw = random.random()
+    def __exit__(self, kind, *rest):
+        trace.append(("mode", self.n_entered, self.draw, kind))
+
+def wrapped(function):
+    return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs) + 1)
+
+def noted(value):
+    '''Shows when and how often an operand is evaluated.'''
+    trace.append(("noted", value, total))
+    return value
+
 class Base:
     def scale(self):
         return 3
 """
-RESULT = "total, trace, alias, alias is shared['items'], random.random()"
+RESULT = "total, trace, counts.sum, shared, alias, alias is shared['items'], random.random()"
 
 _LOOPS = (
     "for {name} in range(3):",
@@ -47,6 +68,34 @@ _LOOPS = (
     "for {name} in sorted([random.randrange(9), total % 7]):",
     "for _, ({name}, _) in enumerate(zip([4, 5], 'ab')):",
     "for {name} in map(abs, reversed(range(2))):",
+)
+_DECORATORS = ("", "", "@Mode()\n", "@wrapped\n", "@functools.lru_cache(0)\n", "@Mode()\n@wrapped\n")
+_EXPRESSIONS = (
+    "{call}",
+    "{call}",
+    "total * 2 + {call}",
+    "noted(1) - {call} - noted(2)",
+    "{{**shared, 'a': noted(3), 'b': {call}}}['b']",
+    "max(*alias[:2], noted(4), {call}, key=abs)",
+    "noted(total % 2) and {call} or {call}",
+    "({call} if noted(total % 3) else -{call})",
+    'len(f"{{total}} {{{call}:>{{noted(5)}}}}")',
+    "sum([total + {call} for _ in 'ab'])",
+    "{{k: {call} for k in noted('ab')}}['a']",
+    "noted(noted({call}) + sum(noted(k) for k in (6, 7)))",
+    "(found := {call}) + found",
+)
+_STATEMENTS = (
+    "{value}",
+    "total = ({value}) % 9973",
+    "total += {value}",
+    "trace.append({value})",
+    "shared[noted('sum')] += {value}",
+    "counts.sum += {value}",
+    "if ({value}) % 2: trace.append('odd')",
+    "for _ in range(({value}) % 2): trace.append('once')",
+    "assert ({value}) != 0.5",
+    "with contextlib.suppress(KeyError): raise KeyError({value})",
 )
 
 
@@ -108,14 +157,24 @@ class _Writer:
             "def add(n):\n    nonlocal count\n    count += n\n    return count\n"
         )
         body = textwrap.indent(f"{prologue}{body}\nreturn local + count", "    ")
-        if self.random.random() < 0.5:
-            self.definitions.append(f"def {name}(given, /, *, more=2):\n{body}")
-            call = f"{name}({value})"
+        choose = self.random.choice
+        decorators = choose(_DECORATORS)
+        kind = choose(["function", "function", "partial", "method", "object", "command"])
+        if kind == "command":
+            options = "@click.option('--given', type=int)\n@click.option('--more', default=2)\n"
+            self.definitions.append(
+                f"@click.command()\n{options}{decorators}def {name}(given, more):\n{body}"
+            )
+            call = f"{name}(['--given', str({value})], 'name', standalone_mode=False)"
+        elif kind in ("function", "partial"):
+            self.definitions.append(f"{decorators}def {name}(given, /, *, more=2):\n{body}")
+            call = f"{name}({value})" if kind == "function" else f"functools.partial({name}, more=3)({value})"
         else:
-            method = f"def run(self, given, more=2):\n{body} + super().scale() + self.__own"
+            run = "run" if kind == "method" else "__call__"
+            method = f"{decorators}def {run}(self, given, more=2):\n{body} + super().scale() + self.__own"
             self.definitions.append(f"class {name}(Base):\n    __own = 4\n{textwrap.indent(method, '    ')}")
-            call = f"{name}().run({value})"
-        return self.random.choice([call, f"total = {call}", f"total += {call}", f"trace.append({call})"])
+            call = f"{name}().run({value})" if kind == "method" else f"{name}()({value})"
+        return choose(_STATEMENTS).format(value=choose(_EXPRESSIONS).format(call=call))
 
 
 def generate(seed, effects=(), room=3):
@@ -130,3 +189,13 @@ def generate(seed, effects=(), room=3):
     after = writer.block(2, ["total"])
     cell = f"{before}\nfor epoch in range(4):\n{each_epoch}{body}\n{after}\n"
     return "\n".join([*writer.definitions, ""]), cell
+
+
+def generate_script(seed, effects=()):
+    """Return a script that does the same. It ends by assigning `result`."""
+    definitions, cell = generate(seed, effects)
+    if seed % 2:
+        main = f"def main():\n    global total\n{textwrap.indent(cell, '    ')}"
+        cell = f"{main}\nif __name__ != 'imported':\n    main()\n"
+    header = "'A script.'\nfrom __future__ import annotations"
+    return f"{header}\n{START}\n{definitions}\n{cell}\nresult = {RESULT}\n"

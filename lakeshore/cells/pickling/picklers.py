@@ -28,11 +28,18 @@ from blake3 import blake3
 
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.code_objects import function_content
-from lakeshore.analysis.modules import find_own, is_own, loaded_class, names_installed_module
+from lakeshore.analysis.modules import (
+    MAIN_MODULES,
+    find_own,
+    is_own,
+    loaded_class,
+    names_installed_module,
+    namespace_of,
+)
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.base.integrations.features import HEAP_TYPE
-from lakeshore.cells import arrays, rebuild
+from lakeshore.cells import arrays, rebuild, scripts
 from lakeshore.cells.bulks import slices
 from lakeshore.cells.bulks.reading import LEAST_ITEMS, ROOTS, Bulk, Seen, Slice, read_bulk
 from lakeshore.cells.bulks.transfer import reduce_bulk
@@ -296,13 +303,22 @@ class VariablePickler(Pickler):
     def _is_local(self, obj: Any) -> bool:
         """Record the user's module that defines a function or class, which is then pickled by name."""
         name = obj.__module__
+        if any(script.name == name for script in scripts.running) and name not in MAIN_MODULES:
+            return True  # no other process can import a script
         if isinstance(name, str) and is_own(sys.modules.get(name)):
             self.modules.add(name)
         return False
 
+    def _script_with(self, names: object) -> scripts.Script | None:
+        """Return the running script that has these globals, if the pickle is for a snapshot."""
+        if self.table.reduce_live is None or names is self.table.namespace:
+            return None
+        return scripts.with_names(names)
+
     def _reduce_function(self, function: FunctionType) -> Any:
         # After `functools.wraps`, a patch has the name that means the original in the other process.
-        is_notebooks = function.__globals__ is self.table.namespace
+        script = self._script_with(function.__globals__)
+        is_notebooks = function.__globals__ is self.table.namespace or script is not None
         if (
             not is_notebooks
             and is_installed_global(function)
@@ -324,6 +340,8 @@ class VariablePickler(Pickler):
                 return reduced
         if names is self.table.namespace:
             self.codes.add(function.__code__)
+        elif script is not None:
+            names = Call(getattr, (script, "names"))
         else:
             home = sys.modules.get(names.get("__name__"))
             if home is None or vars(home) is not names or home.__name__ == "__main__":
@@ -372,6 +390,8 @@ class VariablePickler(Pickler):
             self.codes.update(lazy_imports.naming(name).code for name in members)
 
     def _reduce_named_module(self, module: ModuleType) -> Any:
+        if (script := self._script_with(namespace_of(module))) is not None:
+            return getattr, (script, "module")
         if is_own(module):
             self.by_value.add(id(module))
             self.modules.add(module.__name__)

@@ -10,7 +10,7 @@ import itertools
 import math
 import sys
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, field
 from types import CellType, CodeType, FrameType, FunctionType, MethodType
@@ -22,6 +22,7 @@ from lakeshore.analysis.code_names import is_top_level
 from lakeshore.analysis.function_copies import Definition
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.parsing import try_to_compile
+from lakeshore.cells import scripts
 from lakeshore.cells.resume import contexts
 from lakeshore.cells.resume.loops.base import Loop
 from lakeshore.cells.resume.loops.running import RunningLoops
@@ -38,6 +39,7 @@ from lakeshore.cells.resume.rewrite import (
     with_fast_flags,
 )
 from lakeshore.cells.resume.started import Started
+from lakeshore.cells.scripts import Script
 
 _BUSY_RUNS: Final = 1000
 _BUSY_SECONDS: Final = 10.0
@@ -47,7 +49,7 @@ _TIMED_FILES: Final = ("<timed exec>", "<timed eval>")
 
 @dataclass(slots=True, eq=False)
 class Body:
-    """The rewritten statements of the cell, of a ``%time``, or of a function for one statement that calls it.
+    """The rewritten statements of the cell, of a ``%time``, or of a function or a script for one call.
 
     A body never runs twice at the same time, so its slots need no place in its frame.
 
@@ -56,7 +58,7 @@ class Body:
     caller : Site or None
         None for the cell itself.
     original, code : CodeType or None
-        The code of the function and of its copy.
+        The code of the function and of its copy. A script has only the latter.
     cells_key : int
         The key of the slot for `function_copies.compile_copy`.
     """
@@ -66,6 +68,7 @@ class Body:
     original: CodeType | None = None
     code: CodeType | None = None
     cells_key: int = -1
+    script: Script | None = None
 
 
 class Point(NamedTuple):
@@ -75,12 +78,18 @@ class Point(NamedTuple):
     place: Place
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Site:
-    """A statement that calls a function, and the bodies of the functions that it has called."""
+    """A call in a statement, and the bodies of the functions that it has called."""
 
     point: Point
+    node: ast.Call | None = None
     bodies: dict[CodeType, Body | None] = field(default_factory=dict)
+
+    @property
+    def entry_key(self) -> int:
+        """The key of the slot that is filled while a library's code is between the statement and a body."""
+        return self.point.place.progress[-1].key
 
 
 @dataclass(slots=True)
@@ -93,6 +102,8 @@ class Activation:
         The values of its slots, by name.
     definition, names, variables, cells
         For a function, its source, its globals, its local variables, and the cells of those in closures.
+    script : Script or None
+        For the top level of a script, that script. Its variables have been restored.
     """
 
     target: Target
@@ -101,6 +112,7 @@ class Activation:
     names: dict[str, Any] = field(default_factory=dict)
     variables: dict[str, Any] = field(default_factory=dict)
     cells: dict[str, CellType] = field(default_factory=dict)
+    script: Script | None = None
 
 
 class Callees(Protocol):
@@ -112,6 +124,18 @@ class Callees(Protocol):
 
     def resumed_callee(self, point: Point) -> Callable[[], Any]:
         """Return a function that continues the call in which the cell was saved."""
+        ...
+
+
+class Entries(Protocol):
+    """Saves and continues the user's functions and scripts that a library's function starts."""
+
+    def callee(self, site: Site, function: Any) -> Any:
+        """Return a wrapper of a function that may start the user's code, or else the same object."""
+        ...
+
+    def resumed_callee(self, site: Site) -> Callable[[], Any]:
+        """Return a function that repeats the saved call, and continues the user's code within it."""
         ...
 
 
@@ -153,6 +177,8 @@ class Flow:
     consume : callable or None
         If it is set, a generator function that the cell itself calls gets save points too. This runs the
         generator to its end, and returns the value of the call.
+    entries : Entries or None
+        If it is set, it is asked about all remaining calls.
     """
 
     def __init__(
@@ -166,7 +192,8 @@ class Flow:
         self.held: dict[int, Any] = {}
         self.is_skipping = False
         self.consume: Callable[[Generator[Any, Any, Any]], Any] | None = None
-        self._namespace = namespace
+        self.entries: Entries | None = None
+        self.namespace = namespace
         self._file = file
         self._on_point = on_point
         self._on_failure = on_failure
@@ -177,6 +204,10 @@ class Flow:
         self._bodies: dict[int, Body] = {}  # by the `id` of their code
         self._points: dict[int, Point] = {}
         self._sites: dict[int, Site] = {}
+        self._gates: dict[int, int] = {}  # by the key of a site
+        self._promising = defaultdict[int, set[int]](
+            set
+        )  # for each gate, the sites that may still be entered
         self._open: set[int] = set()
         self._runs: Counter[int] = Counter()
         self._counted_at: dict[int, float] = {}
@@ -239,7 +270,10 @@ class Flow:
     def _register(self, body: Body, activation: Activation | None) -> None:
         rewritten = body.rewritten
         self._points.update((key, Point(body, place)) for key, place in rewritten.points.items())
-        self._sites.update((key, Site(Point(body, place))) for key, place in rewritten.sites.items())
+        for key, call in rewritten.sites.items():
+            self._sites[key] = Site(Point(body, call.place), call.node)
+            self._gates[key] = call.gate
+            self._promising[call.gate].add(key)
         self._loops.add_flags(rewritten.flags)
         self._open.update(rewritten.gates)
         if body.code is not None:
@@ -263,8 +297,7 @@ class Flow:
         body, place = self._points[key]
         if not vars(builtins).get(DUE[place.depth + 1]):
             return False
-        progress = (slot for slot in place.progress if slot.key in self.held)
-        self._on_point(Point(body, place._replace(depth=place.depth + 1, slots=(*place.slots, *progress))))
+        self._on_point(Point(body, place._replace(depth=place.depth + 1)))
         return True
 
     def save(self, key: int) -> None:
@@ -311,26 +344,46 @@ class Flow:
         return contexts.Continued(manager)
 
     def callee(self, key: int, function: Any) -> Any:
-        """Return a copy of a user's function that has save points, or else the same object."""
+        """Return a form of a callable in which the cell can be saved, or else the same object."""
+        gate = self._gates[key]
+        chosen = self._chosen(key, function)
+        if chosen is function:
+            self._promising[gate].discard(key)
+        if chosen is not function or self._promising[gate]:
+            self._note_run(gate)
+        else:
+            self._open.discard(gate)
+        return chosen
+
+    def _chosen(self, key: int, function: Any) -> Any:
         site = self._sites[key]
-        plain = function.__func__ if type(function) is MethodType else function
-        body = self._body_for(site, plain) if type(plain) is FunctionType and not _is_profiled() else None
+        if type(function) is functools.partial:
+            inner = self._chosen(key, function.func)
+            is_same = inner is function.func
+            return function if is_same else functools.partial(inner, *function.args, **function.keywords)
+        chosen = self.copy_of(site, function)
+        if chosen is None:
+            chosen = self._libraries.callee(site.point, function) if self._libraries else function
+        if chosen is function:
+            chosen = self._loops.callee(key, function)
+        if chosen is function and self.entries and not _is_profiled():
+            chosen = self.entries.callee(site, function)
+        return chosen
+
+    def copy_of(self, site: Site, function: Any, *, may_yield: bool = True) -> Callable[..., Any] | None:
+        """Return a copy of a user's function, method or callable object that has save points, or None."""
+        method = function_behind(function)
+        plain = method.__func__ if type(method) is MethodType else method
+        if type(plain) is not FunctionType or _is_profiled():
+            return None
+        body = self._body_for(site, plain) if may_yield or not suspends(plain.__code__) else None
         if body is None:
-            wrapper = self._libraries.callee(site.point, function) if self._libraries else function
-            if wrapper is function:
-                wrapper = self._loops.callee(key, function)
-            if wrapper is function:
-                self._open.discard(key)
-            else:
-                self._note_run(key)
-            return wrapper
-        self._note_run(key)
+            return None
         assert body.code is not None
-        assert type(plain) is FunctionType
         copy = function_copies.function_of(body.code, plain.__globals__, function_copies.cells_of(plain))
         copy.__defaults__ = plain.__defaults__
         copy.__kwdefaults__ = plain.__kwdefaults__
-        return self._consuming(body, copy if plain is function else MethodType(copy, function.__self__))
+        return self._consuming(body, copy if plain is method else MethodType(copy, method.__self__))
 
     def _consuming(self, body: Body, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return a function that runs a body to its end, even if that is a generator."""
@@ -344,17 +397,30 @@ class Flow:
         """Return a function that continues the call which a statement was making."""
         if key in self.held:
             return functools.partial(self._loops.run, key)
+        site = self._sites[key]
+        if site.entry_key in self.held:
+            assert self.entries is not None
+            return self.entries.resumed_callee(site)
         if not self._activations:
             assert self._libraries is not None
             self.arrive()
-            return self._libraries.resumed_callee(self._sites[key].point)
+            return self._libraries.resumed_callee(site.point)
+        return self.continued(site)
+
+    @property
+    def next_activations(self) -> list[Activation]:
+        """The saved functions and scripts that the code has yet to enter while it is skipping."""
+        return self._activations
+
+    def continued(self, site: Site) -> Callable[[], Any]:
+        """Return a function that continues the next saved function, for the statement that has called it."""
         activation = self._activations.pop(0)
         assert activation.definition is not None
         definition = function_copies.for_resuming(
             activation.definition, activation.variables, activation.cells
         )
         try:
-            body = self._compile(self._sites[key], definition, activation)
+            body = self._compile(site, definition, activation)
         except SyntaxError as error:
             self._on_failure(f"`{definition.code.co_name}` could not be continued ({error.msg})")
         assert body.code is not None
@@ -363,11 +429,23 @@ class Flow:
         arguments = (activation.variables[each.arg] for each in definition.node.args.args)
         return functools.partial(self._consuming(body, copy), *arguments)
 
+    def code_of(self, site: Site, script: Script) -> CodeType | None:
+        """Return the code of a script with save points, or None. While skipping, it continues the script."""
+        activation = self._activations.pop(0) if self.is_skipping else None
+        header, statements = script.statements()
+        rewritten = rewrite(statements, site.point.place.depth, self._keys, activation and activation.target)
+        try:
+            code = script.compiled([*header, *map(with_fast_flags, rewritten.statements)])
+        except SyntaxError:  # the added blocks exceed the limit on nesting
+            return None
+        self._register(Body(rewritten, site, code=code, script=script), activation)
+        return code
+
     def _body_for(self, site: Site, function: FunctionType) -> Body | None:
         code = function.__code__
         if code not in site.bodies:
             site.bodies[code] = None
-            if self._is_users(function.__globals__) and not _is_recursive(site, code):
+            if self.is_users(function.__globals__) and not _is_recursive(site, code):
                 may_yield = self.consume is not None and site.point.body is self._root
                 definition = function_copies.definition_of(code, function.__globals__, may_yield=may_yield)
                 if definition is not None and can_be_saved(definition.node.body, site.point.place.depth):
@@ -388,9 +466,9 @@ class Flow:
         self._register(body, activation)
         return body
 
-    def _is_users(self, names: dict[str, Any]) -> bool:
-        """Return whether these are the globals of the notebook or of one of the user's modules."""
-        if names is self._namespace:
+    def is_users(self, names: dict[str, Any]) -> bool:
+        """Return whether these are the globals of the notebook, of a running script, or of an own module."""
+        if names is self.namespace or scripts.with_names(names) is not None:
             return True
         name = names.get("__name__")
         module = sys.modules.get(name) if type(name) is str else None
@@ -408,7 +486,7 @@ class Flow:
         return found
 
     def _body_of(self, code: CodeType) -> Body | None:
-        if not is_top_level(code):
+        if id(code) in self._bodies or not is_top_level(code):
             return self._bodies.get(id(code))
         if code.co_filename in _TIMED_FILES:
             return self._timed
@@ -431,12 +509,14 @@ def where(body: Body, line: int) -> str:
     """Return a line of a body as the user knows it, as in "line 3 (in `fit`)"."""
     if body.original is not None:
         return f"line {line} (in `{body.original.co_name}`)"
+    if body.script is not None:
+        return f"line {line} (in `{body.script.label}`)"
     return f"line {_line_in_cell(body, line)}"
 
 
 def line_in_cell(point: Point) -> int:
     """Return the line of the cell that runs a point, or the call that leads to it."""
-    while point.body.original is not None and point.body.caller is not None:
+    while point.body.code is not None and point.body.caller is not None:
         point = point.body.caller.point
     return _line_in_cell(point.body, point.place.statement.lineno)
 
@@ -446,6 +526,15 @@ def _line_in_cell(body: Body, line: int) -> int:
         return line
     magic = body.caller.point.place.statement
     return magic.lineno + line if timed_magic(magic) == CELL_MAGIC else magic.lineno
+
+
+def function_behind(value: Any) -> Any:
+    """Return the bound ``__call__`` of an object whose class defines it in Python, or else the value."""
+    kind = type(value)
+    if kind is FunctionType or kind is MethodType or issubclass(kind, type):
+        return value
+    method = next((vars(base)["__call__"] for base in kind.__mro__ if "__call__" in vars(base)), None)
+    return MethodType(method, value) if type(method) is FunctionType else value
 
 
 def _lines_of(statement: ast.stmt) -> range:

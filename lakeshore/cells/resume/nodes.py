@@ -26,7 +26,7 @@ class Slot(NamedTuple):
         Its key in ``HELD``.
     name : str
         Identifies it within its cell or function, in every attempt.
-    kind : {"iterator", "manager", "operand", "loop"}
+    kind : {"iterator", "manager", "operand", "loop", "entry"}
     """
 
     key: int

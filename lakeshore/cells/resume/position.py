@@ -6,23 +6,26 @@ import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import FrameType
-from typing import Any, Final, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
 
 from lakeshore.analysis import function_copies
 from lakeshore.analysis.closed_names import closed_names
+from lakeshore.cells import scripts
 from lakeshore.cells.resume import contexts
 from lakeshore.cells.resume.flow import Activation, Flow, Point, where
 from lakeshore.cells.resume.loops.comprehensions import Comprehension, check_names
 from lakeshore.cells.resume.nodes import Slot
 from lakeshore.cells.resume.obstacles import CannotResume
-from lakeshore.cells.resume.rewrite import Target
+from lakeshore.cells.resume.rewrite import Place, Target
 from lakeshore.cells.resume.started import inside
+from lakeshore.cells.scripts import Script
 from lakeshore.wire.parcel_records import Kind
 
 ITERATOR: Final = "the iterator of the loop"
 """The beginning of the subject of an iterator."""
 ITEMS: Final = "the items of the statement"
 """That of a loop within a statement."""
+_NO_STATEMENT: Final = -1
 
 
 class StoredFrame(TypedDict):
@@ -31,7 +34,9 @@ class StoredFrame(TypedDict):
     Attributes
     ----------
     statement : int
-        The number of the statement that it runs.
+        The number of the statement that it runs, unless there is a `target`.
+    target : list
+        The fields of a `Target` that earlier releases do not know. They find no `statement`, and start again.
     is_in_call : bool
         Whether that statement has started, and is within a call.
     module : str or None
@@ -41,6 +46,7 @@ class StoredFrame(TypedDict):
     """
 
     statement: int
+    target: NotRequired[list[Any]]
     is_in_call: bool
     module: str | None
     slots: list[str]
@@ -86,26 +92,57 @@ def capture(flow: Flow, point: Point, namespace: dict[str, Any], *, is_in_call: 
     frames = flow.frames(sys._getframe())
     position = Position()
     for body, place in points:
-        stored = StoredFrame(
-            statement=place.number, is_in_call=True, module=None, slots=[], variables=[], cells=[]
-        )
+        slots = [*place.slots, *(slot for slot in place.progress if slot.key in flow.held)]
+        stored = _stored_frame(place, slots, is_in_call=is_in_call or body is not point.body)
         position.frames.append(stored)
-        for slot in place.slots:
+        for slot in slots:
             _add_slot(position, slot, flow.held[slot.key], where(body, slot.line))
         closed = closed_names(body.rewritten.original, place.statement)
-        if body.original is None:
+        if body.script is not None:
+            _add_script(position, body.script, namespace)
+        if body.original is None and (body.script is None or body.script.names is namespace):
             position.dispensable |= closed
             continue
         position.dispensable.update(_name_of(len(position.frames) - 1, name) for name in closed)
-        if frames[body].f_globals is not namespace:
-            stored["module"] = frames[body].f_globals["__name__"]
+        if body.original is None:
+            continue
+        _add_home(position, frames[body].f_globals, namespace)
         position.add("the code", body.original, f"`{body.original.co_name}`")
-        loops = [flow.held[slot.key] for slot in place.slots if slot.kind == "loop"]
+        loops = [flow.held[slot.key] for slot in slots if slot.kind == "loop"]
         if loops:
             check_names(body.rewritten.original, function_copies.cells_of(flow.held[body.cells_key]))
         _add_locals(position, frames[body], flow.held[body.cells_key], loops)
-    position.frames[-1]["is_in_call"] = is_in_call
     return position
+
+
+def _stored_frame(place: Place, slots: list[Slot], *, is_in_call: bool) -> StoredFrame:
+    stored = StoredFrame(
+        statement=place.number, is_in_call=is_in_call, module=None, slots=[], variables=[], cells=[]
+    )
+    if place.has_inner_calls or any(slot.kind == "entry" for slot in slots):
+        stored["statement"] = _NO_STATEMENT
+        stored["target"] = list(Target(place.number, is_in_call, place.call, place.has_inner_calls))
+    return stored
+
+
+def _add_script(position: Position, script: Script, namespace: dict[str, Any]) -> None:
+    position.add("the script", script, f"`{script.label}`")
+    if script.names is namespace:
+        return
+    for name, value in script.variables().items():
+        position.frames[-1]["variables"].append(name)
+        position.add(name, value, f"`{name}` in `{script.label}`")
+
+
+def _add_home(position: Position, names: dict[str, Any], namespace: dict[str, Any]) -> None:
+    """Record where the globals of the last frame's function are."""
+    if names is namespace:
+        return
+    script = scripts.with_names(names)
+    if script is None:
+        position.frames[-1]["module"] = names["__name__"]
+    else:
+        position.add("the script", script, f"`{script.label}`")
 
 
 def _add_slot(position: Position, slot: Slot, value: Any, line: str) -> None:
@@ -118,6 +155,9 @@ def _add_slot(position: Position, slot: Slot, value: Any, line: str) -> None:
     elif slot.kind == "manager":
         contexts.check(value, line)
         subject = f"the `with` block at {line}"
+    elif slot.kind == "entry":
+        value = value.saved()
+        subject = f"the call at {line}"
     position.frames[-1]["slots"].append(slot.name)
     position.add(slot.name, value, subject)
 
@@ -140,6 +180,14 @@ def activations(
     return [_activation(stored, index, values, namespace) for index, stored in enumerate(frames)]
 
 
+def _target_of(stored: StoredFrame) -> Target:
+    if "target" in stored:
+        return Target(*stored["target"])
+    number = stored["statement"]
+    has_started = stored["is_in_call"] or any(name.startswith(f"{number}.") for name in stored["slots"])
+    return Target(number, stored["is_in_call"], has_inner_calls=not has_started)
+
+
 def _activation(
     stored: StoredFrame, index: int, values: Mapping[str, Any], namespace: dict[str, Any]
 ) -> Activation:
@@ -147,12 +195,18 @@ def _activation(
         names = {label: _name_of(index, label) for label in labels}
         return {label: values[name] for label, name in names.items() if name in values}
 
-    target = Target(stored["statement"], stored["is_in_call"])
-    activation = Activation(target, chosen(stored["slots"]))
+    activation = Activation(_target_of(stored), chosen(stored["slots"]))
     code = values.get(_name_of(index, "the code"))
-    if code is None:  # the cell itself, or the code under `%time`
+    script: Script | None = values.get(_name_of(index, "the script"))
+    if code is None and script is not None:
+        script.restore(chosen(stored["variables"]), namespace)
+        activation.script = script
+    if code is None:  # the cell itself, a script, or the code under `%time`
         return activation
-    activation.names = namespace if stored["module"] is None else vars(sys.modules[stored["module"]])
+    if script is not None:
+        activation.names = script.names
+    else:
+        activation.names = namespace if stored["module"] is None else vars(sys.modules[stored["module"]])
     activation.definition = function_copies.definition_of(code, activation.names, may_yield=True)
     if activation.definition is None:
         raise CannotResume(f"`{code.co_name}` has been edited since the cell was saved")

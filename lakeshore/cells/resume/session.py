@@ -16,6 +16,7 @@ from lakeshore.base.threads import in_background
 from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Aspect, Runner
 from lakeshore.cells.resume.databases import Databases
+from lakeshore.cells.resume.entries.calls import Entries
 from lakeshore.cells.resume.files.contents import FileContents
 from lakeshore.cells.resume.files.handles import OpenFiles
 from lakeshore.cells.resume.files.log_handlers import LogHandlers
@@ -115,6 +116,7 @@ class Session(abc.ABC):
         frameworks = next(aspect for aspect in aspects if isinstance(aspect, Frameworks))
         self._journal = next(aspect for aspect in aspects if isinstance(aspect, Journal))
         self.flow = Flow(self.namespace, file, self._on_point, self.start_again, frameworks)
+        self.flow.entries = Entries(self.flow, self)
 
     def _review_lost_work(self) -> None:
         """Name what earlier attempts have left in files, after all that can be undone has been undone."""
@@ -174,6 +176,12 @@ class Session(abc.ABC):
         """Give the reason to report if the cell does not reach a save point in time."""
         self._unreported = obstacle
 
+    def name_obstacle_at(self, depth: int, obstacle: str) -> None:
+        """Say why a call within `depth` loops cannot be saved, once that has cost a snapshot."""
+        self.expect_obstacle(obstacle)
+        if not depth and self._is_due(1):
+            self._report.note_obstacle(obstacle)
+
     def _tick(self) -> None:
         self._set_flags()
         self._journal.tick()
@@ -205,8 +213,7 @@ class Session(abc.ABC):
         line = where(point.body, point.place.statement.lineno)
         return (
             f"the statement at {line} cannot be saved while it runs. Split its work into the iterations of "
-            "a loop, in the cell or in a function without decorators. Call that function in a statement of "
-            "its own, such as `loss = fit(model)`"
+            "a loop, in the cell or in one of your functions"
         )
 
     def _on_point(self, point: Point) -> None:

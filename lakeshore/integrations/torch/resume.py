@@ -8,6 +8,7 @@ from typing import Final
 
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Rebuild
+from lakeshore.cells.resume.entries.wrapped import WRAPPERS, Wrappers
 from lakeshore.cells.resume.features import CLASSES, MODES, PATCHES, REDUCERS, SUPPORT, Mode, Support, Usage
 from lakeshore.cells.resume.process.trackers import TRACKERS, Connection
 from lakeshore.integrations.torch.snapshots import graphs, loaders, modes
@@ -35,6 +36,7 @@ REDUCERS.add("torch:inference_mode", lambda manager: Rebuild(type(manager), (man
 SUPPORT.add("torch", Support(managers=["sdpa_kernel"]), _NEEDS_KERNELS)
 for _name in ("autocast", "enable_grad", "inference_mode", "no_grad", "set_grad_enabled"):
     CLASSES.add(f"torch:{_name}", Usage.MANAGER)
+WRAPPERS.add("torch", Wrappers(compilers=("torch._dynamo",)))
 
 LIBRARY_ASPECTS.add("torch", graphs.Graphs)
 CLASSES.add("torch:Generator", Usage.RANDOM)

@@ -6,13 +6,12 @@ import __future__
 import ast
 import contextlib
 import functools
-import inspect
 import linecache
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
 from pathlib import Path
-from types import CodeType, FunctionType, MethodType
+from types import CodeType, FunctionType
 from typing import Any, Final, cast
 
 from lakeshore.analysis import bytecode, function_copies, modules
@@ -26,9 +25,11 @@ from lakeshore.cells.resume.calls.session import ADVANCE, ARGS, CODE, FUNCTION, 
 from lakeshore.cells.resume.calls.stream import RESULT, YIELDED, Stream
 from lakeshore.cells.resume.calls.whole_cell import WholeCellSession, as_call
 from lakeshore.cells.resume.calls.whole_names import RUNNER, STATEMENTS
+from lakeshore.cells.resume.entries.wrapped import wrapping_of
 from lakeshore.cells.resume.files import backups
+from lakeshore.cells.resume.flow import function_behind
 from lakeshore.cells.resume.job_session import latest_snapshot
-from lakeshore.cells.resume.process.user_code import UserCode
+from lakeshore.cells.resume.process.user_code import UserCode, home_of, layers_of
 from lakeshore.cells.settings import environment
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.project import module_origins, running
@@ -180,15 +181,14 @@ def _variables_for(fn: Any, args: list[Any], kwargs: dict[str, Any]) -> dict[str
         return _variables_for(fn.fn, args, kwargs)
     if type(fn) is functools.partial:
         return _variables_for(fn.func, [*fn.args, *args], fn.keywords | kwargs)
-    method = inspect.getattr_static(type(fn), "__call__", None)
-    if type(method) is FunctionType:
-        fn = MethodType(method, fn)
-    return {FUNCTION: fn, ARGS: list(args), KWARGS: dict(kwargs)}
+    return {FUNCTION: function_behind(fn), ARGS: list(args), KWARGS: dict(kwargs)}
 
 
 def _python_function(fn: Any) -> FunctionType | None:
-    plain = fn.__func__ if type(fn) is MethodType else fn
-    return plain if type(plain) is FunctionType else None
+    """Return the outermost function of the user's in a callable, or else the one within all decorators."""
+    users = wrapping_of(fn, (), lambda names: modules.is_users_module(names.get("__name__"))).functions
+    functions = [layer for layer in layers_of(fn) if type(layer) is FunctionType]
+    return next(iter(users or reversed(functions)), None)
 
 
 def _namespace_for(function: FunctionType | None) -> dict[str, Any]:
@@ -209,7 +209,7 @@ def _has_module(function: FunctionType) -> bool:
 
 def _as_own_code(function: FunctionType | None) -> contextlib.AbstractContextManager[None]:
     """Return a context in which the function's package is saved like the user's, even if it is installed."""
-    name = "" if function is None else str(function.__globals__.get("__name__", ""))
+    name = "" if function is None else home_of(function)
     package = name.partition(".")[0]
     is_library = modules.is_standard_or_ours(package) or package in registry.packages()
     if not package or is_library or modules.is_users_module(name):

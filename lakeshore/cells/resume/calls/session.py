@@ -110,10 +110,7 @@ class CallSession(JobSession):
                 "this generator can only be saved when it yields. Yield more often, or remove its decorators "
                 "and its `yield from`"
             )
-        return (
-            "the function cannot be saved while it runs. Give it a loop, or make its long call a statement "
-            "of its own, such as `loss = fit(model)`"
-        )
+        return "the function cannot be saved while it runs. Split its work into the iterations of a loop"
 
     def _load(self, state: State) -> None:
         # The snapshot has every variable that still existed, and the originals may be as large as a model.

@@ -84,6 +84,11 @@ class RunningLoops:
         self._held[key] = value
         return value
 
+    def passing(self, first: int, end: int, value: Any) -> Any:
+        """Free the slots of the operands before a value, and return that value."""
+        self._free(first, end)
+        return value
+
     def release(self, key: int, value: Any) -> Any:
         """Free the slot of a loop, and return its result."""
         del self._held[key]

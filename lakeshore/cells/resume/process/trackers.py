@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.base.integrations.features import Feature
+from lakeshore.cells import scripts
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process.user_code import UserCode, ignoring_errors
@@ -94,7 +95,8 @@ class Trackers(Aspect):
         code = UserCode.of_cell(self.session)
         if module.__name__ in code.identifiers:
             return True
-        return any(self.session.namespace.get(name) is module for name in code.identifiers)
+        namespaces = [self.session.namespace, *(script.names for script in scripts.running)]
+        return any(names.get(name) is module for names in namespaces for name in code.identifiers)
 
     def prepare(self, facts: dict[str, Run]) -> None:
         """Continue the runs."""

@@ -26,6 +26,7 @@ from lakeshore.analysis.parts import (
 from lakeshore.analysis.search import DEFINITIONS, Search
 from lakeshore.analysis.side_effects import SideEffects, side_effects_of
 from lakeshore.base.integrations import libraries
+from lakeshore.cells import scripts
 
 if TYPE_CHECKING:  # it imports cloudpickle, which `%load_ext lakeshore` should not wait for
     from lakeshore.cells.resume.aspects import Session
@@ -100,7 +101,8 @@ class UserCode:
     @classmethod
     def of_cell(cls, session: Session) -> UserCode:
         """Return the code that the cell of a session may run."""
-        return cls([Code(code, session.namespace) for code in codes_of_cell(session.cell["code"])])
+        codes = [Code(code, session.namespace) for code in codes_of_cell(session.cell["code"])]
+        return cls(codes + [Code(script.code, script.names) for script in scripts.running])
 
     @classmethod
     def of_value(cls, value: object) -> UserCode:

@@ -126,12 +126,19 @@ def _has_weights(torch: Any) -> bool:
 def write(saved: Saved) -> None:
     """Give this thread the modes that `read` has returned."""
     torch = importlib.import_module("torch")
-    for block in saved.inferences:
+    n_kept = len(saved.inferences)
+    for block in reversed(_open.inferences[n_kept:]):
+        block.manager.__exit__(None, None, None)
+    for block in saved.inferences[len(_open.inferences) :]:
         _write_autograd(torch, block.before)
         block.manager.__enter__()
     _write_autograd(torch, saved.autograd)
-    for _ in range(saved.nesting):
-        torch.autocast_increment_nesting()
+    nesting = torch.autocast_increment_nesting()
+    while nesting != saved.nesting:
+        step = (
+            torch.autocast_increment_nesting if nesting < saved.nesting else torch.autocast_decrement_nesting
+        )
+        nesting = step()
     torch.set_autocast_cache_enabled(saved.has_cache)
     for name, is_enabled in saved.kernels.items():
         getattr(torch._C, f"_set_sdp_use_{name}")(is_enabled)

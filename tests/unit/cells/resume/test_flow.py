@@ -9,7 +9,7 @@ import weakref
 
 import pytest
 from support.flow_attempts import Attempt, define, fresh
-from support.generated_loops import RESULT, START, generate
+from support.generated_loops import RESULT, START, generate, generate_script
 from support.long_form import LONG
 
 from lakeshore.functions.body import run_generator
@@ -76,6 +76,29 @@ def test_a_generator_that_the_cell_calls_resumes_anywhere(seed):
 @pytest.mark.parametrize("seed", range(25))
 def test_a_generated_cell_resumes_anywhere(seed):
     check(seed)
+
+
+@pytest.mark.parametrize("seed", range(200 if LONG else 6))
+def test_a_generated_script_resumes_anywhere(seed, tmp_path):
+    file = tmp_path / "train.py"
+    file.write_text(generate_script(seed))
+    name = ["'__main__'", None, "'train'"][seed % 3]
+    cell = f"import runpy\nresult = runpy.run_path({str(file)!r}, run_name={name})['result']"
+    expected = fresh(cell)["result"]
+    whole = Attempt(fresh()).run(cell)
+    assert whole.names["result"] == expected
+
+    choices = random.Random(seed)
+    longest = len(whole.lines) // 3 + 1
+    attempt = Attempt(fresh(), choices.randint(1, longest)).run(cell)
+    assert attempt.saved
+    file.write_text("result = 'edited'")
+    while attempt.saved:
+        saved = attempt.saved
+        attempt = Attempt(fresh(), choices.randint(1, longest))
+        attempt.restore(*saved)
+        attempt.run(cell)
+    assert attempt.names["result"] == expected
 
 
 def test_a_traceback_has_the_same_frames_and_positions():

@@ -1,0 +1,20 @@
+"""Save the user's code that a library starts: a function behind a decorator, a command, or a script.
+
+No snapshot has the frames of a library. The next attempt therefore makes the library's call again, and
+continues the user's code at the moment when the library would start it. That moment is the *entry*. The
+library thereby sets up its own state as before, such as the mode of `torch.no_grad` or click's context.
+
+The way to the entry runs twice, so it must be harmless and end as it did before. If the first attempt shows
+that it is not, the user's code gets no save points. If only the next attempt can tell, the cell starts again.
+
+===============  ====================================================================================
+`calls`          `Entries`, which `flow` asks about each call. `budget` limits its cost.
+`first_call`     The steps of a call, and `repeated_call` those of the next attempt. `records` is stored.
+`wrapped`        Which of the user's functions a callable may start. Integrations add their launchers.
+`prologues`      Takes over the first call of each such function.
+`runners`        The same for the code that ``%run`` and `runpy` execute.
+`passage`        What the library has done on its way to the entry, and whether it can do that again.
+`contents`       Reads and replaces the contents of the objects that the library holds.
+`process_state`  Returns the process to the start of the call, and afterwards to the snapshot.
+===============  ====================================================================================
+"""

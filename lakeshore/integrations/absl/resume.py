@@ -1,0 +1,7 @@
+"""Let snapshots enter the function of `absl.app.run`."""
+
+from __future__ import annotations
+
+from lakeshore.cells.resume.entries.wrapped import WRAPPERS, Wrappers
+
+WRAPPERS.add("absl", Wrappers(launchers=["run"]))

@@ -1,0 +1,1 @@
+"""The commands of click start the user's functions."""

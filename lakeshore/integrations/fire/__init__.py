@@ -1,0 +1,1 @@
+"""Python Fire starts the user's functions and methods."""

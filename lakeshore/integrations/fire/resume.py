@@ -1,0 +1,7 @@
+"""Let snapshots enter the component of `fire.Fire`."""
+
+from __future__ import annotations
+
+from lakeshore.cells.resume.entries.wrapped import WRAPPERS, Wrappers
+
+WRAPPERS.add("fire", Wrappers(launchers=["Fire"]))

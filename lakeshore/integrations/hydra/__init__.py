@@ -1,0 +1,1 @@
+"""Hydra starts the user's function with a configuration, in an output directory of its own."""

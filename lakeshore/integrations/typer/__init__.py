@@ -1,0 +1,1 @@
+"""The applications of Typer start the user's functions."""
