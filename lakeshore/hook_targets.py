@@ -12,8 +12,14 @@ if TYPE_CHECKING:
     from lakeshore.cells.call_settings.rank_seeds import seeded_states, starting_from
     from lakeshore.cells.call_settings.sender import read
     from lakeshore.cells.call_values import as_variable
+    from lakeshore.cells.clients.of_calls.files import opened_files
     from lakeshore.cells.clients.of_calls.job import using
-    from lakeshore.cells.clients.of_calls.sending import ClientSender, may_have_keys, without_keys
+    from lakeshore.cells.clients.of_calls.sending import (
+        ClientSender,
+        may_have_keys,
+        names_client,
+        without_keys,
+    )
     from lakeshore.cells.ending import keeping
     from lakeshore.cells.frames import packed_frames
     from lakeshore.cells.generators import kept
@@ -40,6 +46,8 @@ if TYPE_CHECKING:
     call_hooks.starting_from = starting_from
     client_hooks.client_sender = ClientSender
     client_hooks.may_have_keys = may_have_keys
+    client_hooks.names_client = names_client
+    client_hooks.opened_files = opened_files
     client_hooks.using_clients = using
     client_hooks.without_keys = without_keys
     frame_hooks.packed_frames = packed_frames

@@ -563,13 +563,14 @@ class Thunk:
             needs = self._needs_beyond(described.get("needs"))
             call = sending.Call(self.fn, self._arguments, needs, cfg)
             described = sending.with_project(described, call, plane, split, batch)
+        has_clients = "clients" in described
         placement = None if plane is None else host_of(plane).placement()
         if placement is not None:
             cfg["origin"] = {"folder": working_folder(), **cfg.get("origin", {}), **placement}
-            files = self._file_options(cfg["origin"]["folder"], plane, shared, split)
+            files = self._file_options(cfg["origin"]["folder"], plane, shared, split, has_clients)
             cfg.update(cast("JobConfig", files))
         elif plane is not None and hasattr(plane, "token_user"):
-            cfg.update(self._standby_options(plane, shared, split))
+            cfg.update(self._standby_options(plane, shared, split, has_clients))
         context = active_context()
         prefix = "" if context is None else context.prefix
         if parent is None and context is not None:
@@ -579,7 +580,9 @@ class Thunk:
             content = tuple(dict.fromkeys([*content, *cfg.pop("holds")]))
         return Envelope(id, described, args, kwargs, prefix, key, cfg, parent, 1, content, ACCEPTS)
 
-    def _standby_options(self, plane: Plane, batch: dict[Any, Any] | None, split: Split | None) -> JobConfig:
+    def _standby_options(
+        self, plane: Plane, batch: dict[Any, Any] | None, split: Split | None, has_clients: bool
+    ) -> JobConfig:
         """Return the options that send the files of a job with an owner. See `lakeshore.shipping.standby`."""
         from lakeshore.shipping import standby  # only a submit to a control plane needs it
 
@@ -588,11 +591,16 @@ class Thunk:
         folder = working_folder() if standby.is_needed(plane) else None
         if folder is None:
             return {}
-        files = cast("JobConfig", self._file_options(folder, plane, batch, split))
+        files = cast("JobConfig", self._file_options(folder, plane, batch, split, has_clients))
         return files | {"standby": standby.option_for(folder, "function")}
 
     def _file_options(
-        self, folder: str | None, plane: Plane | None, batch: dict[Any, Any] | None, split: Split | None
+        self,
+        folder: str | None,
+        plane: Plane | None,
+        batch: dict[Any, Any] | None,
+        split: Split | None,
+        has_clients: bool,
     ) -> FileOptions:
         """Return the options that send the call's files and modules from `folder` to a host."""
         # Only a submit to a host needs these modules.
@@ -610,7 +618,9 @@ class Thunk:
         if key not in batch:
             batch[key] = CallFiles(Path(folder), self.fn, plane, warn_user)
         files: CallFiles = batch[key]
-        return files.options(self._arguments(), split)
+        arguments = self._arguments()
+        opened = client_hooks.opened_files([self.fn, *arguments]) if has_clients else []
+        return files.options([*arguments, *opened], split)
 
     def _needs_beyond(self, of_function: Needs | None) -> Needs | None:
         """Return what the call needs from the user's project, given what its function does."""

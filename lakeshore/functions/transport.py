@@ -125,8 +125,12 @@ def describe(
     kwargs = kwargs or {}
     if transport == "ref" or (transport == "auto" and not args and not kwargs):
         reference = by_reference(fn, force=transport == "ref")
-        if reference is not None:
-            return reference if strings is None or transport == "ref" else with_needs(reference, strings)
+        if reference is not None and (strings is None or transport == "ref"):
+            return reference
+        if reference is not None and strings is not None:
+            reference = with_needs(reference, strings)
+            if plane is None or not _changes_client(reference):
+                return reference
         if transport == "ref":
             raise TransportError(
                 f"cannot send {label_of(fn)}() by reference (as a name to import), because a worker cannot "
@@ -200,6 +204,12 @@ def with_needs(reference: dict[str, Any], strings: frozenset[str]) -> dict[str, 
     return {**reference, "needs": needs_of_module(reference["module"], strings)}
 
 
+def _changes_client(reference: Mapping[str, Any]) -> bool:
+    """Return whether the changes to a module may have a client's credential. Only a pickle can hide that."""
+    changes = reference["needs"].fields.get("changes") if "needs" in reference else None
+    return changes is not None and _is_of_notebook() and client_hooks.names_client(changes)
+
+
 class _Pickled(NamedTuple):
     """A call's pickle. `clients` is the envelope's field of that name, if the call needs one."""
 
@@ -251,7 +261,7 @@ class _Call(NamedTuple):
         attempts = itertools.product((False, True) if may_have_clients else (False,), MANNERS)
         failures: dict[bool, CaptureError] = {}
         for has_reducers, manner in sorted(attempts, key=lambda each: _imports_modules(each[1])):
-            options = {"strings": strings, "manner": manner}
+            options: dict[str, Any] = {"strings": strings, "manner": manner}
             try:
                 if has_reducers:
                     return self._with_clients(kind, options, has_reducers=True)

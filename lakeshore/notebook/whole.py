@@ -1,7 +1,6 @@
 """Wrap a whole cell in a function that is pickled by value and that a worker runs as module-level code.
 
-Stored jobs refer to this module and to `start` by name. Workers import the module, so it must not need
-IPython.
+Stored jobs refer to this module and to `start` by name. Workers import it, so it must not need IPython.
 """
 
 from __future__ import annotations

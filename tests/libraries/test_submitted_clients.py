@@ -2,7 +2,14 @@
 
 import pytest
 from support.resuming import ALWAYS, CRASH, n_crashes, times_run
-from support.same_inputs import TYPED, assert_no_key_is_stored, notebook_with_workers
+from support.same_inputs import (
+    ENGINE,
+    TABLE,
+    TYPED,
+    TYPED_KEY,
+    assert_no_key_is_stored,
+    notebook_with_workers,
+)
 
 pytest.importorskip("sqlalchemy")
 pytestmark = pytest.mark.slow
@@ -29,6 +36,15 @@ def ingest(n):
     assert (n_crashes(notebook), times_run(notebook, 0)) == (1, 1)
 
 
+def test_a_connection_without_a_commit_is_named_and_leaves_no_lock(notebook):
+    add = "x = x.connect()\ndef add(a): x.exec_driver_sql(f'insert into t values ({a})')"
+    notebook.enter({}, TABLE + ENGINE + add)
+    notebook.call("add(1)")
+    assert "Call `commit()` in the job" in notebook.log()
+    notebook.ok("add(2)", "x.commit()")
+    assert notebook.kernel.value("sorted(x.exec_driver_sql('select a from t').scalars())") == [2, 7, 8]
+
+
 def test_a_sweep_stores_no_key_of_a_session_within_large_data(notebook):
     pytest.importorskip("requests")
     set_up = f"""
@@ -43,6 +59,17 @@ def size(rows, n):
     assert notebook.call("[size(rows, n) for n in range(2)]") == notebook.kernel.value(
         "[size(rows, n) for n in range(2)]"
     )
+    assert_no_key_is_stored(notebook)
+
+
+def test_a_session_of_an_editable_package_gets_its_key_without_storing_it(notebook):
+    pytest.importorskip("requests")
+    api = "import os\nsession = None\n"
+    api += "def ask(): return session.get(os.environ['MOCK_URL']).json()"
+    log_in = "import requests\nfrom lab import api\napi.session = requests.Session()\n"
+    log_in += f"api.session.headers['Authorization'] = 'Bearer ' + {TYPED}"
+    notebook.enter({"lab/api.py": api}, log_in)
+    assert notebook.call("api.ask()") == ["/", TYPED_KEY[-8:]]
     assert_no_key_is_stored(notebook)
 
 

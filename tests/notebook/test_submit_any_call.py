@@ -102,6 +102,13 @@ def test_any_call_is_found_under_its_variable(notebook, name):
         assert notebook.kernel.value("_lakeshore")[-6:] in notebook.kernel.run("%lakeshore show job").text
 
 
+def test_a_script_before_a_call_is_said_to_run_in_the_kernel(notebook):
+    notebook.enter(FILES, "def report(total): return total")
+    seen = notebook.kernel.run("%%lakeshore submit q --text\n%run train.py\njob = report(total)")
+    assert "runs in the kernel, including %run on line 2" in seen.text
+    assert notebook.result() == 10
+
+
 def test_a_method_leaves_the_notebooks_variable_unchanged(notebook):
     notebook.enter({}, TRAINER, "total = 'of the notebook'")
     submit(notebook, "total = trainer.fit(5)")

@@ -1,8 +1,12 @@
 """What a submitted call does with the notebook's clients. `support.same_inputs` lists their kinds."""
 
+import contextlib
+
 import pytest
 from support.resuming import ALWAYS, CRASH, n_crashes, times_run
-from support.same_inputs import TABLE, TYPED, TYPED_KEY, assert_no_key_is_stored, notebook_with_workers
+from support.same_inputs import TABLE, TEXT, TYPED, TYPED_KEY, assert_no_key_is_stored, notebook_with_workers
+from support.stored_texts import assert_not_stored
+from support.team import Lab
 
 pytestmark = pytest.mark.slow
 
@@ -142,3 +146,27 @@ def ingest(n):
     notebook.call("ingest(0)")  # the process has now imported the module without the recorders
     assert notebook.call("ingest(5)", flags="-q --resume") == [(1,)]
     assert (n_crashes(notebook), times_run(notebook, 0)) == (1, 1)
+
+
+@pytest.mark.long
+def test_a_worker_without_the_notebooks_disk_gets_its_files_but_no_key(tmp_path, monkeypatch):
+    set_up = f"""
+os.mkdir('project'), os.chdir('project')
+{TABLE}{TEXT}
+import httpx
+lines = open('rows.txt')
+client = httpx.Client(headers={{'Authorization': 'Bearer ' + os.environ['TEAM_KEY']}})
+def read():
+    return {ROWS}, lines.readline(), client.headers['Authorization'][-4:]
+"""
+    monkeypatch.setenv("TEAM_KEY", TYPED_KEY)
+    with contextlib.closing(Lab(tmp_path, monkeypatch)) as lab:
+        lab.serve()
+        kernel = lab.notebook("ana")
+        kernel.ok(set_up, "%%lakeshore submit gpu -q\njob = read()")
+        kernel.ok("import lakeshore\nq = lakeshore.SyncQueue('gpu')\nother = q.submit(lakeshore.thunk(read))")
+        (lab.home("ana") / "project").rename(lab.home("ana") / "hidden")
+        lab.workers()
+        for name in ("job", "other"):
+            assert kernel.value(f"tuple(q.result({name}, timeout=120))") == ([7, 8], "a\n", TYPED_KEY[-4:])
+        assert_not_stored(lab.home("server"), TYPED_KEY, control="%%lakeshore")

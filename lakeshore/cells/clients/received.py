@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
+from lakeshore.base.integrations.features import Feature
+
 T = TypeVar("T")
+
+DRIVERS: Final = Feature[Callable[[Any], Any]]("clients")
+"""For the classes that wrap a driver's connection, the function that returns it, or None if it is closed."""
 
 collected: Final[ContextVar[list[Any] | None]] = ContextVar("lakeshore_received_clients", default=None)
 

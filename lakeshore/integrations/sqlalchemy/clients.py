@@ -108,6 +108,10 @@ def closed_connection(kind: Any, engine: Any) -> Any:
     return connection
 
 
+def _driver_of(connection: Any) -> Any:
+    return None if connection.closed else connection.connection.dbapi_connection
+
+
 def _refuse_transaction(transaction: Any, _: object) -> None:
     if transaction.is_active:
         raise Obstacle("it is an open transaction. Commit it after each change")
@@ -128,5 +132,6 @@ CLIENTS.add(
     ),
 )
 CLIENTS.add("sqlalchemy.engine:Connection", Client(_reduce_connection))
+received.DRIVERS.add("sqlalchemy.engine:Connection", _driver_of)
 CLIENTS.add("sqlalchemy.orm:Session", Client(_refuse_session))
 CLIENTS.add("sqlalchemy.engine:Transaction", Client(_refuse_transaction))

@@ -24,6 +24,7 @@ from typing import Any
 from IPython.core.error import UsageError
 
 from lakeshore import settings, wire
+from lakeshore.analysis.parsing import future_flags
 from lakeshore.analysis.scopes import as_module, awaits, loads, yields
 from lakeshore.base import hooks, posix
 from lakeshore.base.text import age, size, timestamp
@@ -179,10 +180,12 @@ def _add_files(plan: planner.Plan, calls: list[Call], queue: str, plane: Plane) 
     is_on_host = host_of(plane).placement() is not None
     if not is_on_host and not (standby.is_needed(plane) and working_folder() is not None):
         return
-    from lakeshore.shipping.shipment import Shipment  # local jobs do not need these
+    from lakeshore.cells.clients.of_calls.files import opened_files  # local jobs do not need these
+    from lakeshore.shipping.shipment import Shipment
     from lakeshore.shipping.standby_limits import limits_for
 
     used = [plan.code, *(part for call in calls for part in (call.fn, *call.args, *call.kwargs.values()))]
+    used += opened_files(used)
     if is_on_host:
         files: JobConfig = {"files": Shipment(Path.cwd(), used, plane=plane)}
     else:
@@ -235,7 +238,7 @@ def _register_source(plan: planner.Plan, code: source.Source) -> None:
 
 
 def _warn_of_local_work(plan: planner.Plan) -> None:
-    warning = hints.local_work(plan.local.body, plan.label)
+    warning = hints.local_work(plan.local.body, plan.label, counts_scripts=True)
     if warning:
         say([warning])
         sys.stdout.flush()  # show the warning before the local code blocks the kernel
@@ -360,7 +363,7 @@ def _make_calls(
         elif options.keep != ():
             call.cfg["keep"] = {"names": list(options.keep or ())}
         if options.resume:
-            setattr(function, STATEMENTS, plan.statements)
+            setattr(function, STATEMENTS, (plan.statements, flags | future_flags(code.tree)))
             if "keep" in call.cfg:
                 call.cfg["keep"]["assigned"] = sorted(code.bound)
         return call, [call]

@@ -88,7 +88,7 @@ def add_submit(p: Parser) -> None:
     add(
         "--resume",
         action="store_true",
-        help="take snapshots of the function while it runs, and continue from the latest one after a crash",
+        help="take snapshots of the job while it runs, and continue from the latest one after a crash",
     )
     add(
         "--ranks",

@@ -25,14 +25,18 @@ _UNCHANGING = (
 _ITEMS_CHECKED = 100
 
 
-def local_work(statements: Sequence[ast.stmt], job: str) -> str | None:
-    """Return a warning if the statements before the call `job` contain a loop or a training call."""
+def local_work(statements: Sequence[ast.stmt], job: str, *, counts_scripts: bool = False) -> str | None:
+    """Return a warning if the statements before the call `job` have a loop, a training call or a script."""
     for node in own_nodes(ast.Module(list(statements), [])):
         match node:
             case ast.For() | ast.AsyncFor() | ast.While():
                 what = "the loop"
             case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name)) if _TRAINS.fullmatch(name):
                 what = f"{name}(…)"
+            case ast.Call(func=ast.Attribute(attr="run_line_magic"), args=[ast.Constant("run"), *_]) if (
+                counts_scripts
+            ):
+                what = "%run"
             case _:
                 continue
         first = statements[0].lineno

@@ -7,7 +7,6 @@ import sqlite3
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from lakeshore.base.integrations import libraries
 from lakeshore.base.integrations.imports import patched
 from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.cells.call_settings import private_file
@@ -42,15 +41,17 @@ def _take_keys(file: str | None) -> None:
 def _release(client: Any, kind: kinds.Client, note: Callable[[str], object]) -> None:
     """Complete a client's files. Until the garbage collector closed it, it could keep a database locked."""
     kind.settle(client)
-    db = client
-    if libraries.is_instance(client, "sqlalchemy.engine", "Connection"):
-        db = None if client.closed else client.connection.dbapi_connection
-    elif kind.database(client) is None:
+    driver_of = received.DRIVERS.for_class(type(client))
+    if driver_of is None and kind.database(client) is None:
         return
+    db = client if driver_of is None else driver_of(client)
     if isinstance(db, sqlite3.Connection) and db.in_transaction:
         note(
             "the job's uncommitted changes to a database were rolled back, because the job had its own copy "
             "of the notebook's connection. Call `commit()` in the job"
         )
-    close = getattr(client, "close", None) or client.dispose
-    close()
+    close = getattr(client, "close", None)
+    if close is None:  # a pool, which connects again only when it is used
+        kind.reopen(client)
+    else:
+        close()

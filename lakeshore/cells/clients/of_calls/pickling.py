@@ -159,11 +159,8 @@ def _is_left_to_call(obj: object) -> bool:
     kind = type(obj)
     if issubclass(kind, _CODE) or kind is lazy_imports.LAZY_IMPORT:
         return True
-    return (type(kind) is type and kind in named_types.KINDS) or arrays.is_array(obj) or _is_mapped(obj)
-
-
-def _is_mapped(obj: object) -> bool:
-    return arrays.mapping_of(obj) is not None
+    is_data = arrays.is_array(obj) or arrays.mapping_of(obj) is not None
+    return is_data or (type(kind) is type and kind in named_types.KINDS)
 
 
 @functools.cache

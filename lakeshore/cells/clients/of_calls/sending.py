@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterable
 from types import SimpleNamespace
 from typing import Any, TypedDict
 
+from lakeshore.base.integrations import registry
 from lakeshore.cells.call_settings.sender import _file_with
 from lakeshore.cells.clients import credentials, kinds, lending, search
 from lakeshore.cells.clients.of_calls.pickling import NAME, CallTable, ClientPickler, Rules, with_clients
 from lakeshore.cells.pickling.reducers import REDUCERS
 from lakeshore.errors import CaptureError
 from lakeshore.functions.capture import Captured
-from lakeshore.functions.pickler import Pickler
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
@@ -34,6 +34,12 @@ def may_have_keys(classes: Iterable[type]) -> bool:
     )
 
 
+def names_client(pickled: bytes) -> bool:
+    """Return whether an ordinary pickle names a library that pickles its clients with their credentials."""
+    named = (package for package in registry.imported() if package.encode() in pickled)
+    return any(kind.has_own_pickle for kind in kinds.CLIENTS.declared(named))
+
+
 class ClientSender:
     """Pickles one call for a plane. `captured` returns the arguments and the variables that the call has."""
 
@@ -46,7 +52,7 @@ class ClientSender:
         self._rules = Rules(table, {id(each.value) for each in self._variables})
         self._clients: list[Any] = []
 
-    def pickler(self, kind: type[Pickler], *, has_reducers: bool, copies_modules: bool) -> Callable[..., Any]:
+    def pickler(self, kind: Any, *, has_reducers: bool, copies_modules: bool) -> Callable[..., Any]:
         """Return what creates a pickler like `kind`. It replaces no credentials before `finds_keys`."""
         rules = self._rules = Rules(self._rules.table, self._rules.variables, has_reducers, copies_modules)
         return lambda *args, **kwargs: with_clients(kind)(*args, rules=rules, **kwargs)

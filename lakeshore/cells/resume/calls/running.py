@@ -1,7 +1,6 @@
 """Run a submitted call as a cell that takes snapshots, in a process that runs no other job meanwhile."""
 
 from __future__ import annotations
-import __future__
 
 import ast
 import contextlib
@@ -47,8 +46,6 @@ from lakeshore.worker.running.state import RunState
 
 _FILE: Final = str(Path(__file__).with_name("<call>"))
 """The file name of the cell. It is within the package, so that tracebacks omit its frame."""
-
-_FUTURES: Final = __future__.annotations.compiler_flag  # the other features are always on
 
 
 class ResumingCall:
@@ -121,12 +118,13 @@ class ResumingCall:
 
     def _run_cell(self, function: FunctionType, code: CodeType, source: str) -> Any:
         """Run the statements of a whole cell in place of its `code`, once its function has prepared that."""
-        statements = [each for each in vars(function)[STATEMENTS].body if not is_future_import(each)]
+        whole, flags = vars(function)[STATEMENTS]
+        statements = [each for each in whole.body if not is_future_import(each)]
         tree = as_call(ast.Module(statements or [ast.Pass(lineno=1, col_offset=0)], []))
         strings = list(bytecode.string_literals(code))
         cell = self._cell(ast.unparse(tree), code.co_filename, function, strings)
         with _showing({code.co_filename: f"# {source}"}):  # its first line is the magic
-            return self._run(WholeCellSession, cell, tree, code.co_flags & _FUTURES, function.__globals__)
+            return self._run(WholeCellSession, cell, tree, flags, function.__globals__)
 
     def _run(
         self,
@@ -236,13 +234,17 @@ def _obstacle_of(function: FunctionType | None, fn: Callable[..., Any]) -> str |
 def _showing(sources: Mapping[str, str]) -> Iterator[None]:
     """Put the sources of the pickled functions where `function_copies` and tracebacks look for them."""
     before = {file: linecache.cache[file] for file in sources.keys() & linecache.cache.keys()}
-    for file, text in sources.items():
-        lines = [f"{line}\n" for line in text.split("\n")]
-        linecache.cache[file] = (len(text), None, lines, file)
+    shown = {
+        file: (len(text), None, [f"{line}\n" for line in text.split("\n")], file)
+        for file, text in sources.items()
+    }
+    linecache.cache.update(shown)
     try:
         yield
-    finally:
-        linecache.cache.update(before)
+    finally:  # a whole cell has put its own lines there for its traceback
+        linecache.cache.update(
+            {file: before[file] for file in before if linecache.cache.get(file) is shown[file]}
+        )
 
 
 @contextlib.contextmanager
