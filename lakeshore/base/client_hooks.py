@@ -9,8 +9,7 @@ from typing import Any
 
 from lakeshore.base.hooks import _lazy
 
-client_sender: Callable[[Any, Callable[[], Iterable[Any]]], Any]
-client_sender = _lazy("cells.clients.of_calls.sending", "ClientSender")
+client_sender: Callable[[Any, Iterable[Any]], Any] = _lazy("cells.clients.of_calls.sending", "ClientSender")
 may_have_keys: Callable[[Iterable[type]], bool] = _lazy("cells.clients.of_calls.sending", "may_have_keys")
 names_client: Callable[[bytes], bool] = _lazy("cells.clients.of_calls.sending", "names_client")
 opened_files: Callable[[Iterable[Any]], list[Path]] = _lazy("cells.clients.of_calls.files", "opened_files")

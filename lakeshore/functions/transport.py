@@ -282,7 +282,7 @@ class _Call(NamedTuple):
 
     def _with_clients(self, kind: type[Pickler], options: dict[str, Any], *, has_reducers: bool) -> _Pickled:
         """Pickle the call without the credentials of its clients."""
-        sender = client_hooks.client_sender(self.plane, lambda: capture.captured(*self[:3]))
+        sender = client_hooks.client_sender(self.plane, capture.captured(self.body, self.args, self.kwargs))
         copies_modules = not _imports_modules(options["manner"])
         make = sender.pickler(kind, has_reducers=has_reducers, copies_modules=copies_modules)
         pickled = self._dumped(functools.partial(make, **options))

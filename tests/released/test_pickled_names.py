@@ -19,6 +19,7 @@ PICKLED = {
     "cells.bulks.transfer": "Loaded load_bulk",
     "cells.call_values": "load",
     "cells.clients.calls": "Recorded",
+    "cells.clients.credentials": "resolve",
     "cells.clients.cursors": "_State create update",
     "cells.clients.idle": "ended_executor",
     "cells.clients.kinds": "blank",

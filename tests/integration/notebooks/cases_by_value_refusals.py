@@ -13,31 +13,33 @@ refused(
 )
 refused("get_ipython itself", ["get_ipython"], "def job(): return get_ipython().execution_count")
 refused(
-    "lock in an object",
+    "held lock in an object",
     [r"my_cache\.guard", "RLock", "line 2"],
     """
     import threading
     class Cache:
         def __init__(self): self.guard = threading.RLock()
     my_cache = Cache()
+    my_cache.guard.acquire()
     """,
     "def job():\n    return my_cache is not None",
 )
 refused(
-    "lock in a container in a closure",
+    "held lock in a container in a closure",
     [r"deep\['a'\]\[0\]", "lock", "closure variable"],
     """
     def make():
         deep = {'a': [threading.Lock()]}
+        deep['a'][0].acquire()
         def job(): return deep
         return job
     job = make()
     """,
 )
 refused(
-    "open file",
+    "open device",
     ["handle", "open file", "path"],
-    "handle = open('/etc/hostname')",
+    "import os\nhandle = open(os.devnull)",
     "def job(): return handle.read()",
 )
 refused(
@@ -82,8 +84,8 @@ refused(
     "import sqlite3\nconn = sqlite3.connect(':memory:')\ndef helper(): return conn",
     "def job(): return helper()",
 )
-refused("in an argument", [r"args\[0\]", "lock"], "def job(x): return x\nargs = ({'l': threading.Lock()},)")
-refused("default", ["'lk'", "default"], "def job(lk=threading.Lock()): return lk")
+refused("in an argument", [r"args\[0\]", "socket"], "def job(x): return x\nargs = ({'s': sock},)")
+refused("default", ["'given'", "default"], "def job(given=sock): return given")
 refused(
     "widget",
     ["slider", "widget"],
@@ -103,9 +105,9 @@ refused(
 )
 refused(
     "class attribute",
-    ["Holder", "lock"],
-    "class Holder:\n    lock = threading.Lock()",
-    "def job(): return Holder.lock",
+    ["Holder", "socket"],
+    "class Holder:\n    connection = sock",
+    "def job(): return Holder.connection",
 )
 refused(
     "executor",
@@ -141,10 +143,10 @@ cases.works(
     "def job(): return str(caught)",
 )
 refused(
-    "thread local",
-    ["local_state", "line 1", "threads"],
-    "import threading\nlocal_state = threading.local()",
-    "def job(): return local_state.x",
+    "lock",
+    ["guard", "line 1", "threads"],
+    "import threading\nguard = threading.Lock()",
+    "def job(): return guard.locked()",
 )
 _GUARDED = """
 import dataclasses, threading
@@ -152,13 +154,14 @@ import dataclasses, threading
 class Guarded:
     lock: object = dataclasses.field(default_factory=threading.Lock)
 g0 = Guarded()
+g0.lock.acquire()
 """
 
 for _name, _made, _shown in (
     ("coroutine", "async def _c(): ...\nhalf_coro = _c()\n", "half_coro"),
     ("async generator", "async def _a(): yield 1\nhalf_agen = _a()\n", "half_agen"),
-    ("async lock", "import asyncio\nalock = asyncio.Lock()\n", "alock"),
-    ("process", "import subprocess\nproc = subprocess.Popen(['true'])\nproc.wait()\n", "proc"),
+    ("async queue", "import asyncio\nitems0 = asyncio.Queue()\n", "items0"),
+    ("process", "import subprocess\nproc = subprocess.Popen(['true'])\n", "proc"),
     ("cursor", "import sqlite3\ncursor = sqlite3.connect(':memory:').cursor()\n", "cursor"),
     ("temporary file", "import tempfile\nntf = tempfile.NamedTemporaryFile()\n", "ntf"),
     ("run context", "from lakeshore.context import current\nctx0 = current()\n", "ctx0"),
@@ -166,8 +169,8 @@ for _name, _made, _shown in (
     ("map over a generator", "lazy0 = map(str, (i for i in range(3)))\n", "lazy0"),
     ("traceback", "try: 1 / 0\nexcept ZeroDivisionError as e: trace0 = e.__traceback__\n", "trace0"),
     ("main module", "import __main__ as main0\n", "main0"),
-    ("zip file", "import io, zipfile\nzip0 = zipfile.ZipFile(io.BytesIO(), 'w')\n", "zip0"),
-    ("lock in a dataclass", _GUARDED, "g0"),
+    ("zip file", "import zipfile\nzip0 = zipfile.ZipFile(tempfile.TemporaryFile(), 'w')\n", "zip0"),
+    ("held lock in a dataclass", _GUARDED, "g0"),
     ("worker thread", "from lakeshore import *\nwt0 = WorkerThread(SyncQueue('x'))\n", "wt0"),
 ):  # fmt: skip
     refused(

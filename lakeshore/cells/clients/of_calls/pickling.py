@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import io
+import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass
 from types import CellType, CodeType, FunctionType, ModuleType
@@ -131,6 +132,8 @@ class ClientPickler(Pickler):
     def _reduce_variable(self, obj: Any) -> Any:
         self.last = obj
         self.risky = True
+        if issubclass(type(obj), subprocess.Popen) and obj.returncode is None:  # a copy would report success
+            raise Culprit("a running program cannot be sent to another process")
         self._reducers.root = obj if id(obj) in self.rules.variables else None
         reduced = self._reducers.reducer_override(obj)
         make = reduced[0] if type(reduced) is tuple else None

@@ -41,14 +41,14 @@ def names_client(pickled: bytes) -> bool:
 
 
 class ClientSender:
-    """Pickles one call for a plane. `captured` returns the arguments and the variables that the call has."""
+    """Pickles one call for a plane. `captured` has the call's arguments and the values that it reads."""
 
-    def __init__(self, plane: Plane, captured: Callable[[], Iterable[Captured]]) -> None:
+    def __init__(self, plane: Plane, captured: Iterable[Captured]) -> None:
         found = capabilities(plane)
         table = CallTable({}, shares_files=found.path is not None or found.in_memory)
         self._plane = plane
         self._is_hosted = host_of(plane).placement() is not None
-        self._variables = [each for each in captured() if _is_variable(each)]
+        self._variables = [each for each in captured if _is_variable(each)]
         self._rules = Rules(table, {id(each.value) for each in self._variables})
         self._clients: list[Any] = []
 
