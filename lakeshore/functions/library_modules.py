@@ -26,7 +26,7 @@ def reduce_library_module(module: ModuleType) -> Any:
     if _is_attribute(module, parent, leaf):
         return getattr, (_follow(parent), leaf)
     place = None if sys.modules.get(name) is module else markers.place_of_module(module)
-    return place and (getattr, (sys.modules[place.module], *place.steps))
+    return None if place is None else (getattr, (sys.modules[place.module], place.steps[0]))
 
 
 def _import_name(module: ModuleType, name: str) -> str | None:

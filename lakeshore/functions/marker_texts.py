@@ -36,4 +36,4 @@ def announce(places: Sequence[Place], pickler: pickle.Pickler, file: io.BytesIO)
     names = (f"{module}\n{name}\n".encode() for module, (name,) in places)
     file.writelines(pickle.GLOBAL + name + pickle.MEMOIZE + pickle.POP for name in names)
     texts = [place.read() for place in places]
-    pickler.memo = {id(text): (number, text) for number, text in enumerate(texts)}  # type: ignore[assignment]
+    pickler.memo = {id(text): (number, text) for number, text in enumerate(texts)}

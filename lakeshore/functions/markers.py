@@ -196,7 +196,7 @@ def place_of(obj: object) -> Place | None:
 
 def _is_rebuilt_by_class(obj: Any) -> bool:
     """Return whether a class says how to load its instances. A mere name may not be that of the global."""
-    if type(obj).__reduce__ is object.__reduce__:
+    if not any("__reduce__" in vars(base) for base in type(obj).__mro__[:-1]):
         return False
     try:
         return type(obj.__reduce__()) is not str

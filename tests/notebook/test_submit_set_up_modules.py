@@ -62,6 +62,12 @@ def test_a_job_returns_an_instance_of_an_imported_module(nb):
     assert nb.ok("model = %lakeshore result job --timeout 60", "type(model) is work.Model") == "True"
 
 
+def test_a_job_returns_the_globals_of_a_script(nb):
+    nb.enter({"train.py": "total = 3"}, "from runpy import run_path")
+    nb.submit("run_path('train.py')")
+    assert nb.ok("names = %lakeshore result job --timeout 60", "names['total']") == "3"
+
+
 def test_a_change_that_cannot_be_pickled_is_refused(nb):
     source = (
         registering("s", "registry.register('s', int)") + "rows = None\ndef first():\n    return next(rows)"
@@ -81,3 +87,21 @@ def test_the_refusal_for_a_librarys_function_names_the_users_variable(nb):
     seen = nb.kernel.run(f"%%lakeshore submit {nb.queue}\njob = train()")
     assert seen.status == "error" and "the global 'counted'" in seen.text, seen.text
     assert "state" not in seen.text.replace("execution state", "")
+
+
+def test_a_configuration_that_cannot_be_copied_is_not_replaced_by_defaults(nb):
+    library = (
+        "bound = {}\ndef parse(**values):\n    bound.update(values)\ndef _bound():\n    return bound\n"
+        "def configurable(function):\n    return lambda: function(**_bound())"
+    )
+    (packages,) = nb.root.glob("env/lib/python*/site-packages")
+    (packages / "binding.py").write_text(library)
+    source = "import binding\n@binding.configurable\ndef fit(rate=1):\n    return rate"
+    nb.enter({"work.py": source}, "import binding, work\nbinding.parse(rate=5)")
+    if nb.worker == "thread":
+        assert nb.call("work.fit()") == 5
+        return
+    nb.submit("work.fit()")
+    assert "would use their defaults" in nb.kernel.run("%lakeshore result job --timeout 60").text
+    nb.ok("def train():\n    binding.parse(rate=5)\n    return work.fit()")
+    assert nb.call("train()") == 5

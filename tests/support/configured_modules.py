@@ -94,6 +94,18 @@ WITHOUT_LIBRARIES = {
         "work.matches(list(work.ORDER), work.NAME)",
         True,
     ),
+    "the call changes objects that refer to each other": Situation(
+        {
+            "work.py": registering("j", "registry.register('j', int)")
+            + "import random, types\nclass Net:\n    pass\nnet = Net()\nnet.weights = [random.random()]\n"
+            "optimizer = types.SimpleNamespace(weights=net.weights)\n"
+            "def step(first):\n    optimizer.weights[1:] = [1]\n    return net.weights == [first, 1]"
+        },
+        "import work\nfirst = work.net.weights[0]",
+        "work.step(first)",
+        True,
+        "work.net.weights == [first]",
+    ),
     "the standard library is set up": Situation(
         {
             "work.py": "import csv\ncsv.register_dialect('piped', delimiter='|')\n"
@@ -160,6 +172,18 @@ WITH_LIBRARIES = {
         "    return float(torch.nn.utils.clip_grad_norm_([], 1.0))",
         "train()",
         0.0,
+    ),
+    "a model and its optimizer": Situation(
+        {
+            "work.py": "import csv, torch\ncsv.register_dialect('runs')\nmodel = torch.nn.Linear(1, 1)\n"
+            "optimizer = torch.optim.SGD(model.parameters(), lr=0.5)\ndef step(first):\n"
+            "    model(torch.ones(1)).backward()\n    optimizer.step()\n    optimizer.zero_grad()\n"
+            "    change = round(model.bias.item() - first, 3)\n    model.bias.data.fill_(first)\n"
+            "    return change"
+        },
+        "import work\nfirst = work.model.bias.item()",
+        "work.step(first)",
+        -0.5,
     ),
     "a resolver of OmegaConf": Situation(
         {

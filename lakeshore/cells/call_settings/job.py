@@ -22,8 +22,9 @@ from lakeshore.cells.call_settings.records import Value
 from lakeshore.cells.settings import environment, process_settings
 from lakeshore.cells.settings.configurations import CONFIGURATIONS
 from lakeshore.cells.settings.process_settings import is_equal
-from lakeshore.errors import ClaimLost, JobCancelled, RuntimeMismatch
+from lakeshore.errors import ClaimLost, JobCancelled, RuntimeMismatch, TransportError
 from lakeshore.functions.pickler import loads
+from lakeshore.functions.project import running
 from lakeshore.functions.project.surroundings import Contents, Note
 
 
@@ -266,6 +267,7 @@ class _InChild(_Job):
         while step := next(filter(replay.is_due, self._steps), None):  # one may make another due
             self._steps.remove(step)
             if step.kind == "omission":
+                _refuse_if_configuration(step)
                 self._note(
                     f"{step.subject} could not be copied to this job. If the job depends on that, repeat the "
                     "set-up in its function"
@@ -274,6 +276,18 @@ class _InChild(_Job):
             with self._trying(step.subject):
                 taker.take(step)
         self._is_replaying = False
+
+
+def _refuse_if_configuration(omission: records.Step) -> None:
+    """Raise an error if the job's functions would get their defaults instead of the configured arguments."""
+    job = running.current()
+    known = None if job is None else job.project.get("configuring", {}).get(omission.package)
+    function = omission.subject.rstrip("`").rpartition(".")[2]
+    if known is not None and function not in known:  # otherwise, the job may repeat the set-up itself
+        raise TransportError(
+            f"{omission.subject} could not be copied to this job, so the functions that {omission.package} "
+            "configures would use their defaults. Repeat that set-up in the job's function."
+        )
 
 
 @functools.lru_cache(maxsize=1)

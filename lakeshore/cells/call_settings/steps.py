@@ -13,7 +13,13 @@ from collections.abc import Iterator
 from types import FunctionType, ModuleType
 from typing import Final, Literal
 
-from lakeshore.analysis.modules import is_among_packages, is_standard_or_ours, location_of, namespace_of
+from lakeshore.analysis.modules import (
+    is_among_packages,
+    is_own,
+    is_standard_or_ours,
+    location_of,
+    namespace_of,
+)
 from lakeshore.base.caching import remember
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.registry import package_of
@@ -103,7 +109,9 @@ def of_set_up() -> Iterator[Step]:
         if each.digest is not None:
             yield _step("assignment", each, each.address.module, f"the value of `{each.address}`")
     for label, omission in list(current.omissions.items()):
-        if "seed" not in label.lower() and not is_standard_or_ours(omission.package):
+        # The call has the values of an editable package, or warns of those that it lacks.
+        is_of_call = label.startswith("the value of") and is_own(sys.modules.get(omission.package))
+        if "seed" not in label.lower() and not is_standard_or_ours(omission.package) and not is_of_call:
             yield Step("omission", omission.package, label, [omission.package])
 
 

@@ -28,8 +28,8 @@ from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.text import size, some
 from lakeshore.base.warning import warn_user
 from lakeshore.functions.pickler import BoundedFile, Culprit, try_load
-from lakeshore.functions.project import cached_results, changes, guesses, running, sources
-from lakeshore.functions.project.configuring import libraries_set_up_by
+from lakeshore.functions.project import cached_results, changes, guesses, imported_data, running, sources
+from lakeshore.functions.project.configuring import libraries_configuring, libraries_set_up_by
 from lakeshore.functions.project.copying import Step
 from lakeshore.functions.project.fingerprints import Known, remembering
 from lakeshore.functions.project.importing import (
@@ -95,11 +95,15 @@ MANNERS: Final = (
 
 
 class _Offer(NamedTuple):
-    """The values that a module must get, those that it gets on a guess, and those that it gets if small."""
+    """The values that a module must get, those that it gets on a guess, and those that it gets if small.
+
+    The `checked` values are known to fit.
+    """
 
     required: dict[str, Any]
     guessed: dict[str, Any]
     optional: dict[str, Any]
+    checked: dict[str, Any]
 
 
 def in_first_manner(pickle_in: Callable[[Manner], T], failure: type[Exception]) -> T:
@@ -385,12 +389,12 @@ class CallPickler(ImportingPickler):
     def _choose(self, name: str, offer: _Offer) -> dict[str, Any]:
         """Return those values of a module that can be sent, and note the others."""
         if name in self.sent:  # the places within a copied class or function come with it
-            offer = _Offer(self._tops_of(name, offer.required), self._tops_of(name, offer.guessed), {})
-        required, guessed, optional = (self._untried(name, each) for each in offer)
+            offer = _Offer(self._tops_of(name, offer.required), self._tops_of(name, offer.guessed), {}, {})
+        required, guessed, optional, checked = (self._untried(name, each) for each in offer)
         values = {}
         if self.manner.has_extras:
             optional_bytes = CHANGE_BYTES if self.is_imported(name) else SPARE_BYTES
-            values = _fitting(optional, optional_bytes, self.imported)
+            values = checked | _fitting(optional, optional_bytes, self.imported)
             values |= {path: value for path, value in guessed.items() if _loads(value, self.imported)}
             values |= _fitting_changes(name, required, self.imported)
         for offered, unsent in ((required, self.left_out), (guessed, self.withheld)):
@@ -426,7 +430,9 @@ class CallPickler(ImportingPickler):
         modules = self.needs.bundle.modules
         job = running.current()
         if job is not None:  # a job passes on what it has received
-            return {name: _Offer(values, {}, {}) for name, values in job.changes.items() if name in modules}
+            return {
+                name: _Offer(values, {}, {}, {}) for name, values in job.changes.items() if name in modules
+            }
         loaded = [name for name, module in modules.items() if module.mark]
         states = {name: changes.state_of(name) for name in loaded if WHOLE not in self.sent.get(name, ())}
         held = set(map(id, self._parts))
@@ -440,8 +446,6 @@ class CallPickler(ImportingPickler):
         for name, state in states.items():
             shared = {path: value for path, value in state.objects.items() if id(value) in held}
             optional = state.opaque | shared
-            if self.is_imported(name):
-                optional |= self._computed_by_import(name, state)
             sources_of_values = modules[name].imports(name) & differing.keys() if differing else ()
             if any(differing[each] & words_in(modules[name].source) for each in sources_of_values):
                 optional |= changes.constants_of(name)
@@ -453,8 +457,9 @@ class CallPickler(ImportingPickler):
             guessed: dict[str, Any] = getattr(state, "guessed", {})
             withheld: set[str] = getattr(state, "withheld", set())
             deleted: set[str] = getattr(state, "deleted", set())
-            if required or guessed or optional:
-                found[name] = _Offer(required, guessed, optional)
+            checked = self._data_of_import(name, state)
+            if required or guessed or optional or checked:
+                found[name] = _Offer(required, guessed, optional, checked)
             self.withheld.update(f"{name}.{path}" for path in withheld if self._is_missed(name, path, None))
             self._deleted.update(f"{name}.{path}" for path in deleted if self._is_read(path))
             self._changed_caches.update(cached_results.changed_in(name))
@@ -462,11 +467,16 @@ class CallPickler(ImportingPickler):
             self._note_unsent(name, state.unchecked | withheld | secrets)
         return found
 
-    def _computed_by_import(self, name: str, state: changes.State) -> dict[str, Any]:
-        """Return the data that a copy would have. Another import may compute another time or random split."""
-        values = changes.constants_of(name) | state.objects
-        read = {path: value for path, value in values.items() if self._is_read(path)}
-        return {path: value for path, value in read.items() if not is_possible_credential(path, value)}
+    def _data_of_import(self, name: str, state: changes.State) -> dict[str, Any]:
+        """Return what a copy of an imported module would have. Each module is examined only once."""
+        if not self.is_imported(name) or not self.manner.has_extras or (name, CHANGES) in self._tried:
+            return {}
+        self._tried.add((name, CHANGES))
+        data = imported_data.data_of(name, lambda value: _loads(value, self.imported))
+        fields = self.needs.fields
+        if imported_data.may_change_itself(name, data | state.changed):
+            fields["written"] = sorted({*fields.get("written", ()), name})
+        return data
 
     def _is_unread_secret(self, path: str, value: object) -> bool:
         return not self._is_read(path) and _is_secret(path, value)
@@ -509,6 +519,9 @@ class CallPickler(ImportingPickler):
                 f"the present value of {some(lost, _MOST_NAMED)} cannot be pickled, or is too large"
             )
         fields = self.needs.fields
+        imported = list(filter(self.is_imported, sorted(self.needs.bundle.needed)))
+        if configuring := libraries_configuring(imported, self._mentions.names):
+            fields["configuring"] = configuring
         copied = set(self.sent)
         reads_globals = "__main__" in self._mentions.open_modules
         has_target = any(text.startswith("__main__") for text in self.needs.strings)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from types import FunctionType, MethodType
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -19,7 +19,7 @@ from lakeshore.analysis.modules import is_own, is_own_source, names_installed_mo
 from lakeshore.analysis.side_effects import side_effects_of
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.integrations.libraries import attributes_of
-from lakeshore.base.integrations.registry import facts_of, has_trait, package_of
+from lakeshore.base.integrations.registry import facts_of, has_trait, package_of, packages
 from lakeshore.functions.project.module_origins import Origin, origin_of
 
 _REGISTERS: Final = re.compile(r"(.*_)?register(_|$)|DEFINE_")
@@ -40,14 +40,42 @@ def libraries_set_up_by(name: str) -> frozenset[str]:
     return _known[origin]
 
 
+def libraries_configuring(modules: Iterable[str], names: Iterable[str]) -> dict[str, list[str]]:
+    """Return the packages whose decorators, such as ``@configurable``, supply the arguments in some modules.
+
+    Each has those of its names that the modules' functions call, or that are among the call's other `names`.
+    The integration of a library carries its configuration, so only other packages are listed.
+    """
+    called = set(names)
+    found = set()
+    for module in modules:
+        for scope, effects in _effects_in(module).items():
+            for full_name, form in effects:
+                name = full_name.rpartition(".")[2]
+                if scope != TOP_LEVEL:
+                    called.add(name)
+                elif form is Form.DECORATOR and "config" in name and _is_of_library(full_name):
+                    found.add(package_of(full_name))
+    members = {package: namespace_of(sys.modules[package]) for package in found.difference(packages())}
+    return {package: sorted(called.intersection(members[package])) for package in sorted(members)}
+
+
+def _effects_in(module: str) -> Mapping[str, frozenset[Effect]]:
+    package = namespace_of(sys.modules[module]).get("__package__") or ""
+    return effects_in(origin_of(module).source, module, package)
+
+
+def _is_of_library(full_name: str) -> bool:
+    top = package_of(full_name)
+    return names_installed_module(top) and not is_own(sys.modules[top])
+
+
 def _effects_reached_from(name: str) -> Iterator[Effect]:
     """Yield what a module's top level does to libraries."""
     scopes = [(name, TOP_LEVEL)]
     for module, scope in scopes:  # the list grows in this loop
-        package = namespace_of(sys.modules[module]).get("__package__") or ""
-        for effect in effects_in(origin_of(module).source, module, package).get(scope, ()):
-            top = package_of(effect.full_name)
-            if names_installed_module(top) and not is_own(sys.modules[top]):
+        for effect in _effects_in(module).get(scope, ()):
+            if _is_of_library(effect.full_name):
                 yield effect
                 continue
             function = _follow(effect.full_name)

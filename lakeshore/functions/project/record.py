@@ -68,6 +68,9 @@ class Project(TypedDict, total=False):
         The attributes that the pickled code assigns.
     written : list of str
         The imported modules that it seems to change.
+    configuring : dict
+        The packages that fill in the arguments of functions in the imported modules, each with those of its
+        functions that the job's own functions may call.
     surroundings : dict
         See `lakeshore.functions.project.surroundings`. Only the jobs of a notebook have them.
     """
@@ -90,6 +93,7 @@ class Project(TypedDict, total=False):
     states: dict[str, str]
     assigned: list[str]
     written: list[str]
+    configuring: dict[str, list[str]]
     surroundings: Any
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import sys
 from typing import Any, Final, NamedTuple
 
 from lakeshore.base.integrations.facts import Needs
@@ -33,9 +34,7 @@ class _LateReference(NamedTuple):
     is_called: bool
 
     def __deepcopy__(self, memo: Any) -> Any:
-        from gin.config import ConfigurableReference  # type: ignore[import-not-found,unused-ignore]
-
-        return copy.deepcopy(ConfigurableReference(*self), memo)
+        return copy.deepcopy(sys.modules["gin.config"].ConfigurableReference(*self), memo)
 
     def __repr__(self) -> str:
         return f"@{self.selector}{'()' if self.is_called else ''}"
@@ -74,8 +73,8 @@ def _name_of(scope: str, selector: str, parameter: str) -> str:
 
 def _get(config: Any) -> dict[str, Any]:
     bindings = {
-        (*key, parameter): _node_of(config, _name_of(*key, parameter), value)
-        for key, values in list(config._CONFIG.items())
+        (scope, selector, parameter): _node_of(config, _name_of(scope, selector, parameter), value)
+        for (scope, selector), values in list(config._CONFIG.items())
         for parameter, value in list(values.items())
     }
     constants = {name: stored(name, value) for name, value in config._CONSTANTS.items() if name[:4] != "gin."}

@@ -160,6 +160,10 @@ class _PublishData(Wrapper):
 class _BuiltinDisplay:
     """A substitute for a notebook's built-in `display`, in a process without a shell."""
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        # A result may have the built-ins of a script, as that of `runpy.run_path` does.
+        return getattr, (builtins, "display", None)
+
     def __call__(self, *objs: Any, **kwargs: Any) -> Any:
         sink = output.sink()
         if sink is not None:
