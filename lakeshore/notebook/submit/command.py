@@ -384,7 +384,7 @@ def _make_calls(
     calls: list[Call] = []
 
     def collect(fn: Any, /, *args: Any, **kwargs: Any) -> Call:
-        if not callable(fn):  # a decorator may return any callable, such as a command of click
+        if not callable(fn):  # a decorator may return any callable object
             raise UsageError(
                 f"cannot submit {getattr(fn, '__name__', type(fn).__name__)}: expected a function, got "
                 f"{type(fn).__name__}. Check what the cell assigns to this name"
