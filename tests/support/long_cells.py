@@ -29,7 +29,7 @@ def _kill(chain, with_worker):
         chain[1].kill()
     chain[0].kill()
 def work(x):
-    return (_work(), x)[1]  # a function that is not called by a statement has no save points
+    return ((lambda: _work())(), x)[1]  # a function that a lambda calls has no save points
 def _work():
     import http.client, psutil, time
     connection = http.client.HTTPConnection("127.0.0.1", PORT)

@@ -107,14 +107,21 @@ class CallLedger:
 
     @contextlib.contextmanager
     def working(self) -> Iterator[None]:
-        """Do the journal's own work in the block, in one thread at a time, and count its time."""
+        """Do the journal's own work in the block, in one thread at a time, and count its processor time.
+
+        The elapsed time would also count the turns of the other threads of a pool.
+        """
         with self._lock, accesses.unobserved():
-            began = time.monotonic()
+            began = time.thread_time()
             try:
                 yield
             finally:
                 if self.interval:  # otherwise, the user has asked for every call at any cost
-                    self._credit -= time.monotonic() - began
+                    self._credit -= time.thread_time() - began
+
+    def note_waiting(self, seconds: float) -> None:
+        """Earn a share of the time that a concurrent call has waited, since the others can use that time."""
+        self._credit += SHARE * seconds
 
     def allowance(self) -> float:
         """Return the seconds that the journal may spend now."""

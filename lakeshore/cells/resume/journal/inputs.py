@@ -174,8 +174,8 @@ class Inputs:
         self._known: dict[int | str, Input] = {}
 
     def acquire(self, shared: list[Any], own: list[Any], seconds: float) -> tuple[bytes, list[Input]]:
-        """Return the digest and the inputs of a call with these parts, within a limit on the time."""
-        deadline = time.monotonic() + seconds
+        """Return the digest and the inputs of a call with these parts, within some processor time."""
+        deadline = time.thread_time() + seconds
         digest = blake3()
         found: dict[int | str, Input] = {}
         for index, part in enumerate((*shared, *own)):
@@ -248,7 +248,7 @@ class Inputs:
 
     def _read(self, key: int | str, get: Callable[[], Any], deadline: float) -> Input:
         value = get()
-        probe = _StateProbe(self.table, arrays.Anchors(), (deadline - time.monotonic()) * _BYTES_A_SECOND)
+        probe = _StateProbe(self.table, arrays.Anchors(), (deadline - time.thread_time()) * _BYTES_A_SECOND)
         try:
             with transient_pass(deadline):
                 probe.dump(value)
@@ -299,10 +299,10 @@ def _open_objects() -> list[Any]:
 
 @contextlib.contextmanager
 def transient_pass(deadline: float = float("inf")) -> Iterator[None]:
-    """Read values without keeping copies of a device's memory. Raise `TooLarge` at the deadline."""
+    """Read values without keeping copies of a device's memory. Raise `TooLarge` at a `time.thread_time`."""
 
     def check(needed_bytes: int) -> None:
-        if time.monotonic() + needed_bytes / _BYTES_A_SECOND > deadline:
+        if time.thread_time() + needed_bytes / _BYTES_A_SECOND > deadline:
             raise TooLarge
 
     with passes.one_pass() as this_pass:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import importlib
 import io
+import weakref
 from typing import Any, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.text import size
 from lakeshore.cells import arrays
 from lakeshore.cells.clients import credentials, kinds
+from lakeshore.cells.clients.search import DISTINCT_LENGTH
 from lakeshore.cells.pickling.picklers import VariablePickler
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.journal.effects import Output
@@ -58,19 +60,52 @@ class _Pickler(VariablePickler):
         return super().reducer_override(obj)
 
 
-def _credentials(table: Table) -> credentials.Hidden | None:
-    """Return those of all clients, since a response may quote the headers of its request."""
-    clients = list(kinds.known.values())
-    return credentials.Hidden(clients, table, credentials.memory.code or ()) if clients else None
+class Credentials:
+    """Those of all clients, since a response may quote the headers of its request.
+
+    Searching a client takes longer than the rest of a call's entry, so one search serves a whole batch.
+    """
+
+    def __init__(self, table: Table) -> None:
+        self._table = table
+        self._clients: list[weakref.ref[Any]] = []
+        self._hidden: credentials.Hidden | None = None
+        self._always_hidden: set[str] | None = None  # in all results of the batch
+
+    def for_result(self) -> credentials.Hidden | None:
+        """Return what to hide in the next result."""
+        clients = list(kinds.known.values())
+        if list(map(id, clients)) != [id(each()) for each in self._clients]:
+            self._search(clients)
+        texts = self._texts()
+        self._always_hidden = texts if self._always_hidden is None else self._always_hidden & texts
+        return self._hidden
+
+    def end_batch(self) -> list[bytes]:
+        """Search again, and return the credentials that a client has got meanwhile."""
+        if self._always_hidden is None:
+            return []
+        self._search(list(kinds.known.values()))
+        new = self._texts() - self._always_hidden
+        self._always_hidden = None
+        return [text.encode(errors="surrogatepass") for text in new if len(text) >= DISTINCT_LENGTH]
+
+    def _search(self, clients: list[Any]) -> None:
+        self._clients = list(map(weakref.ref, clients))
+        code = credentials.memory.code or ()
+        self._hidden = credentials.Hidden(clients, self._table, code) if clients else None
+
+    def _texts(self) -> set[str]:
+        return set() if self._hidden is None else set(self._hidden.references)
 
 
-def pack(outcome: Outcome, table: Table, inputs: list[Input]) -> bytes:
+def pack(outcome: Outcome, table: Table, inputs: list[Input], secrets: Credentials) -> bytes:
     """Return the pickle of what a call with these inputs has produced."""
     file = BoundedFile(
         MOST_RESULT_BYTES, lambda: NotKept(f"a result is larger than {size(MOST_RESULT_BYTES)}")
     )
     try:
-        pickler = _Pickler(file, table, inputs, _credentials(table))
+        pickler = _Pickler(file, table, inputs, secrets.for_result())
         with transient_pass():
             pickler.dump(tuple(outcome))
         omissions.check_pickles(pickler.instances)

@@ -21,6 +21,7 @@ from lakeshore.cells.resume.obstacles import NotKept
 
 _BATCH_SHARE: Final = 0.02
 """The part of the time that comparing the shared inputs and storing batches may take."""
+_MOST_PAUSE_SECONDS: Final = 30.0
 _ONLINE: Final = frozenset({"http", "socket", "urllib", "xmlrpc"})
 _LOCAL: Final = (sys.stdlib_module_names - _ONLINE) | {"", "__main__", "lakeshore", "cloudpickle"}
 _WAITING: Final = re.compile(r"to_thread|run_in_executor|wrap_future|connect|subprocess")
@@ -38,6 +39,8 @@ class Recording:
         The digests of the global generators, unless the call runs in another process.
     answer : tuple or None
         Its result and its output in an earlier attempt.
+    busy_before : float or None
+        The processor time of this process when a concurrent call began in it.
     """
 
     key: bytes = b""
@@ -45,6 +48,7 @@ class Recording:
     random_before: dict[str, bytes] | None = None
     effects: Effects = field(default_factory=Effects)
     answer: tuple[Any, list[Output]] | None = None
+    busy_before: float | None = None
 
 
 class _Finished(NamedTuple):
@@ -63,6 +67,7 @@ class Recorder:
         self._shared = shared
         self._is_concurrent = is_concurrent
         self._inputs = Inputs(ledger.session.namespace, is_concurrent=is_concurrent)
+        self._credentials = outcomes.Credentials(self._inputs.table)
         self._finished: list[_Finished] = []
         self._finished_seconds = 0.0
         self._finished_bytes = 0
@@ -84,7 +89,7 @@ class Recorder:
         if self._n_losses > _MOST_LOSSES and self._n_losses % _MOST_LOSSES and not self.has_earlier():
             self._n_losses += 1
             return None
-        recording = Recording()
+        recording = Recording(busy_before=time.process_time() if is_here and self._is_concurrent else None)
         with self._ledger.working(), tolerating("record a call"):
             self._ledger.observer.add(self._id)
             self._alone = None if self._inputs.are_in_use() else recording
@@ -149,6 +154,7 @@ class Recorder:
         """Make an entry for a call that has returned, and store a batch if that is due."""
         with self._ledger.working(), tolerating("record a call"):
             self._inputs.release(recording.inputs)
+            self._note_waiting(recording, seconds)
             shared = [each for each in recording.inputs if each.is_shared]
             try:
                 entry = self._entry(recording, result, seconds)
@@ -164,6 +170,12 @@ class Recorder:
                 self._inputs.compare(shared)
             self._complete_batch_if_due()
 
+    def _note_waiting(self, recording: Recording, seconds: float) -> None:
+        """Count the time in which the process was idle. Repeating a request costs more than a delay."""
+        if recording.busy_before is not None:
+            busy = 0.0 if self._ledger.observer.is_online else time.process_time() - recording.busy_before
+            self._ledger.note_waiting(max(seconds - busy, 0.0))
+
     def abandon(self, recording: Recording) -> None:
         """End a call without an entry."""
         with self._ledger.working():
@@ -177,7 +189,7 @@ class Recorder:
         _check_unchanged([each for place, each in enumerate(recording.inputs) if place not in edits])
         before, after = self._draws(recording)
         outcome = Outcome(result, done.output, edits, self._ledger.observer.is_online)
-        data = outcomes.pack(outcome, self._inputs.table, recording.inputs)
+        data = outcomes.pack(outcome, self._inputs.table, recording.inputs, self._credentials)
         return Entry(recording.key, seconds, data, done.read, before, after)
 
     def _draws(self, recording: Recording) -> tuple[dict[str, bytes], dict[str, Any]]:
@@ -212,7 +224,7 @@ class Recorder:
             return
         if self._ledger.is_due(self._finished_seconds, self._finished_bytes):
             self._complete_batch()
-            pause = (time.monotonic() - began) / _BATCH_SHARE
+            pause = min((time.monotonic() - began) / _BATCH_SHARE, _MOST_PAUSE_SECONDS)
             self._next_batch_at = began + pause if self._ledger.interval else 0.0
 
     def _complete_batch(self) -> None:
@@ -220,9 +232,12 @@ class Recorder:
         self._finished_seconds = 0.0
         self._finished_bytes = 0
         self._inputs.compare({each for call in finished for each in call.shared})
+        new_credentials = self._credentials.end_batch()
         for entry, shared in finished:
             try:
                 _check_unchanged(shared)
+                if any(each in entry.outcome for each in new_credentials):
+                    raise NotKept("a result has a new credential, which is not stored")
                 self._ledger.add(self._id, entry)
                 self._n_losses = 0
             except NotKept as error:

@@ -1,14 +1,17 @@
 """A later attempt gets the finished calls from the journal, unless that could change the result."""
 
 import contextlib
+import pickle
 import random
 from pathlib import Path
 from types import SimpleNamespace
 
+import httpx
 import numpy as np
 import pytest
 from support.flow_attempts import Killed, define, fresh
 
+from lakeshore.cells.clients import kinds
 from lakeshore.cells.resume.journal import entries, outcomes, series
 from lakeshore.cells.resume.journal.aspect import Journal, open_series
 from lakeshore.worker.os_process import process_token
@@ -185,6 +188,39 @@ def test_calls_that_write_to_a_database_run_again():
         Path("a.db").unlink()
     assert job.n_calls == 10
     assert "`db`" in job.notes
+
+
+def test_concurrent_calls_that_wait_earn_the_time_for_their_entries(monkeypatch):
+    """A pool of 32 threads waits for 32 seconds in each second, so the job's own time does not limit it."""
+    monkeypatch.setattr(entries, "_FREE_SECONDS", 0)
+    monkeypatch.setattr(entries.CallLedger, "allowance", lambda ledger: ledger._credit)
+    job = Job(interval=5)
+    job.namespace = {}
+    with Journal(job).watching():
+        recorder = open_series("a pool", abs, is_concurrent=True).recorder
+        for number in range(20):
+            recorder.finish(recorder.begin(number, is_here=True), number, seconds=100.0)
+        recorder.rest()
+        stored = [fields for batch in job.batches for _, fields in pickle.loads(batch)]
+    assert "5 % of the time" in stored[0]
+    assert [pickle.loads(fields[2])[0] for fields in stored[1:]] == list(range(1, 20))
+
+
+def test_a_credential_that_a_client_gets_during_a_batch_is_not_stored(monkeypatch):
+    token = "sk-" + "Zq7Lm2Xw9Rt4" * 3
+    job = Job(interval=5)
+    job.namespace = {}
+    with httpx.Client() as client, Journal(job).watching():
+        monkeypatch.setitem(kinds.known, id(client), client)
+        recorder = open_series("a pool", abs, is_concurrent=True).recorder
+        recorder.finish(recorder.begin(0, is_here=True), "first result", seconds=1.0)
+        client.headers["Authorization"] = f"Bearer {token}"
+        recorder.finish(recorder.begin(1, is_here=True), f"sent {token}", seconds=1.0)
+        recorder.finish(recorder.begin(2, is_here=True), "last result", seconds=5.0)
+        recorder.rest()
+    stored = b"".join(job.batches)
+    assert b"first result" in stored
+    assert token.encode() not in stored
 
 
 def test_each_result_is_stored_once():
