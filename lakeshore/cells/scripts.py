@@ -67,15 +67,14 @@ class Script:
         name = names.get("__name__")
         if type(name) is not str or modules.is_fixed_path(code.co_filename):
             return None
-        flags = code.co_flags & __future__.annotations.compiler_flag
-        try:
-            with tokenize.open(code.co_filename) as file:
-                script = cls(name, code.co_filename, file.read(), flags, names is namespace)
-            is_same = script.code == code
-        except (OSError, SyntaxError, ValueError):
-            return None
-        script.names = names
-        return script if is_same else None
+        with contextlib.suppress(OSError, SyntaxError, ValueError), tokenize.open(code.co_filename) as file:
+            source = file.read()
+            for flags in (0, __future__.annotations.compiler_flag):
+                script = cls(name, code.co_filename, source, flags, names is namespace)
+                script.names = names
+                if script.code == code:
+                    return script
+        return None
 
     @property
     def label(self) -> str:

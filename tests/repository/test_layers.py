@@ -310,7 +310,8 @@ def libraries_named_in(path: Path) -> set[str]:
                 words |= set(re.findall(r"[A-Za-z0-9]+", text)) - ORDINARY_WORDS
                 if isinstance(node, (ast.Constant, ast.alias, ast.ImportFrom)):
                     words.add(text.partition(".")[0])
-    return words.intersection(registry.packages()) - {"httpx", "httpcore", "joblib"}  # lakeshore uses them
+    ours = {"click", "httpx", "httpcore", "joblib", "typer"}  # lakeshore uses them
+    return words.intersection(registry.packages()) - ours
 
 
 @pytest.mark.slow

@@ -2,7 +2,9 @@
 
 ===============  ====================================================================================
 `rewrite`        Adds save points to a syntax tree, and the jumps that skip to one of them.
-`flow`           What the rewritten code calls while it runs.
+`statements`     The part of that for one statement's expression. `places` has the records of both.
+`flow`           What the rewritten code calls while it runs. `bodies` has its records.
+`entries`        The user's functions and scripts that a library starts.
 `loops`          Save points within one statement, such as between the items of a comprehension.
 `journal`        The calls that libraries and pools have finished since the latest snapshot.
 `position`       Where the cell is: its active functions, loops and ``with`` blocks.

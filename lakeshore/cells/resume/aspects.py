@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Final, NamedTuple, NoReturn, Protocol
 from lakeshore.base.integrations.features import Feature
 from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.request import Cell
-from lakeshore.cells.resume.flow import Point
+from lakeshore.cells.resume.bodies import Point
 from lakeshore.cells.resume.snapshots import Checkpoint
 from lakeshore.tracking.reads import Reads
 

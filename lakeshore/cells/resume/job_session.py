@@ -14,8 +14,8 @@ from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resident.group_parcels import read_parcel
 from lakeshore.cells.resume import position, snapshots, variables
+from lakeshore.cells.resume.bodies import Point, line_in_cell
 from lakeshore.cells.resume.files import set_aside
-from lakeshore.cells.resume.flow import Point, line_in_cell
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.pace import SHARE, Pace
 from lakeshore.cells.resume.position import Position

@@ -12,11 +12,12 @@ from lakeshore.analysis import function_copies
 from lakeshore.analysis.closed_names import closed_names
 from lakeshore.cells import scripts
 from lakeshore.cells.resume import contexts
-from lakeshore.cells.resume.flow import Activation, Flow, Point, where
+from lakeshore.cells.resume.bodies import Activation, Point, where
+from lakeshore.cells.resume.flow import Flow
 from lakeshore.cells.resume.loops.comprehensions import Comprehension, check_names
 from lakeshore.cells.resume.nodes import Slot
 from lakeshore.cells.resume.obstacles import CannotResume
-from lakeshore.cells.resume.rewrite import Place, Target
+from lakeshore.cells.resume.places import Place, Target
 from lakeshore.cells.resume.started import inside
 from lakeshore.cells.scripts import Script
 from lakeshore.wire.parcel_records import Kind

@@ -19,26 +19,17 @@ The original nodes are never modified.
 from __future__ import annotations
 
 import ast
-import functools
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.known_syntax import is_all_known, is_known
 from lakeshore.analysis.scopes import DEFINITIONS
 from lakeshore.cells.resume.loops.expressions import (
     GATE,
-    CallSite,
-    ExpressionRewriter,
-    InnerCalls,
-    has_loop,
     is_open,
 )
-from lakeshore.cells.resume.loops.operands import calls_within, seems_builtin
 from lakeshore.cells.resume.loops.phases import iterator_of
 from lakeshore.cells.resume.nodes import (
-    FLOW,
-    HELD,
     MOST_DEPTH,
     OPEN,
     Slot,
@@ -46,9 +37,10 @@ from lakeshore.cells.resume.nodes import (
     changed,
     flow_call,
     held,
-    is_held,
     named,
 )
+from lakeshore.cells.resume.places import Place, Rewritten, Target
+from lakeshore.cells.resume.statements import StatementRewriter, has_points, popped, skipping
 
 DUE: Final = tuple(f"__lakeshore_due_{depth}__" for depth in range(MOST_DEPTH + 1))
 """For each number of enclosing loops, the name of the flag that enables the save points."""
@@ -59,105 +51,6 @@ _WITHS: Final = (ast.With, ast.AsyncWith)
 _TRIES: Final = (ast.Try, ast.TryStar)
 _NUMBERED_LAST: Final = (ast.AsyncWith, ast.TryStar, ast.Match)
 """The snapshots of some earlier releases do not count the statements within these."""
-_HEADS: Final[dict[type, str]] = {
-    ast.AnnAssign: "value",
-    ast.Assert: "test",
-    ast.Assign: "value",
-    ast.AugAssign: "value",
-    ast.Expr: "value",
-    ast.For: "iter",
-    ast.If: "test",
-    ast.Raise: "exc",
-    ast.Return: "value",
-}
-"""The statements that evaluate an expression once, before they have any effect, and its field."""
-
-
-class Place(NamedTuple):
-    """A statement.
-
-    Attributes
-    ----------
-    number : int
-        Its index in the order of the source, which is the same in every attempt.
-    depth : int
-        The number of loops around it, including those of the callers.
-    slots : tuple of Slot
-        The values that must be saved with a position here.
-    progress : tuple of Slot
-        The values of its expression so far. Those that are held are saved too.
-    call : int
-        The number of the running call within the expression. It is 0 for a call that is the whole expression.
-    has_inner_calls : bool
-        Whether other calls are entered too, which gives the expression other slots.
-    """
-
-    statement: ast.stmt
-    number: int
-    depth: int
-    slots: tuple[Slot, ...]
-    progress: tuple[Slot, ...] = ()
-    call: int = 0
-    has_inner_calls: bool = False
-
-
-class Call(NamedTuple):
-    """A call that may get a rewritten function.
-
-    Attributes
-    ----------
-    place : Place
-        Its statement. The last slot of the progress is for `lakeshore.cells.resume.entries`.
-    gate : int
-        The key in ``OPEN`` that all calls of the statement share.
-    """
-
-    place: Place
-    node: ast.Call
-    gate: int
-
-
-class Target(NamedTuple):
-    """The statement at which code resumes: before it, or `is_in_call`, within a function that it calls.
-
-    The other fields are those of `Place`. Snapshots contain all of them, in this order.
-    """
-
-    number: int
-    is_in_call: bool
-    call: int = 0
-    has_inner_calls: bool = True
-
-
-@dataclass(slots=True)
-class Rewritten:
-    """The result of `rewrite`.
-
-    Attributes
-    ----------
-    original, statements : list
-        The statements before and after.
-    points, sites : dict
-        The places of the save points, and the calls that may get a rewritten function, by their keys.
-        The save point of a loop within a statement has the key of that loop's slot.
-    flags : list of str
-        The names that are true while an expression should run in the form that can be saved.
-    gates : list of int
-        The keys of the statements that are only rewritten while the key is in ``OPEN``.
-    places : list of Place
-        All statements before which the code can resume.
-    resumes_at : Place or None
-        The place of the target.
-    """
-
-    original: list[ast.stmt] = field(default_factory=list)
-    statements: list[ast.stmt] = field(default_factory=list)
-    points: dict[int, Place] = field(default_factory=dict)
-    sites: dict[int, Call] = field(default_factory=dict)
-    flags: list[str] = field(default_factory=list)
-    gates: list[int] = field(default_factory=list)
-    places: list[Place] = field(default_factory=list)
-    resumes_at: Place | None = None
 
 
 class _Scope(NamedTuple):
@@ -166,14 +59,6 @@ class _Scope(NamedTuple):
 
     def inside(self, *slots: Slot, loops: int = 0) -> _Scope:
         return _Scope(self.depth + loops, (*self.slots, *slots))
-
-
-class _Expression(NamedTuple):
-    """A rewritten expression, the gate of its calls, and the flags of its loops."""
-
-    node: ast.expr
-    gate: int | None
-    flags: list[str]
 
 
 def rewrite(statements: list[ast.stmt], depth: int, keys: Iterator[int], target: Target | None) -> Rewritten:
@@ -209,9 +94,7 @@ def can_be_saved(statements: list[ast.stmt], depth: int) -> bool:
             if _gets_point(statement, depth):
                 return True
             continue
-        if _call_in(statement, depth) is not None or has_loop(_value_of(statement, depth)):
-            return True
-        if _has_inner_call(statement, depth):
+        if has_points(statement, depth):
             return True
         if any(can_be_saved(block, depth) for block in _blocks_of(statement)):
             return True
@@ -265,34 +148,6 @@ def _may_take_long(statement: ast.stmt) -> bool:
     return any(isinstance(node, (ast.Call, *_LOOPS)) for node in ast.walk(statement))
 
 
-def _value_of(statement: ast.stmt, depth: int) -> ast.expr | None:
-    """Return the expression of a simple statement, if the cell can be saved while that is evaluated."""
-    is_addition = isinstance(statement, ast.AugAssign) and isinstance(statement.target, ast.Name)
-    is_simple = is_addition or isinstance(statement, (ast.Expr, ast.Assign, ast.AnnAssign, ast.Return))
-    return getattr(statement, "value", None) if is_simple and depth < MOST_DEPTH else None
-
-
-def _has_inner_call(statement: ast.stmt, depth: int) -> bool:
-    name = _HEADS.get(type(statement))
-    return name is not None and bool(calls_within(getattr(statement, name), depth))
-
-
-def _call_in(statement: ast.stmt, depth: int) -> ast.Call | None:
-    """Return the call in ``f()``, ``x = f()``, ``x += f()``, ``return f()`` or ``results.append(f())``."""
-    call = _value_of(statement, depth)
-    if isinstance(statement, (ast.Assign, ast.Return)) and isinstance(call, ast.Attribute):
-        call = call.value  # as in ``losses = model.fit(x, y).history``
-        return call if isinstance(call, ast.Call) and not seems_builtin(call.func) else None
-    if not isinstance(call, ast.Call):
-        return None
-    if not seems_builtin(call.func):
-        return call
-    if not isinstance(statement, ast.Expr) or len(call.args) != 1 or call.keywords:
-        return None
-    inner = call.args[0]
-    return inner if isinstance(inner, ast.Call) and not seems_builtin(inner.func) else None
-
-
 class _Rewriter:
     def __init__(self, statements: list[ast.stmt], keys: Iterator[int], target: Target | None) -> None:
         self.result = Rewritten(statements)
@@ -315,7 +170,7 @@ class _Rewriter:
             self._numbers[each] == target.number for each in _in_order(statements)
         )
 
-    def _slot(self, statement: ast.stmt, kind: str, index: int | str = 0) -> Slot:
+    def _slot(self, statement: ast.stmt, kind: str, index: int = 0) -> Slot:
         return Slot(next(self._keys), f"{self._numbers[statement]}.{index}", kind, statement.lineno)
 
     def block(self, statements: list[ast.stmt], scope: _Scope, *, is_loop: bool = False) -> list[ast.stmt]:
@@ -335,7 +190,7 @@ class _Rewriter:
             assert self._target is not None
             if self._target.number == place.number and not self._target.is_in_call:
                 self.result.resumes_at = place
-                at_target = ast.If(_skipping(), [ast.Expr(flow_call("arrive"))], point)
+                at_target = ast.If(skipping(), [ast.Expr(flow_call("arrive"))], point)
                 block = [*_unless_skipping(block, statement), at(statement, at_target)]
             else:
                 block = _unless_skipping(block + point, statement)
@@ -353,11 +208,11 @@ class _Rewriter:
         if not can_be_saved([statement], scope.depth):
             return [statement]
         if isinstance(statement, ast.For):
-            return self._for(statement, scope)
+            return self._for(statement, place, scope)
         if isinstance(statement, ast.While):
             return [self._while(statement, scope)]
         if isinstance(statement, ast.If):
-            return [self._if(statement, scope)]
+            return [self._if(statement, place, scope)]
         if isinstance(statement, _WITHS):
             return self._with(statement, scope)
         if isinstance(statement, ast.Match):
@@ -366,16 +221,16 @@ class _Rewriter:
             return [changed(statement, body=self.block(statement.body, scope))]
         return self._simple(place)
 
-    def _for(self, loop: ast.For, scope: _Scope) -> list[ast.stmt]:
+    def _for(self, loop: ast.For, place: Place, scope: _Scope) -> list[ast.stmt]:
         slot = self._slot(loop, "iterator")
-        iterator = iterator_of(self._head(loop, scope))
+        iterator = iterator_of(self._of_statement(place).head())
         start: list[ast.stmt] = [at(loop.iter, ast.Assign([held(slot.key, ast.Store)], iterator))]
         body = self.block(loop.body, scope.inside(slot, loops=1), is_loop=True)
         items: ast.expr = held(slot.key)
         target = loop.target
         if self._has_target(loop.body):
             start = _unless_skipping(start, loop)
-            items = ast.IfExp(_skipping(), flow_call("with_current", held(slot.key)), items)
+            items = ast.IfExp(skipping(), flow_call("with_current", held(slot.key)), items)
             target, body = self._binding_later(target, body)
         new = changed(loop, target=at(loop.target, target), iter=at(loop.iter, items), body=body)
         return self._gated(slot.key, [_releasing([slot], [*start, new], loop)], loop, scope.depth)
@@ -383,20 +238,20 @@ class _Rewriter:
     def _binding_later(self, target: ast.expr, body: list[ast.stmt]) -> tuple[ast.expr, list[ast.stmt]]:
         """Return a target and a body that keep the restored value of the real target while skipping."""
         key = next(self._keys)
-        binding = at(target, ast.Assign([target], _pop(key)))
+        binding = at(target, ast.Assign([target], popped(key)))
         return held(key, ast.Store), [*_unless_skipping([binding], target), *body]
 
     def _while(self, loop: ast.While, scope: _Scope) -> ast.stmt:
         test = loop.test
         if self._has_target(loop.body):
-            test = at(test, ast.BoolOp(ast.Or(), [_skipping(), test]))
+            test = at(test, ast.BoolOp(ast.Or(), [skipping(), test]))
         return changed(loop, test=test, body=self.block(loop.body, scope.inside(loops=1), is_loop=True))
 
-    def _if(self, choice: ast.If, scope: _Scope) -> ast.stmt:
-        test = self._head(choice, scope)
+    def _if(self, choice: ast.If, place: Place, scope: _Scope) -> ast.stmt:
+        test = self._of_statement(place).head()
         if self._has_target(choice.body) or self._has_target(choice.orelse):
             taken = ast.Constant(self._has_target(choice.body))
-            test = at(test, ast.IfExp(_skipping(), taken, test))
+            test = at(test, ast.IfExp(skipping(), taken, test))
         body = self.block(choice.body, scope)
         return changed(choice, test=test, body=body, orelse=self.block(choice.orelse, scope))
 
@@ -405,7 +260,7 @@ class _Rewriter:
         statement = changed(choice, cases=cases)
         for old, new in zip(choice.cases, cases, strict=True):
             if self._has_target(old.body):  # the snapshot has the variables of its pattern
-                return at(choice, ast.If(_skipping(), new.body, [statement]))
+                return at(choice, ast.If(skipping(), new.body, [statement]))
         return statement
 
     def _with(self, statement: ast.With | ast.AsyncWith, scope: _Scope) -> list[ast.stmt]:
@@ -415,108 +270,25 @@ class _Rewriter:
             manager: ast.expr = flow_call("hold", ast.Constant(slot.key), item.context_expr)
             target = item.optional_vars
             if self._has_target(statement.body):
-                manager = ast.IfExp(_skipping(), flow_call("reopened", held(slot.key)), manager)
+                manager = ast.IfExp(skipping(), flow_call("reopened", held(slot.key)), manager)
                 if target is not None:
                     target, body = self._binding_later(target, body)
             entered = ast.withitem(at(item.context_expr, manager), target)
             body = [at(statement, type(statement)([entered], body))]
         return self._gated(slots[0].key, [_releasing(slots, body, statement)], statement, scope.depth)
 
-    def _simple(self, place: Place) -> list[ast.stmt]:
-        """Return statements that can be saved within the loops and the calls of an expression."""
-        statement: Any = place.statement
-        is_target = self._has_target([statement])
-        if timed_magic(statement) is not None:  # it passes its code to `Flow.transform`
-            if is_target:
-                self.result.resumes_at = place
-            return [statement]
-        call = _call_in(statement, place.depth)
-        is_appended = (
-            call is not None and isinstance(statement.value, ast.Call) and call is not statement.value
-        )
-        n_operands = (
-            _n_operands(statement.target) if isinstance(statement, ast.AugAssign) else int(is_appended)
-        )
-        # Index 1 names the slot of the statement's call.
-        operands = [self._slot(statement, "operand", index) for index in (0, 2, 3)[:n_operands]]
-
-        name = _HEADS[type(statement)]
-        node = getattr(statement, name)
-        value, gate, flags = self._expression(place, call or node, call, operands)
-        if isinstance(statement, ast.AugAssign):
-            block = _with_target(statement, value, operands, is_target=is_target)
-        elif is_appended:
-            block = _with_function(statement, value, operands[0], is_target=is_target)
-        elif call is not None and call is not node:
-            block = [changed(statement, value=changed(node, value=value))]
-        else:
-            block = [changed(statement, **{name: value})]
-        return self._gated(gate, block, statement, place.depth, flags[:1])
-
-    def _head(self, statement: ast.If | ast.For, scope: _Scope) -> ast.expr:
-        """Return the test of an ``if`` or the iterable of a ``for``, in a form whose calls can be saved."""
-        node: ast.expr = getattr(statement, _HEADS[type(statement)])
-        if not _has_inner_call(statement, scope.depth):
-            return node
-        place = Place(statement, self._numbers[statement], scope.depth, scope.slots)
-        return self._expression(place, node, None, []).node
-
-    def _expression(
-        self, place: Place, node: ast.expr, call: ast.Call | None, held: list[Slot]
-    ) -> _Expression:
-        """Rewrite the expression of a statement. `call` is the whole expression, if that is entered."""
-        statement = place.statement
+    def _of_statement(self, place: Place) -> StatementRewriter:
         target = self._target if self._target and self._target.number == place.number else None
-        inner = calls_within(node, place.depth, but=call)
-        if target is not None and not target.has_inner_calls:
-            inner = []
-        place = place._replace(has_inner_calls=bool(inner))
-        gate = next(self._keys)
-        slots: list[Slot] = []
+        return StatementRewriter(place, self._keys, target, self.result)
 
-        def add_site(site: CallSite, number: int) -> int:
-            loop = self._slot(statement, "loop", f"call {number}" if number else 1)
-            entry = self._slot(statement, "entry", f"entry {number}")
-            slots.extend([loop, entry])
-            in_call = place._replace(depth=place.depth + site.n_loops, call=number)
-            progress = (*held, *site.earlier)
-            self.result.sites[loop.key] = Call(in_call._replace(progress=(*progress, entry)), site.node, gate)
-            self.result.points[loop.key] = in_call._replace(progress=(*progress, loop))
-            return loop.key
-
-        def unless_resumed(key: int, number: int, value: ast.expr) -> ast.expr:
-            if target is None:
-                return value
-            is_resumed = is_held(key)
-            if target.call == number:
-                is_resumed = ast.BoolOp(ast.Or(), [_skipping(), is_resumed])
-            resumed = ast.Call(flow_call("resumed_callee", ast.Constant(key)), [], [])
-            return at(value, ast.IfExp(is_resumed, resumed, value))
-
-        def enter(site: CallSite, rewritten: Any) -> ast.expr:
-            number = inner.index(site.node) + 1
-            key = add_site(site, number)
-            return unless_resumed(key, number, _with_callee(key, rewritten))
-
-        calls = InnerCalls(inner, gate, enter)
-        loops = ExpressionRewriter(
-            self._keys, place.number, statement.lineno, calls, runs_once=not place.depth
-        )
-        if call is None:
-            value = loops.rewrite(node)
-        else:
-            key = add_site(CallSite(call, (), 0), 0)
-            value = unless_resumed(key, 0, loops.rewrite(call, functools.partial(_with_callee, key)))
-
-        in_loop = place._replace(progress=(*held, *loops.slots))
-        self.result.points.update((slot.key, in_loop) for slot in loops.slots if slot.kind == "loop")
-        self.result.flags += loops.flags
-        if target is not None:
-            self.result.resumes_at = place._replace(progress=(*in_loop.progress, *slots))
-        if not slots:
-            return _Expression(value, None, loops.flags)
-        self.result.gates.append(gate)
-        return _Expression(value, gate, loops.flags)
+    def _simple(self, place: Place) -> list[ast.stmt]:
+        statement = place.statement
+        if timed_magic(statement) is None:
+            block = self._of_statement(place).simple()
+            return self._gated(block.gate, block.statements, statement, place.depth, block.flags[:1])
+        if self._has_target([statement]):  # the magic passes its code to `Flow.transform`
+            self.result.resumes_at = place
+        return [statement]
 
     def _gated(
         self,
@@ -539,57 +311,10 @@ class _Rewriter:
         return [at(original, ast.If(test, block, [original]))]
 
 
-def _with_callee(key: int, call: Any) -> ast.expr:
-    """Return a call that lets `Flow` choose its function."""
-    chosen: ast.expr = changed(call, func=at(call.func, flow_call("callee", ast.Constant(key), call.func)))
-    return chosen
-
-
-def _n_operands(target: ast.expr) -> int:
-    """Return how many values ``target += value`` has on the stack while it evaluates the value."""
-    return {ast.Attribute: 2, ast.Subscript: 3}.get(type(target), 1)
-
-
-def _with_target(statement: Any, value: ast.expr, slots: list[Slot], *, is_target: bool) -> list[ast.stmt]:
-    """Return ``target += value`` in a form that holds the old value and the target's parts in slots."""
-    old, *others = slots
-    parts = dict(zip(("value", "slice"), others, strict=False))
-    block = [
-        _filling(slot, getattr(statement.target, name), is_target=is_target) for name, slot in parts.items()
-    ]
-    kept = {name: at(statement, held(slot.key)) for name, slot in parts.items()}
-    block.append(_filling(old, changed(statement.target, ctx=ast.Load(), **kept), is_target=is_target))
-    block.append(ast.AugAssign(held(old.key, ast.Store), statement.op, value))
-    popped = {name: at(statement, _pop(slot.key)) for name, slot in parts.items()}
-    block.append(ast.Assign([changed(statement.target, **popped)], _pop(old.key)))
-    return [at(statement, each) for each in block]
-
-
-def _with_function(statement: Any, value: ast.expr, slot: Slot, *, is_target: bool) -> list[ast.stmt]:
-    """Return ``results.append(value)`` in a form that holds the method in `slot`."""
-    method = statement.value.func
-    call = ast.Expr(changed(statement.value, func=at(method, held(slot.key)), args=[value]))
-    return [at(statement, each) for each in (_filling(slot, method, is_target=is_target), call)]
-
-
-def _filling(slot: Slot, value: ast.expr, *, is_target: bool) -> ast.stmt:
-    """Return a statement that puts a value into a slot, unless the snapshot has just filled that slot."""
-    assignment = ast.Assign([held(slot.key, ast.Store)], value)
-    return ast.If(flow_call("lacks", ast.Constant(slot.key)), [assignment], []) if is_target else assignment
-
-
-def _pop(key: int) -> ast.expr:
-    return ast.Call(ast.Attribute(named(HELD), "pop", ast.Load()), [ast.Constant(key)], [])
-
-
-def _skipping() -> ast.expr:
-    return ast.Attribute(named(FLOW), "is_skipping", ast.Load())
-
-
 def _unless_skipping(statements: list[ast.stmt], like: ast.AST) -> list[ast.stmt]:
     if not statements:
         return []
-    return [at(like, ast.If(ast.UnaryOp(ast.Not(), _skipping()), statements, []))]
+    return [at(like, ast.If(ast.UnaryOp(ast.Not(), skipping()), statements, []))]
 
 
 def _releasing(slots: list[Slot], statements: list[ast.stmt], like: ast.AST) -> ast.stmt:

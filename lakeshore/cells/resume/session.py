@@ -15,13 +15,14 @@ from lakeshore.base.text import first_line
 from lakeshore.base.threads import in_background
 from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Aspect, Runner
+from lakeshore.cells.resume.bodies import Point, where
 from lakeshore.cells.resume.databases import Databases
 from lakeshore.cells.resume.entries.calls import Entries
 from lakeshore.cells.resume.files.contents import FileContents
 from lakeshore.cells.resume.files.handles import OpenFiles
 from lakeshore.cells.resume.files.log_handlers import LogHandlers
 from lakeshore.cells.resume.files.records import FileRecords
-from lakeshore.cells.resume.flow import Flow, Point, where
+from lakeshore.cells.resume.flow import Flow
 from lakeshore.cells.resume.frameworks.aspect import Frameworks
 from lakeshore.cells.resume.journal.aspect import Journal
 from lakeshore.cells.resume.lossy import LossyPickles

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.base.patching import replaced
-from lakeshore.cells.resume.entries.wrapped import WRAPPERS, Wrappers
+from lakeshore.cells.resume.entries.features import WRAPPERS, Wrappers
 from lakeshore.cells.resume.frameworks.training import do_nothing
 from lakeshore.cells.resume.obstacles import require
 

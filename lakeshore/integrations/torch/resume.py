@@ -8,7 +8,7 @@ from typing import Final
 
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Rebuild
-from lakeshore.cells.resume.entries.wrapped import WRAPPERS, Wrappers
+from lakeshore.cells.resume.entries.features import WRAPPERS, Wrappers
 from lakeshore.cells.resume.features import CLASSES, MODES, PATCHES, REDUCERS, SUPPORT, Mode, Support, Usage
 from lakeshore.cells.resume.process.trackers import TRACKERS, Connection
 from lakeshore.integrations.torch.snapshots import graphs, loaders, modes

@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from lakeshore.cells.resume.entries.wrapped import WRAPPERS, Wrappers
+from lakeshore.cells.resume.entries.features import WRAPPERS, Wrappers
 
 WRAPPERS.add("typer", Wrappers(launchers=["run"], commands=["__call__"]))

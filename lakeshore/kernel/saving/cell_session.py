@@ -19,9 +19,9 @@ from lakeshore import settings
 from lakeshore.analysis import bytecode, dynamic
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resume import aspects, position, variables
+from lakeshore.cells.resume.bodies import Point, line_in_cell
 from lakeshore.cells.resume.files.contents import FileContents
 from lakeshore.cells.resume.files.records import FileRecords
-from lakeshore.cells.resume.flow import Point, line_in_cell
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.pace import Pace
 from lakeshore.cells.resume.process.surroundings import Surroundings

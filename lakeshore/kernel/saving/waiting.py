@@ -26,7 +26,8 @@ from lakeshore.analysis.scopes import COMPREHENSIONS
 from lakeshore.analysis.syntax import called_name
 from lakeshore.base.posix import handling_signals
 from lakeshore.cells.resume.aspects import Session
-from lakeshore.cells.resume.flow import Flow, Point
+from lakeshore.cells.resume.bodies import Point
+from lakeshore.cells.resume.flow import Flow
 from lakeshore.kernel.process.termination import terminate_at_time_limit
 from lakeshore.kernel.saving.last_output import reading_to_the_end
 from lakeshore.kernel.saving.repeating import AWAITED, FINISHED

@@ -20,13 +20,13 @@ from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.cells.clients import kinds, lending, received
 from lakeshore.cells.clients.of_calls.rebinding import with_recorders
 from lakeshore.cells.request import Cell, Snapshots
+from lakeshore.cells.resume.bodies import function_behind
 from lakeshore.cells.resume.calls.session import ADVANCE, ARGS, CODE, FUNCTION, KWARGS, CallSession
 from lakeshore.cells.resume.calls.stream import RESULT, YIELDED, Stream
 from lakeshore.cells.resume.calls.whole_cell import WholeCellSession, as_call
 from lakeshore.cells.resume.calls.whole_names import RUNNER, STATEMENTS
 from lakeshore.cells.resume.entries.wrapped import wrapping_of
 from lakeshore.cells.resume.files import backups
-from lakeshore.cells.resume.flow import function_behind
 from lakeshore.cells.resume.job_session import latest_snapshot
 from lakeshore.cells.resume.process.user_code import UserCode, home_of, layers_of
 from lakeshore.cells.settings import environment

@@ -12,8 +12,8 @@ from lakeshore.cells.pickling.changes import Changes
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import Cell
 from lakeshore.cells.resident.job_variables import Preview, packed_preview
+from lakeshore.cells.resume.bodies import Point
 from lakeshore.cells.resume.calls.stream import RESULT, Stream
-from lakeshore.cells.resume.flow import Point
 from lakeshore.cells.resume.job_session import JobSession
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.position import Position

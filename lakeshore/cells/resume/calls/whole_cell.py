@@ -5,9 +5,9 @@ from __future__ import annotations
 import ast
 from typing import Any
 
+from lakeshore.cells.resume.bodies import Point
 from lakeshore.cells.resume.calls.session import ADVANCE, CallSession
 from lakeshore.cells.resume.calls.stream import RESULT
-from lakeshore.cells.resume.flow import Point
 from lakeshore.cells.resume.job_session import JobSession
 
 

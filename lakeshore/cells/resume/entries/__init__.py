@@ -10,7 +10,7 @@ that it is not, the user's code gets no save points. If only the next attempt ca
 ===============  ====================================================================================
 `calls`          `Entries`, which `flow` asks about each call. `budget` limits its cost.
 `first_call`     The steps of a call, and `repeated_call` those of the next attempt. `records` is stored.
-`wrapped`        Which of the user's functions a callable may start. Integrations add their launchers.
+`wrapped`        Which of the user's functions a callable may start. Integrations add to `features`.
 `prologues`      Takes over the first call of each such function.
 `runners`        The same for the code that ``%run`` and `runpy` execute.
 `passage`        What the library has done on its way to the entry, and whether it can do that again.

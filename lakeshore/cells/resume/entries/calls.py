@@ -7,12 +7,13 @@ import functools
 from collections.abc import Callable
 from typing import Any
 
+from lakeshore.cells.resume.bodies import Site
 from lakeshore.cells.resume.entries import runners, wrapped
 from lakeshore.cells.resume.entries.budget import Budget
 from lakeshore.cells.resume.entries.first_call import Attempt, FirstCall, Session
 from lakeshore.cells.resume.entries.records import Entry, LibraryCall
 from lakeshore.cells.resume.entries.repeated_call import RepeatedCall
-from lakeshore.cells.resume.flow import Flow, Site
+from lakeshore.cells.resume.flow import Flow
 
 
 class Entries:

@@ -14,13 +14,14 @@ from pathlib import Path
 from types import CodeType, FrameType, FunctionType
 from typing import Any, Final, NoReturn, Protocol
 
+from lakeshore.cells.resume.bodies import Site
 from lakeshore.cells.resume.entries import runners, wrapped
 from lakeshore.cells.resume.entries.budget import Budget
 from lakeshore.cells.resume.entries.passage import Arrival, Passage
 from lakeshore.cells.resume.entries.process_state import ProcessState
 from lakeshore.cells.resume.entries.prologues import Prologues
 from lakeshore.cells.resume.entries.records import Entry, LibraryCall
-from lakeshore.cells.resume.flow import Flow, Site
+from lakeshore.cells.resume.flow import Flow
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.scripts import Script
 from lakeshore.tracking import accesses
@@ -172,7 +173,7 @@ class FirstCall:
         __tracebackhide__ = True
         with accesses.unobserved():
             script = Script.of(code, names, self._flow.namespace)
-        saving = script and self._flow.code_of(self._site, script)
+        saving = None if script is None else self._flow.code_of(self._site, script)
         self._name = f"`{Path(code.co_filename).name}`"
         if script is None or saving is None or not self._arrive(frame, []):
             exec(code, names)  # noqa: S102 - the user's script

@@ -1,32 +1,30 @@
 """Take over the first call of some functions, wherever a library keeps them.
 
-Until that call, each function has other code, which in outline is::
-
-    def train(n):
-        if ENTER(n):
-            try: return ENTERED()(n)
-            finally: LEAVE()
-        ...  # the original statements
-
-The function object stays the same, and so do its signature and its place in the source.
+Until that call, each function has other code, which starts with `_PROLOGUE` and goes on with the original
+statements. The function object stays the same, and so do its signature and its place in the source.
 """
 
 from __future__ import annotations
 
 import builtins
 import contextlib
-import functools
 import inspect
 import sys
 from collections.abc import Callable, Iterable
-from types import CodeType, FrameType, FunctionType
+from types import FrameType, FunctionType
 from typing import Any, Final, Protocol
 
 from lakeshore.analysis import function_copies
-from lakeshore.analysis.function_copies import Definition
+from lakeshore.analysis.prologues import with_prologue
 from lakeshore.tracking import accesses
 
 _NAME: Final = "__lakeshore_prologues__"
+_PROLOGUE: Final = f"""
+if {_NAME}.enter({{arguments}}):
+    try: return {_NAME}.chosen()({{arguments}})
+    except: {_NAME}.hide_frame(); raise
+    finally: {_NAME}.leave()
+"""
 _READ: Final = "object.__getattr__"
 """https://docs.python.org/3/library/audit_events.html"""
 
@@ -68,7 +66,7 @@ class Prologues:
         vars(builtins)[_NAME] = _DISPATCHER
         for function, original in self._originals.items():
             definition = function_copies.definition_of(original, function.__globals__)
-            code = definition and _with_prologue(definition, original.co_filename)
+            code = definition and with_prologue(definition, _PROLOGUE, original.co_filename)
             if code is not None:
                 function.__code__ = own = code.replace()  # several closures may have the same code
                 self._replaced[id(own)] = function
@@ -142,27 +140,3 @@ class _Dispatcher:
 
 
 _DISPATCHER: Final = _Dispatcher()
-
-
-@functools.lru_cache(maxsize=256)
-def _with_prologue(definition: Definition, file: str) -> CodeType | None:
-    """Return the code of a function with a prologue. The `file` tells equal code objects apart."""
-    code = definition.code
-    named = inspect.getargs(code)  # unlike the source, it has the mangled names of a method's parameters
-    arguments = named.args[: code.co_argcount]
-    arguments += [f"*{named.varargs}"] if named.varargs else []
-    arguments += [f"{name}={name}" for name in named.args[code.co_argcount :]]
-    arguments += [f"**{named.varkw}"] if named.varkw else []
-    passed = ", ".join(arguments)
-    prologue = function_copies.on_first_line(
-        f"if {_NAME}.enter({passed}):\n"
-        f" try: return {_NAME}.chosen()({passed})\n"
-        f" except: {_NAME}.hide_frame(); raise\n"
-        f" finally: {_NAME}.leave()",
-        code,
-    )
-    try:
-        new = function_copies.compile_with(definition, [*prologue, *definition.node.body])
-    except SyntaxError:  # the function nests as deeply as Python allows
-        return None
-    return new if new.co_freevars == code.co_freevars else None

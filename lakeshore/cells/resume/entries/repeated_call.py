@@ -13,6 +13,7 @@ from lakeshore.base.text import first_line
 from lakeshore.cells import scripts
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling.hashers import fast_digest
+from lakeshore.cells.resume.bodies import Site
 from lakeshore.cells.resume.entries import runners
 from lakeshore.cells.resume.entries.budget import Budget
 from lakeshore.cells.resume.entries.contents import Contents
@@ -20,7 +21,6 @@ from lakeshore.cells.resume.entries.first_call import Attempt, FirstCall
 from lakeshore.cells.resume.entries.passage import Kept, Passage
 from lakeshore.cells.resume.entries.process_state import ProcessState
 from lakeshore.cells.resume.entries.records import Entry
-from lakeshore.cells.resume.flow import Site
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.process import own_modules
 from lakeshore.cells.resume.process.user_code import Code, UserCode

@@ -3,46 +3,21 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from types import CellType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import is_users_module
 from lakeshore.analysis.parts import CACHED_FUNCTION, attributes_of_class, container_base, instance_dict
-from lakeshore.base.integrations.features import Feature
 from lakeshore.base.integrations.registry import package_of
+from lakeshore.cells.resume.bodies import function_behind
 from lakeshore.cells.resume.entries import contents
-from lakeshore.cells.resume.flow import function_behind
+from lakeshore.cells.resume.entries.features import WRAPPERS, Wrappers
 from lakeshore.cells.resume.process.user_code import home_of
 
 _MOST_LAYERS: Final = 500
 _MOST_ITEMS: Final = 200
-
-
-class Wrappers(NamedTuple):
-    """What the callables of a package do with the user's functions, if they are no ordinary decorators.
-
-    Attributes
-    ----------
-    launchers : collection of str
-        The names of its functions that start a function among their arguments.
-    commands : collection of str
-        The names of the methods with which its objects start a function, which they may keep at any depth.
-    compilers : tuple of str
-        The beginnings of the names of its modules whose wrappers compile a function instead of calling it.
-    repeatable : callable, optional
-        Makes the way to the user's function harmless and alike in all attempts, so that it needs no checks.
-        It takes the Unix time of the first call and whether this is a later one, and returns a context.
-    """
-
-    launchers: Collection[str] = ()
-    commands: Collection[str] = ()
-    compilers: tuple[str, ...] = ()
-    repeatable: Callable[[float, bool], AbstractContextManager[object]] | None = None
-
-
-WRAPPERS: Final = Feature[Wrappers]("resume")
 _ORDINARY: Final = Wrappers()
 
 
@@ -76,7 +51,7 @@ def wrapping_of(callee: Any, arguments: Iterable[Any], is_users: Callable[[Any],
     waiting = [(callee, False)]
     if is_launcher(callee):
         waiting += [(argument, True) for argument in arguments]
-    seen = {}
+    seen: dict[int, object] = {}
     while waiting and len(seen) < _MOST_LAYERS:
         obj, is_deep = waiting.pop(0)
         if id(obj) in seen:

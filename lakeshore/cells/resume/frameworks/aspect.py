@@ -13,8 +13,8 @@ from lakeshore.base.integrations.features import Feature
 from lakeshore.base.integrations.imports import Patch, patched
 from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.aspects import Aspect, Session
+from lakeshore.cells.resume.bodies import Point
 from lakeshore.cells.resume.features import intercept
-from lakeshore.cells.resume.flow import Point
 from lakeshore.cells.resume.frameworks.saver import Saver
 from lakeshore.cells.resume.frameworks.training import Invocation, Saved, Training
 

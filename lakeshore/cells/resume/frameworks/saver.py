@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from lakeshore.cells import generators
 from lakeshore.cells.resume.aspects import Session
-from lakeshore.cells.resume.flow import Point
+from lakeshore.cells.resume.bodies import Point
 from lakeshore.cells.resume.frameworks.fingerprints import Fingerprint
 from lakeshore.cells.resume.frameworks.training import Invocation, Listener, Saved, Training
 from lakeshore.cells.resume.nodes import MOST_DEPTH

@@ -80,8 +80,8 @@ def seems_builtin(function: ast.expr) -> bool:
 
 def calls_within(node: ast.expr | None, depth: int, but: ast.Call | None = None) -> list[ast.Call]:
     """Return the calls that can be entered in an expression within `depth` loops, apart from one."""
-    calls = []
-    waiting = [(node, depth, 0)] if node is not None else []
+    calls: list[ast.Call] = []
+    waiting: list[tuple[Any, int, int]] = [(node, depth, 0)] if node is not None else []
     while waiting:
         each, loops, level = waiting.pop()
         if level > _MOST_LEVELS or len(calls) > _MOST_CALLS:
@@ -92,7 +92,7 @@ def calls_within(node: ast.expr | None, depth: int, but: ast.Call | None = None)
     return calls
 
 
-def _may_be_users(node: Any) -> Any:
+def _may_be_users(node: Any) -> bool:
     if not isinstance(node, ast.Call) or seems_builtin(node.func):
         return False
     return getattr(node.func, "id", None) not in _ADDED_BUILTINS
