@@ -199,9 +199,19 @@ def _is_rebuilt_by_class(obj: Any) -> bool:
     if not any("__reduce__" in vars(base) for base in type(obj).__mro__[:-1]):
         return False
     try:
-        return type(obj.__reduce__()) is not str
+        reduced = obj.__reduce__()
     except Exception:  # noqa: BLE001 - the class refuses to be pickled, in any way
         return False
+    return type(reduced) is not str or Place(obj.__module__, (reduced,)).read() is obj
+
+
+def _can_create(kind: type) -> bool:
+    """Return whether another process can make a blank instance of a class."""
+    try:
+        object.__new__(kind)
+    except TypeError:  # it is compiled
+        return False
+    return kind is object or Place(kind.__module__, tuple(kind.__qualname__.split("."))).read() is kind
 
 
 def place_of_module(module: ModuleType) -> Place | None:
@@ -224,8 +234,7 @@ def reduce_marker(obj: object, place: Place, defer: Defer) -> tuple[Any, ...]:
     """Return a reduction that loads as the object in a place if that equals `obj`, or else as a copy."""
     kind = type(obj)
     state = object.__getstate__(obj)
-    is_exported = Place(kind.__module__, tuple(kind.__qualname__.split("."))).read() is kind
-    if kind is not object and not state and not (is_exported and kind.__flags__ & HEAP_TYPE):
+    if not state and not _can_create(kind):
         # Only Python or the library can make such an object, so it has no copy.
         return operator.attrgetter(".".join(map(str, place.steps))), (sys.modules[place.module],)
     own = _deferred_read(place, defer)
