@@ -202,7 +202,7 @@ def _is_rebuilt_by_class(obj: Any) -> bool:
         reduced = obj.__reduce__()
     except Exception:  # noqa: BLE001 - the class refuses to be pickled, in any way
         return False
-    return type(reduced) is not str or Place(obj.__module__, (reduced,)).read() is obj
+    return type(reduced) is not str or Place(type(obj).__module__, (reduced,)).read() is obj
 
 
 def _can_create(kind: type) -> bool:

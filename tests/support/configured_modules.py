@@ -256,6 +256,7 @@ def check(nb, situation):
     shown = nb.submit(f"[{call}, {call}]", flags="--text")
     assert nb.result() == [result, result]
     assert "Warning" not in shown
+    assert "could not be" not in nb.log(nb.kernel.value("str(job[0])"))
     assert nb.kernel.value(then) is True
     if nb.worker == "automatic":
         nb.ok(f"%%lakeshore run\nof_run = {call}")

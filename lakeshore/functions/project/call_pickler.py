@@ -279,15 +279,17 @@ class CallPickler(ImportingPickler):
         They set one of these packages up, or are among the `imports` of the call's functions.
         """
         found = set()
-        for name in neighbors() if packages or imports else ():
-            module = None if name in self.sent else sources.source_of(name)
-            if module is None or not module.imports(name).isdisjoint(self.sent):
+        for name, origin in dict(recorded_origins()).items():
+            # These tests are cheap, since each call of a sweep makes them for each module.
+            is_wanted = name in imports or not packages.isdisjoint(words_in(origin.source))
+            module = sources.source_of(name) if is_wanted and name not in self.sent else None
+            if module is None or module.is_editable or not module.mark:
+                continue
+            if not module.imports(name).isdisjoint(self.sent):
                 continue
             used = set(map(package_of, module.imports(name)))
             wanted = used if name in imports else used & packages
-            if wanted and not wanted.isdisjoint(
-                libraries_set_up_by(name)
-            ):  # the first test spares the parsing
+            if wanted and not wanted.isdisjoint(libraries_set_up_by(name)):
                 found.add(name)
         return found
 
