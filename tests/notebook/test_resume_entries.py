@@ -65,6 +65,17 @@ is_whole = this.history is history and type(history[0]) is Step and this is sys.
 summary = [each.loss for each in history], n_recorded, is_whole, __name__ == "__main__" and sys.argv[1:]
 del this
 """
+EVALUATE = f"""{CRASH}
+import json, pathlib
+from concurrent.futures import ThreadPoolExecutor
+file = pathlib.Path("rows.json")
+with ThreadPoolExecutor(1) as pool:
+    for answer in pool.map(abs, range(5)):
+        reached(answer, 3)
+        rows = [*json.loads(file.read_text()), answer] if file.exists() else [answer]
+        file.write_text(json.dumps(rows))
+file.unlink()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -102,6 +113,13 @@ def test_a_script_resumes_under_run(notebook, cell):
     seen = same_as_plain(notebook.kernel, "summary = None", cell, result)
     assert times_run(notebook, 0) == 1, seen.text
     assert seen.text.count("started") == seen.text.count("step 3") == 1, seen.text
+
+
+def test_a_script_does_not_find_the_results_that_it_has_stored_after_its_snapshot(notebook):
+    """No snapshot is taken while a pool runs, so the loop over its results starts again."""
+    notebook.write({"evaluate.py": EVALUATE})
+    start = "import runpy\ndef evaluate(): return runpy.run_path('evaluate.py')['rows']"
+    assert "set aside" in same_as_direct(notebook, "evaluate()", set_up=start)
 
 
 def test_a_decorator_that_writes_a_file_starts_again_and_says_so(notebook):

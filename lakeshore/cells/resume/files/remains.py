@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
+import time
 import traceback
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,7 +15,15 @@ from typing import NotRequired, TypedDict
 from lakeshore.analysis.bytecode import identifiers
 from lakeshore.analysis.modules import is_fixed_path, is_standard_or_ours
 from lakeshore.cells.resume.aspects import Session
-from lakeshore.cells.resume.files.paths import Version, entries_under, is_folder, shown, size_of, version_of
+from lakeshore.cells.resume.files.paths import (
+    CLOCK_NS,
+    Version,
+    entries_under,
+    is_folder,
+    shown,
+    size_of,
+    version_of,
+)
 from lakeshore.cells.resume.files.set_aside import SetAside
 
 
@@ -54,6 +64,7 @@ class Remains:
         self.replaced: dict[str, Version | None] = {}
         self._noticed: set[str] = set()
         self._has_warned = False
+        self._started_ns = time.time_ns()
 
     def __bool__(self) -> bool:
         return bool(self.leftovers or self.spoiled or self.absent or self.replaced)
@@ -89,11 +100,11 @@ class Remains:
             self._session.start_again(f"it reads {shown([path])}, which was replaced after its snapshot")
         if not is_folder(path):
             if path in self.leftovers:
-                self._warn_of(path)
+                self._meet(path)
         elif is_called_by_user():
             inside = [each for each in self.leftovers if os.path.dirname(each) == path]  # noqa: PTH120 - fast
             for each in filter(_has_content, inside):
-                self._warn_of(each)
+                self._meet(each)
 
     def before_look(self, path: str) -> None:
         """React to a check whether a file exists. An empty one is taken for a marker."""
@@ -102,7 +113,7 @@ class Remains:
         elif path in self.first_lines:
             self._noticed.add(path)
         elif path in self.leftovers and _has_content(path) and is_called_by_user():
-            self._warn_of(path)
+            self._meet(path)
 
     def before_append(self, path: str) -> None:
         """React to the opening of a file for appending."""
@@ -179,6 +190,21 @@ class Remains:
             self._session.start_again(
                 f"it needs {shown([path])}, which is no longer as it was at the snapshot"
             )
+
+    def _meet(self, path: str) -> None:
+        """Set a leftover aside that the user's code would not have found yet, or else warn of it.
+
+        A cell without a snapshot keeps its files, and a library may have written the file again unnoticed.
+        """
+        version = version_of(path)
+        is_stale = version is not None and version.modified_ns < self._started_ns - CLOCK_NS
+        is_file = not is_folder(path) and path not in self.first_lines
+        if self._session.is_resumed and is_stale and is_file and is_called_by_user():
+            with contextlib.suppress(OSError), SetAside(self._session) as aside:
+                aside.remove(path)
+                self.leftovers.discard(path)
+                return
+        self._warn_of(path)
 
     def _warn_of(self, path: str) -> None:
         if not self._has_warned:

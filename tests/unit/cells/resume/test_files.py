@@ -9,13 +9,14 @@ import pickle
 import subprocess
 import sys
 import tempfile
+import time
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from lakeshore import wire
-from lakeshore.cells.resume.files import backups, set_aside, undo_log
+from lakeshore.cells.resume.files import backups, paths, set_aside, undo_log
 from lakeshore.cells.resume.files.contents import FileContents
 from lakeshore.cells.resume.files.handles import OpenFiles
 from lakeshore.cells.resume.files.records import FileRecords
@@ -69,6 +70,7 @@ class Job:
     @contextlib.contextmanager
     def attempt(self):
         self._fence += 1
+        self.is_resumed = self._saved is not None
         self.reads = Reads(lambda uses: None, [])
         with job_context(prefix="", root=None, invocation_id=self.job, fence=self._fence), reporting_looks():
             self._aspects = [FileContents(self), FileRecords(self)]
@@ -273,14 +275,26 @@ def test_markers_stay_and_code_that_expects_them_gets_its_error(job):
     assert job.notes == []
 
 
-def test_a_result_of_the_lost_part_is_named_if_the_cell_uses_it(job):
+def test_a_result_of_the_lost_part_is_set_aside_if_the_cell_looks_for_it(job):
     with job.attempt():
         job.save()
         Path("result").write_text("done")
     with job.attempt():
         job.save()
     assert "has left `result`" in job.notes.pop()
+    time.sleep(2 * paths.CLOCK_NS / 1e9)
     with job.attempt():
+        assert not os.path.exists("result")
+    assert (job.set_aside, job.notes) == ([("result", b"done")], [])
+
+
+def test_a_result_of_the_lost_part_is_named_if_it_may_have_been_written_again(job):
+    with job.attempt():
+        job.save()
+        Path("result").write_text("done")
+    with job.attempt():
+        with accesses.unobserved():
+            Path("result").write_text("again")
         assert os.path.exists("result")
     assert "found `result`" in job.notes[0]
 
