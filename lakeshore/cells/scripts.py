@@ -87,8 +87,9 @@ class Script:
         with without_warnings():  # its runner has shown them
             return compile_tree(self.source, self.flags, self.file)
 
+    @functools.cached_property
     def statements(self) -> tuple[list[ast.stmt], list[ast.stmt]]:
-        """Return the docstring and the `__future__` imports, which must stay first, and the rest."""
+        """The docstring and the `__future__` imports, which must stay first, and the rest."""
         with without_warnings():
             tree = ast.parse(self.source)
         n_first = int(ast.get_docstring(tree, clean=False) is not None)

@@ -66,6 +66,28 @@ def test_a_long_statement_keeps_its_finished_items(nb, items):
     assert nb.ok("pids.index(os.getpid())") == "3"
 
 
+def test_a_script_resumes_within_its_command(nb, folder):
+    (folder / "train.py").write_text(f"""{CRASH}
+import click
+class Step(int): pass
+pids = []
+@click.command()
+@click.option("--n", default=1)
+def main(n):
+    for step in range(n):
+        if step == 2: crash_once("script")
+        pids.append((Step(step), os.getpid()))
+    return n
+result = main(standalone_mode=False) + 1
+""")
+    seen = nb.run("%run train.py --n 4")
+    assert seen.status == "ok", seen.text
+    assert nb.ok("result, [step for step, pid in pids if pid == os.getpid()]") == "(5, [2, 3])"
+    assert (
+        nb.ok("import sys\n{type(step) for step, _ in pids} == {Step}, '--n' in sys.argv") == "(True, False)"
+    )
+
+
 def test_a_function_resumes_with_its_files_beside_an_unsaved_variable(nb, folder):
     nb.ok(
         "db = sqlite3.Connection(':memory:')\nrandom.seed(0)\n"

@@ -31,6 +31,7 @@ from lakeshore.cells.resume.nodes import FLOW, HELD, ISLICE, LOOPS, OPEN
 from lakeshore.cells.resume.places import Rewritten
 from lakeshore.cells.resume.rewrite import (
     DUE,
+    Around,
     can_be_saved,
     rewrite,
     timed_magic,
@@ -359,12 +360,12 @@ class Flow:
         arguments = (activation.variables[each.arg] for each in definition.node.args.args)
         return functools.partial(self._consuming(body, copy), *arguments)
 
-    def code_of(self, site: Site, script: Script) -> CodeType | None:
+    def code_of(self, site: Site, script: Script, around: Around) -> CodeType | None:
         """Return the code of a script with save points, or None. While skipping, it continues the script."""
         activation = self._activations.pop(0) if self.is_skipping else None
-        header, statements = script.statements()
+        header, statements = script.statements
         target = activation.target if activation else None
-        rewritten = rewrite(statements, site.point.place.depth, self._keys, target)
+        rewritten = rewrite(statements, site.point.place.depth, self._keys, target, around)
         try:
             code = script.compiled([*header, *map(with_fast_flags, rewritten.statements)])
         except SyntaxError:  # the added blocks exceed the limit on nesting

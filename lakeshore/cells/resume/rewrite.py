@@ -19,7 +19,8 @@ The original nodes are never modified.
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.known_syntax import is_all_known, is_known
@@ -45,6 +46,8 @@ from lakeshore.cells.resume.statements import StatementRewriter, has_points, pop
 DUE: Final = tuple(f"__lakeshore_due_{depth}__" for depth in range(MOST_DEPTH + 1))
 """For each number of enclosing loops, the name of the flag that enables the save points."""
 CELL_MAGIC: Final = "run_cell_magic"
+Around = Mapping[ast.stmt, ast.expr]
+"""For some statements, a context in which they run, unless the code resumes there."""
 
 _LOOPS: Final = (ast.For, ast.While)
 _WITHS: Final = (ast.With, ast.AsyncWith)
@@ -61,9 +64,15 @@ class _Scope(NamedTuple):
         return _Scope(self.depth + loops, (*self.slots, *slots))
 
 
-def rewrite(statements: list[ast.stmt], depth: int, keys: Iterator[int], target: Target | None) -> Rewritten:
+def rewrite(
+    statements: list[ast.stmt],
+    depth: int,
+    keys: Iterator[int],
+    target: Target | None,
+    around: Around = MappingProxyType({}),
+) -> Rewritten:
     """Rewrite statements that run within `depth` loops. `keys` yields numbers that no other code uses."""
-    rewriter = _Rewriter(statements, keys, target)
+    rewriter = _Rewriter(statements, keys, target, around)
     result = rewriter.result
     result.statements = rewriter.block(statements, _Scope(depth, ()))
     return result
@@ -149,7 +158,10 @@ def _may_take_long(statement: ast.stmt) -> bool:
 
 
 class _Rewriter:
-    def __init__(self, statements: list[ast.stmt], keys: Iterator[int], target: Target | None) -> None:
+    def __init__(
+        self, statements: list[ast.stmt], keys: Iterator[int], target: Target | None, around: Around
+    ) -> None:
+        self._around = around
         self.result = Rewritten(statements)
         self._keys = keys
         self._target = target
@@ -185,7 +197,7 @@ class _Rewriter:
             point = [self._point(place)] if needs_point else []
             needs_point = has_points_between and _may_take_long(statement)
             if not self._has_target([statement]):
-                block += point + self._statement(place, scope)
+                block += point + self._within_context(statement, self._statement(place, scope))
                 continue
             assert self._target is not None
             if self._target.number == place.number and not self._target.is_in_call:
@@ -196,6 +208,10 @@ class _Rewriter:
                 block = _unless_skipping(block + point, statement)
             block += self._statement(place, scope)
         return block
+
+    def _within_context(self, statement: ast.stmt, block: list[ast.stmt]) -> list[ast.stmt]:
+        context = self._around.get(statement)
+        return block if context is None else [at(statement, ast.With([ast.withitem(context)], block))]
 
     def _point(self, place: Place) -> ast.stmt:
         key = next(self._keys)

@@ -162,7 +162,7 @@ class Record:
         # This imports cloudpickle, which `%load_ext lakeshore` should not wait for.
         from lakeshore.cells.pickling.picklers import digest_of
 
-        return digest_of([value], self.shell.user_ns, _LARGEST_BYTES)
+        return digest_of([value], {} if self.shell is None else self.shell.user_ns, _LARGEST_BYTES)
 
     def add(self, call: Call) -> None:
         """Record a statement that has run in this process."""
@@ -274,7 +274,10 @@ class Record:
         with Patches() as patches:
             # The notebook already has the displays of the call, such as the scripts of a plotting library.
             patches.add(
-                lambda: self.shell.display_pub, "publish", lambda _: lambda *_, **__: None, on_top=True
+                lambda: getattr(self.shell, "display_pub", None),
+                "publish",
+                lambda _: lambda *_, **__: None,
+                on_top=True,
             )
             exec(call.source, names | call.values)  # noqa: S102 - the user's own statement
 

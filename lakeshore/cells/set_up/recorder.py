@@ -100,6 +100,26 @@ def recording(shell: Any, *, is_kernel: bool) -> Iterator[None]:
         patches.restore()
 
 
+@contextlib.contextmanager
+def recording_statement(statement: ast.stmt, namespace: dict[str, Any]) -> Iterator[None]:
+    """Add a statement that the block runs once, but not through the shell, if it may set a library up."""
+    watch = None
+    with tolerating(_ACTION), accesses.unobserved():
+        code = Code(parsing.compile_tree(ast.Module([statement], []), 0), namespace)
+        parts = statements.parts_of(
+            statement, lambda name: _address_of(Dotted(name, (), is_local=False), code)
+        )
+        if isinstance(statement, DEFINITIONS) or any(parts):
+            watch = _Watch(statement, [code], namespace)
+    if watch is None:
+        yield
+        return
+    with accesses.watching_events(watch.note_event):
+        yield
+    with tolerating(_ACTION), accesses.unobserved():
+        watch.finish(has_failed=False)
+
+
 def record_unseen() -> None:
     """Record what code deep within a variable has changed so far. A snapshot does not find that code."""
     for watch in _running:

@@ -13,6 +13,7 @@ that it is not, the user's code gets no save points. If only the next attempt ca
 `wrapped`        Which of the user's functions a callable may start. Integrations add to `features`.
 `prologues`      Takes over the first call of each such function.
 `runners`        The same for the code that ``%run`` and `runpy` execute.
+`set_up`         Records the statements with which such a script sets libraries up.
 `passage`        What the library has done on its way to the entry, and whether it can do that again.
 `contents`       Reads and replaces the contents of the objects that the library holds.
 `process_state`  Returns the process to the start of the call, and afterwards to the snapshot.

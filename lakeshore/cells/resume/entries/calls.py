@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from lakeshore.cells.resume.bodies import Site
-from lakeshore.cells.resume.entries import runners, wrapped
+from lakeshore.cells.resume.entries import runners, set_up, wrapped
 from lakeshore.cells.resume.entries.budget import Budget
 from lakeshore.cells.resume.entries.first_call import Attempt, FirstCall, Session
 from lakeshore.cells.resume.entries.records import Entry, LibraryCall
@@ -45,6 +45,11 @@ class Entries:
         budget = self._budgets.setdefault(site, Budget())
         budget.n_calls += 1
         return FirstCall(self._attempt, site, LibraryCall(function, args, kwargs), budget).run()
+
+    @staticmethod
+    def recording(index: int) -> contextlib.AbstractContextManager[None]:
+        """Return the context of a statement of the running script, for the code from `set_up`."""
+        return set_up.recording(index)
 
     def resumed_callee(self, site: Site) -> Callable[[], Any]:
         """Return a function that repeats the saved call, and continues the user's code within it."""

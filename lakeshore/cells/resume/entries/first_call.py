@@ -15,7 +15,7 @@ from types import CodeType, FrameType, FunctionType
 from typing import Any, Final, NoReturn, Protocol
 
 from lakeshore.cells.resume.bodies import Site
-from lakeshore.cells.resume.entries import runners, wrapped
+from lakeshore.cells.resume.entries import runners, set_up, wrapped
 from lakeshore.cells.resume.entries.budget import Budget
 from lakeshore.cells.resume.entries.passage import Arrival, Passage
 from lakeshore.cells.resume.entries.process_state import ProcessState
@@ -173,12 +173,15 @@ class FirstCall:
         __tracebackhide__ = True
         with accesses.unobserved():
             script = Script.of(code, names, self._flow.namespace)
-        saving = None if script is None else self._flow.code_of(self._site, script)
+        saving = None if script is None else self._code_of(script)
         self._name = f"`{Path(code.co_filename).name}`"
         if script is None or saving is None or not self._arrive(frame, []):
             exec(code, names)  # noqa: S102 - the user's script
             return
         self._execute(script, saving)
+
+    def _code_of(self, script: Script) -> CodeType | None:
+        return self._flow.code_of(self._site, script, set_up.contexts_for(script))
 
     def _execute(self, script: Script, code: CodeType) -> None:
         __tracebackhide__ = True

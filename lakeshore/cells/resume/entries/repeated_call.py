@@ -133,7 +133,7 @@ class RepeatedCall(FirstCall):
         script = self._activation.script
         assert script is not None
         self._return_to_snapshot(frame, [])
-        saving = self._flow.code_of(self._site, script)
+        saving = self._code_of(script)
         assert saving is not None
         with runners.in_place_of(script, names):
             self._execute(script, saving)

@@ -21,6 +21,7 @@ from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.base.integrations.registry import facts_of
 from lakeshore.base.text import duration, some
+from lakeshore.cells import scripts
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.features import SUPPORT
@@ -104,21 +105,20 @@ class Caveats(Aspect):
         """Return the variables that are sets, and whose order the rest of the cell may depend on."""
         namespace = self.session.namespace
         variables = variables_in(namespace)  # a snapshot has no others, such as the compiler's own sets
-        line = _running_line(namespace)
         names = set()
         for each in code.codes:
             for use in each.effects.ordered if each.names is namespace else ():
-                is_past = is_top_level(each.code) and use.line < line and not use.is_in_loop
+                is_past = is_top_level(each.code) and use.line < _running_line(each) and not use.is_in_loop
                 if not is_past and type(variables.get(use.variable)) in (set, frozenset):
                     names.add(use.variable)
         return names
 
     def _skipped_calls(self, code: UserCode) -> Iterator[str]:
         """Yield the calls that may have changed a library's own state, since they change no variable."""
-        line = _running_line(self.session.namespace)
         for each in code.codes:
+            line = _running_line(each) if is_top_level(each.code) else sys.maxsize
             for call in each.effects.calls:
-                is_ahead = is_top_level(each.code) and call.line >= line
+                is_ahead = call.line >= line
                 if not is_ahead and _may_set_up_library(call, each):
                     yield f"`{call.function}`"
 
@@ -167,10 +167,13 @@ def _order_of(items: Any) -> bytes | None:
     return None
 
 
-def _running_line(namespace: dict[str, Any]) -> int:
-    """Return the line that the cell itself runs, or the code within its magic."""
+def _running_line(code: Code) -> int:
+    """Return the line that runs in the top level of a script, or else in the cell or its magic."""
+    files = [script.file for script in scripts.running]
     for frame, line in traceback.walk_stack(sys._getframe()):
-        if frame.f_globals is namespace and is_top_level(frame.f_code):
+        file = frame.f_code.co_filename
+        is_same = file == code.code.co_filename or not {file, code.code.co_filename}.intersection(files)
+        if frame.f_globals is code.names and is_top_level(frame.f_code) and is_same:
             return line or sys.maxsize
     return sys.maxsize
 
