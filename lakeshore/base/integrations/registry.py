@@ -27,6 +27,7 @@ _LIBRARIES: Final = (
     "xarray", "xgboost", "comet_ml", "joblib", "optuna", "pint", "tensorboard",
     "boto3", "httpx", "openai", "requests", "sqlalchemy", "truststore", "networkx",
     "astropy", "bokeh", "cvxpy", "gymnasium", "pyscf", "rdkit", "shapely",
+    "absl", "gin", "omegaconf",
     "click", "fire", "hydra", "typer",
 )  # fmt: skip
 _OTHER_PACKAGES: Final = {
