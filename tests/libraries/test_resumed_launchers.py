@@ -24,7 +24,9 @@ SCRIPTS = {
     "absl": """
 from absl import app, flags
 flags.DEFINE_integer("n", 1, "", allow_override=True)
-def main(argv): fit(flags.FLAGS.n, lambda: flags.FLAGS.n)
+RATE = flags.DEFINE_float("rate", 0.5, "", allow_override=True)
+for name in ["defined"]: reached(name, name)
+def main(argv): fit(flags.FLAGS.n, lambda: (flags.FLAGS.n, RATE.value))
 try: app.run(main)
 except SystemExit as end: results.append(end.code)
 """,
@@ -71,7 +73,7 @@ def notebook(tmp_path_factory):
 def test_a_command_line_resumes(notebook, library):
     pytest.importorskip(library)
     notebook.enter({"train.py": f"{LOOP}\nimport {library}\n{SCRIPTS[library]}"})
-    notes = same_as_direct(notebook, "start()", set_up=START)
+    notes = same_as_direct(notebook, "start()", set_up=START, flags="--retries 2")
     assert times_run(notebook, 0) == 1, notes
 
 

@@ -127,7 +127,8 @@ VALUES = {
         "read_only=True",
     ),
     "HDF5": Value(
-        "import h5py\nwith h5py.File('a.h5', 'w') as f:\n    f['a'] = [1, 2]\nx = h5py.File('a.h5')",
+        "import h5py, os\nif not os.path.exists('a.h5'):\n"
+        "    with h5py.File('a.h5', 'w') as f:\n        f['a'] = [1, 2]\nx = h5py.File('a.h5')",
         "x['a'][:].tolist()",
         ("h5py",),
     ),

@@ -25,7 +25,7 @@ from lakeshore.functions.project.module_origins import Origin, origin_of
 _REGISTERS: Final = re.compile(r"(.*_)?register(_|$)|DEFINE_")
 _ADDS: Final = re.compile(r"(add|append|extend|insert|remove|store|setdefault|update)$")
 """The methods of a library's table or singleton that change it. In an expression, they may just compute."""
-_OF_THE_WORKER: Final = re.compile(r"(torch\.)?multiprocessing\.|logging\.|sys\.|socket\.|threading\.")
+_OF_THE_WORKER: Final = re.compile(r"(\w+\.)?multiprocessing\.|logging\.|sys\.|socket\.|threading\.")
 """A worker chooses these settings itself, or gets them with the notebook's logging set-up."""
 
 _known: Final[WeakKeyDictionary[Origin, frozenset[str]]] = WeakKeyDictionary()

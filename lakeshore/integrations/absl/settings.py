@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import pickle
+from collections.abc import Container
 from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_module, names_installed_module
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.settings.base import SETTINGS, Setting
 from lakeshore.cells.settings.configurations import CONFIGURATIONS, WITHHELD, Stored, refusal, stored
-from lakeshore.cells.settings.process_settings import is_equal
+from lakeshore.cells.settings.process_settings import import_all, is_equal
 
 _NAME: Final = "Abseil flags"
 _UNSET: Final = object()
@@ -46,22 +49,48 @@ def _get(flags: Any) -> dict[str, Any]:
     """Return the flags that have been set, and all that the user has defined."""
     values = flags.FLAGS
     of_libraries = {
-        flag
+        flag: module
         for module, defined in values.flags_by_module_dict().items()
         if names_installed_module(module) and not is_users_module(module)
         for flag in defined
     }
-    chosen = (flag for flag in map(values.__getitem__, sorted(values)) if _is_chosen(flag, of_libraries))
-    entries = {flag.name: (_stored(flag), flag.present, flag.using_default_value) for flag in chosen}
-    return {"is_parsed": values.is_parsed(), "flags": entries}
+    chosen = [flag for flag in map(values.__getitem__, sorted(values)) if _is_chosen(flag, of_libraries)]
+    return {
+        "is_parsed": values.is_parsed(),
+        "flags": {flag.name: (_stored(flag), flag.present, flag.using_default_value) for flag in chosen},
+        "modules": sorted({of_libraries[flag] for flag in chosen if flag in of_libraries}),
+        "kinds": {flag.name: _kind_of(flag) for flag in chosen if flag not in of_libraries},
+    }
 
 
-def _is_chosen(flag: Any, of_libraries: set[Any]) -> bool:
+def _kind_of(flag: Any) -> bytes | None:
+    """Return how a flag is parsed. A script that resumes after its definitions may have yet to parse them."""
+    with contextlib.suppress(Exception):  # the class of the flag or its parser may be the user's own
+        return pickle.dumps((type(flag), flag.parser, flag.serializer, flag.boolean))
+    return None
+
+
+def _define(flags: Any, name: str, kind: bytes | None) -> None:
+    """Define a flag without a default, unless its kind is unknown. A later definition may replace it."""
+    with contextlib.suppress(Exception):  # as in `_kind_of`
+        cls, parser, serializer, is_boolean = pickle.loads(kind or b"")  # noqa: S301 - a part of the job
+        flag = cls.__new__(cls)
+        flags.Flag.__init__(
+            flag, parser, serializer, name, None, None, boolean=is_boolean, allow_override=True
+        )
+        flags.FLAGS[name] = flag
+
+
+def _is_chosen(flag: Any, of_libraries: Container[Any]) -> bool:
     return flag not in of_libraries or not flag.using_default_value
 
 
 def _put(flags: Any, setting: dict[str, Any]) -> None:
     values = flags.FLAGS
+    import_all(setting["modules"])  # a library expects its flags to have its own classes
+    for name, kind in setting["kinds"].items():
+        if name not in values and setting["flags"][name][0]:
+            _define(flags, name, kind)
     present = _get(flags)["flags"]
     for name in present.keys() - setting["flags"].keys():
         values[name].unparse()
