@@ -105,7 +105,7 @@ def test_a_submitted_call_resumes(notebook, name):
         "%run script.py --n 6",
         pytest.param("%run -i script.py --n 6", marks=pytest.mark.long),
         pytest.param("%run -m script -- --n 6", marks=pytest.mark.long),
-        "def start(size):\n    %run script.py --n {size}\nstart(6)",
+        "def start(ns):\n    %run script.py --n {ns.pop()}\n    return ns\nassert start([5, 6]) == [5]",
     ],
 )
 def test_a_script_resumes_under_run(notebook, cell):

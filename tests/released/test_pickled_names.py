@@ -43,7 +43,7 @@ PICKLED = {
     "cells.resume.entries.passage": "Kept",
     "cells.resume.entries.process_state": "ProcessState",
     "cells.resume.entries.records": "Entry LibraryCall",
-    "cells.resume.entries.runners": "run_magic",
+    "cells.resume.entries.runners": "RunMagic",
     "cells.resume.files.csv_chunks": "_reopen",
     "cells.resume.files.csv_files": "_reader _writer",
     "cells.resume.files.handles": "_Raw _Text _closed_gzip _job_stream _open_buffered _open_gzip _open_raw "

@@ -277,10 +277,11 @@ class Flow:
     def callee(self, key: int, function: Any) -> Any:
         """Return a form of a callable in which the cell can be saved, or else the same object."""
         gate = self._gates[key]
-        chosen = self._chosen(key, function)
+        promising = self._promising[gate]
+        chosen = self._chosen(key, function) if key in promising else function
         if chosen is function:
-            self._promising[gate].discard(key)
-        if chosen is not function or self._promising[gate]:
+            promising.discard(key)
+        if promising:
             self._note_run(gate)
         else:
             self._open.discard(gate)

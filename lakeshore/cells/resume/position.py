@@ -11,7 +11,8 @@ from typing import Any, Final, NotRequired, TypedDict
 from lakeshore.analysis import function_copies
 from lakeshore.analysis.closed_names import closed_names
 from lakeshore.cells import scripts
-from lakeshore.cells.resume import contexts
+from lakeshore.cells.ending import generated_in
+from lakeshore.cells.resume import aliases, contexts
 from lakeshore.cells.resume.bodies import Activation, Point, where
 from lakeshore.cells.resume.flow import Flow
 from lakeshore.cells.resume.loops.comprehensions import Comprehension, check_names
@@ -94,6 +95,8 @@ def capture(flow: Flow, point: Point, namespace: dict[str, Any], *, is_in_call: 
     position = Position()
     for body, place in points:
         slots = [*place.slots, *(slot for slot in place.progress if slot.key in flow.held)]
+        operands = [flow.held[slot.key] for slot in slots if slot.kind == "operand"]
+        aliases.check(operands, place.statement, where(body, place.statement.lineno))
         stored = _stored_frame(place, slots, is_in_call=is_in_call or body is not point.body)
         position.frames.append(stored)
         for slot in slots:
@@ -130,7 +133,10 @@ def _add_script(position: Position, script: Script, namespace: dict[str, Any]) -
     position.add("the script", script, f"`{script.label}`")
     if script.names is namespace:
         return
+    generated = generated_in(script.names)
     for name, value in script.variables().items():
+        if name in generated:
+            continue
         position.frames[-1]["variables"].append(name)
         position.add(name, value, f"`{name}` in `{script.label}`")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections.abc import Callable
+from types import MethodType
 from typing import Any
 
 from lakeshore.cells.resume.bodies import Site
@@ -29,7 +30,7 @@ class Entries:
         if budget is not None and (budget.is_refused or not budget.has_time):
             return function
         if runners.is_run_magic(site.node):
-            return functools.partial(self._call, site, runners.run_magic)
+            return functools.partial(self._call, site, runners.RunMagic())
         with contextlib.suppress(Exception):  # a library's object may raise anything
             if runners.is_runpy(function) or self._may_start_function(site, function):
                 return functools.partial(self._call, site, function)
@@ -38,7 +39,9 @@ class Entries:
     def _may_start_function(self, site: Site, function: Any) -> bool:
         if wrapped.is_launcher(function):  # without arguments, it may examine the frame of its caller
             return site.node is not None and bool(site.node.args)
-        return bool(wrapped.wrapping_of(function, (), self._attempt.flow.is_users).functions)
+        functions = wrapped.wrapping_of(function, (), self._attempt.flow.is_users).functions
+        called = function.__func__ if type(function) is MethodType else function
+        return bool(functions) and functions[0] is not called  # `flow` has found no save points in that one
 
     def _call(self, site: Site, function: Any, /, *args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True

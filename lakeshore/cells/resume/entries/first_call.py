@@ -109,7 +109,10 @@ class FirstCall:
         self._until_entry.close()
         copy = self._flow.copy_of(self._site, function, may_yield=False)
         self._name = f"`{function.__name__}`"
-        return copy if copy is not None and self._arrive(frame, arguments) else None
+        if copy is None:
+            self._budget.is_refused |= len(self._wrapping.functions) == 1
+            return None
+        return copy if self._arrive(frame, arguments) else None
 
     def _arrive(self, frame: FrameType, arguments: list[Any]) -> bool:
         """Fill the statement's slot and return True, unless the way to this frame cannot be repeated."""

@@ -14,6 +14,8 @@ from blake3 import blake3
 
 from lakeshore.analysis import function_copies
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.cells import arrays
+from lakeshore.cells.pickling.hashers import fast_digest
 from lakeshore.cells.resume.entries import contents
 from lakeshore.cells.resume.entries.contents import Contents
 from lakeshore.cells.resume.obstacles import Obstacle
@@ -128,9 +130,11 @@ class Passage:
 
         variables = [value for frame in frames for value in function_copies.locals_of(frame).values()]
         places = [(frame.f_code.co_qualname, frame.f_lineno) for frame in frames]
-        values = [self._text_of(each) for each in (*variables, *made)]
-        digest = blake3(ascii([places, values]).encode()).digest(16)
         others = {*self._known, *map(id, given), *(id(each.obj) for each in self.kept)}
+        private = islice(contents.walk(variables, others, _LEVELS, _MOST_ITEMS), _MOST_OBJECTS)
+        values = [self._text_of(each) for each in (*variables, *made)]
+        values.append(sorted(ascii(self._text_of(each)) for each in private))  # a set has no stable order
+        digest = blake3(ascii([places, values]).encode()).digest(16)
         return Arrival(digest, given, _kept_within(variables, others))
 
     def _text_of(self, value: Any, levels: int = _LEVELS) -> object:
@@ -140,6 +144,8 @@ class Passage:
             return "now"
         if kind in ATOMS or (contents.is_constant(value) and not callable(value)):
             return hex(value) if kind is int else repr(value)  # the `repr` of a huge integer is an error
+        if id(value) not in self._known and _is_copy_of_data(value):
+            return fast_digest(value, {})
         if kind is tuple and levels:
             return [self._text_of(item, levels - 1) for item in value[:_MOST_ITEMS]]
         return kind.__qualname__
@@ -148,6 +154,11 @@ class Passage:
         """Return whether a number is a reading of a clock during this call, in seconds or nanoseconds."""
         periods = zip(self._started_at, (clock() for clock in _CLOCKS), strict=True)
         return any(start * unit <= value <= end * unit for start, end in periods for unit in (1, 1e9))
+
+
+def _is_copy_of_data(value: object) -> bool:
+    """Return whether a value may be a library's copy of an argument, and is beyond the search for objects."""
+    return arrays.is_array(value) or arrays.is_tensor(value) or contents.size_of(value) > _MOST_ITEMS
 
 
 def _kept_within(roots: Sequence[Any], known: Any) -> list[Kept]:

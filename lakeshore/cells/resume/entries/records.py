@@ -25,7 +25,7 @@ class LibraryCall(NamedTuple):
     @property
     def runs_script(self) -> bool:
         """Whether the function starts a script rather than a function."""
-        return self.function is runners.run_magic or runners.is_runpy(self.function)
+        return type(self.function) is runners.RunMagic or runners.is_runpy(self.function)
 
 
 @dataclass(slots=True)

@@ -45,13 +45,30 @@ def is_ours(frame: FrameType) -> bool:
     return frame.f_globals.get("__package__") == __package__
 
 
-def run_magic(name: str, line: str) -> Any:
-    """Call ``%run`` as the user's statement would, since the line may name the variables of its frame."""
-    __tracebackhide__ = True
-    frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
-    ours = list(takewhile(is_ours, frames))
-    shell = sys.modules["IPython"].get_ipython()
-    return shell.run_line_magic(name, line, _stack_depth=len(ours) + 1)
+class RunMagic:
+    """Stands for the shell's method in one ``%run``. Snapshots contain the name of this class.
+
+    It keeps the line with its ``{expressions}`` expanded, since these must not be evaluated twice.
+    """
+
+    def __init__(self) -> None:
+        self._expanded: str | None = None
+
+    def __call__(self, name: str, line: str) -> Any:
+        """Run the magic."""
+        __tracebackhide__ = True
+        shell = sys.modules["IPython"].get_ipython()
+        if self._expanded is None:
+            frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
+            self._expanded = shell.var_expand(line, len(list(takewhile(is_ours, frames))))
+        with contextlib.ExitStack() as stack:
+
+            def expanded(*args: Any, **kwargs: Any) -> str | None:
+                stack.close()  # the script may use other magics
+                return self._expanded
+
+            stack.enter_context(replaced(shell, var_expand=expanded))
+            return shell.run_line_magic(name, line)
 
 
 @contextlib.contextmanager

@@ -49,6 +49,7 @@ inside = around(lambda args: enter("inner"), lambda result, old, args: (result, 
 marking = around(lambda args: args[0].append("start"))
 injecting = around(lambda args: args.__setitem__(0, [[]]), lambda result, token, args: args[0])
 measuring = around(lambda args: len(args[0]), with_token)
+copying = around(lambda args: {"history": list(args[0])}, with_token)
 naming = around(lambda args: uuid.uuid4().hex)
 writing = around(lambda args: open("runs", "a").close())
 calling = around(lambda args: os.system("true"))
@@ -172,7 +173,7 @@ def test_a_wrapper_that_collects_something_prevents_the_snapshot(new_process):
         Attempt(fresh(TRAIN.format(decorator="@library.collecting")), last=3).run(CELL)
 
 
-@pytest.mark.parametrize("name", ["measuring", "naming"])
+@pytest.mark.parametrize("name", ["measuring", "copying", "naming"])
 def test_a_wrapper_that_computes_other_values_starts_again(new_process, name):
     with pytest.raises(
         StartsAgain, match="the code that starts `train` ran again, and computed other values"

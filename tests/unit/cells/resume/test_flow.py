@@ -12,6 +12,7 @@ from support.flow_attempts import Attempt, define, fresh
 from support.generated_loops import RESULT, START, generate, generate_script
 from support.long_form import LONG
 
+from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.functions.body import run_generator
 from lakeshore.functions.yields import Yields
 
@@ -99,6 +100,24 @@ def test_a_generated_script_resumes_anywhere(seed, tmp_path):
         attempt.restore(*saved)
         attempt.run(cell)
     assert attempt.names["result"] == expected
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "vars(box).update(x=fit())",
+        "box.__dict__.update(dict(x=fit()))",
+        "rows[0]['x'] += fit()",
+        "sys.path.insert(0, fit())",
+    ],
+)
+def test_a_statement_is_not_saved_while_it_holds_a_part_of_another_object(cell):
+    names = fresh(
+        "import numpy, sys, types\nbox, rows = types.SimpleNamespace(), numpy.zeros(1, [('x', int)])\n"
+        "def fit():\n    for i in range(3): abs(i)\n    return 1"
+    )
+    with pytest.raises(Obstacle, match="holds a part of another object"):
+        Attempt(names, last=1).run(cell)
 
 
 def test_a_traceback_has_the_same_frames_and_positions():
