@@ -36,9 +36,11 @@ from lakeshore.functions import (
     markers,
     named_types,
     outlines,
+    process_objects,
     reducers,
     registries,
     windows,
+    wrappers,
 )
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.branches import heavy_branches
@@ -110,7 +112,7 @@ class _Rules(NamedTuple):
 
 
 def _rules_for(kind: type) -> _Rules:
-    completion = COMPLETIONS.for_class(kind)
+    completion = COMPLETIONS.for_class(kind) or wrappers.completion_for(kind)
     if completion is not None and kind in copyreg.dispatch_table:  # the user has chosen another pickle
         completion = None
     is_compiled_function = kind.__name__ in built_modules.FUNCTION_TYPES
@@ -267,6 +269,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return copyreg.__newobj__, (kind, *obj.args), vars(obj)  # type: ignore[attr-defined]
             if (kind.__module__, kind.__name__) == ("sqlite3", "Row"):
                 return reducers.make_row, (obj.keys(), tuple(obj))
+            if (own := process_objects.reduce(obj)) is not None:
+                return own
             self.last = obj
             if id(kind) not in self._accepted:
                 if capture.is_refused(kind):
@@ -426,6 +430,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._has_whole_module = True
         hidden = ("__builtins__", "__loader__", "__spec__", "__cached__")
         state = {name: value for name, value in vars(module).items() if name not in hidden}
+        process_objects.replace_among(state)
         return ModuleType, (module.__name__,), state
 
     def _dynamic_function_reduce(self, func: FunctionType) -> Any:
@@ -434,7 +439,11 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         slots |= deferred.annotation_state(func) | deferred.generic_state(func)
         if "__annotate__" in slots:
             del slots["__annotations__"]
-        reduced = engine._make_function, self._function_getnewargs(func), (state, slots)
+        code, space, *others = self._function_getnewargs(func)
+        library = wrappers.library_of_generator(func)
+        if library is not None:
+            space = self._defer(vars, (library,))
+        reduced = engine._make_function, (code, space, *others), (state, slots)
         self.functions.append(func)
         # Workers of other releases have other modules. See `_import_listed`.
         slots[_SUBMODULES] = [each for each in slots[_SUBMODULES] if not each.__name__.startswith(_NEWER)]
@@ -445,6 +454,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if windows.IS_WINDOWS:
             file = func.__code__.co_filename
             taken |= {name: windows.as_imported(name, taken[name], func.__globals__, file) for name in taken}
+        if library is not None:
+            taken.clear()
+        process_objects.replace_among(taken)
         block = block_of(func.__code__)
         if block is not None and self._source_bytes + len(block.text) <= SOURCE_BYTES:
             block = block._replace(file=self._traveling_file(block.file))

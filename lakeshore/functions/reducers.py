@@ -14,7 +14,7 @@ from typing import Any
 from cloudpickle import cloudpickle as engine
 
 from lakeshore.base.integrations.stored_names import aliases
-from lakeshore.functions import iterators
+from lakeshore.functions import iterators, wrappers
 from lakeshore.functions.reference import by_reference
 
 __getattr__ = aliases(__name__)
@@ -48,6 +48,8 @@ def _weak_dictionary(value: Any) -> Any:
 BY_TYPE: dict[type, Callable[[Any], Any]] = {
     **iterators.REDUCERS,
     type(functools.lru_cache(lambda: None)): _lru_cache,
+    contextlib._GeneratorContextManager: wrappers.reduce_manager,
+    contextlib._AsyncGeneratorContextManager: wrappers.reduce_manager,
     functools.cached_property: _cached_property,
     functools.partialmethod: _partial_method,
     weakref.WeakKeyDictionary: _weak_dictionary,

@@ -10,6 +10,7 @@ import functools
 import hashlib
 import io
 import itertools
+import os
 import pickle
 import platform
 import sys
@@ -23,6 +24,7 @@ import cloudpickle
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_users_module
 from lakeshore.base import client_hooks
+from lakeshore.base.patching import Assigned
 from lakeshore.base.text import nearest
 from lakeshore.base.text import size as shown_size
 from lakeshore.base.warning import warn_user
@@ -36,7 +38,7 @@ from lakeshore.errors import (
     RuntimeMismatch,
     TransportError,
 )
-from lakeshore.functions import cache, capture, uses
+from lakeshore.functions import cache, capture, process_objects, uses
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.deferred import annotation_state, generic_state
 from lakeshore.functions.pickler import (
@@ -158,6 +160,7 @@ def describe(
         place = f"{capture.line_of(name)}: {name.name!r} is not defined, so the job will fail at this line"
         warn_user(f"{place}.{nearest(name.name, name.user.__globals__)}", capture.UndefinedNameWarning)
     _warn_of_left_parts(pickler, split)
+    _warn_of_environment(pickler)
     described: dict[str, Any] = {
         "kind": _IN_PARTS if is_full else "pickle",
         **_stored(blob, buffers, split if is_split else None),
@@ -193,6 +196,18 @@ def _warn_of_left_parts(pickler: Pickler, split: Split | None) -> None:
     for label in sorted(labels - named):
         warn_user(f"{label} cannot be pickled, so the job lacks it", EnvironmentWarning)
     named |= labels
+
+
+def _warn_of_environment(pickler: Pickler) -> None:
+    """Say so if the pickle of a call has a copy of the environment with credentials."""
+    if id(type(os.environ)) in pickler._accepted and process_objects.has_credentials():
+        from lakeshore.queues.differences import EnvironmentWarning  # a worker does not need it
+
+        warn_user(
+            "the job stores a copy of `os.environ`, which may contain credentials. Write `os.environ` in the "
+            "job's function to use the job's own variables, or pass only the values that it needs",
+            EnvironmentWarning,
+        )
 
 
 def with_needs(reference: dict[str, Any], strings: frozenset[str]) -> dict[str, Any]:
@@ -243,8 +258,14 @@ class _Call(NamedTuple):
 
     def pickled(self, strings: frozenset[str] | None) -> _Pickled:
         """Pickle the call, with its project if it has `strings`. Check that it loads and is small enough."""
+        arguments = (*self.args, *self.kwargs.values())
+        is_of_notebook = self.plane is not None and _is_of_notebook()
+        places = process_objects.places_for(arguments) if is_of_notebook else None
         try:
-            return self._checked(self._dumped(Pickler)) if strings is None else self._with_project(strings)
+            with Assigned(process_objects.of_call, places):
+                if strings is None:
+                    return self._checked(self._dumped(Pickler))
+                return self._with_project(strings)
         except _Unpicklable as failure:
             refusal = _capture_error(self.body, self.args, self.kwargs, failure)
             cause = failure.error

@@ -1,7 +1,8 @@
 """One table of inputs, which a plain kernel, ``run`` and ``submit`` must treat alike.
 
-To cover another kind of input, add a row to `VALUES` or to `MODULES`. Rows that need `libraries` run in
-tests/libraries, and the others in tests/notebook. Clients only talk to a mock on the loopback interface.
+To cover another kind of input, add a row to `VALUES`, `MODULES` or `DECORATORS`. Rows that need `libraries`
+run in tests/libraries, and the others in tests/notebook. Clients only talk to a mock on the loopback
+interface.
 """
 
 import contextlib
@@ -210,6 +211,66 @@ MODULES = {
 }
 
 
+class Decorated(NamedTuple):
+    """The statements before a function `f(x)`, which end with its decorators, and the function's result."""
+
+    head: str
+    result: str = "2 * x"
+    libraries: tuple[str, ...] = ()
+
+
+PATCH = "import html.entities, os, sys\nfrom unittest import mock\n"
+WRAPT = "import wrapt\n@wrapt.decorator\ndef more(f, instance, args, kwargs): return f(*args) + 1\n"
+DECORATORS = {
+    "patched environment": Decorated(f"{PATCH}@mock.patch.dict(os.environ, MODE='a')", "os.getenv('MODE')"),
+    "patched modules": Decorated(f"{PATCH}@mock.patch.dict(sys.modules, fake=3)", "sys.modules.get('fake')"),
+    "patched table of a library": Decorated(
+        f"{PATCH}@mock.patch.dict(html.entities.html5, fake='a')", "html.unescape('&fake')"
+    ),
+    "patched table that is imported by name": Decorated(
+        f"{PATCH}from html.entities import html5\n@mock.patch.dict(html5, fake='a')", "html5.get('fake')"
+    ),
+    "environment that is imported by name": Decorated(
+        f"{PATCH}from os import environ\n@mock.patch.dict(environ, MODE='a')",
+        "os.getenv('MODE'), environ is os.environ, len(environ['OPENAI_API_KEY'])",
+    ),
+    "context manager": Decorated(
+        "import contextlib\nlog = []\n@contextlib.contextmanager\ndef stage(name, end='out'):\n"
+        "    log.append(name)\n    yield\n    log.append(end)\n@stage('in')",
+        "list(log)",
+    ),
+    "context manager of a library": Decorated(
+        "import matplotlib\n@matplotlib.rc_context({'font.size': 33})",
+        "matplotlib.rcParams['font.size']",
+        ("matplotlib",),
+    ),
+    "settings that are imported by name": Decorated(
+        f"{PATCH}import matplotlib\nfrom matplotlib import rcParams\nrcParams['lines.linewidth'] = 7\n"
+        "@mock.patch.dict(rcParams, {'font.size': 3})",
+        "matplotlib.rcParams['font.size'], rcParams['lines.linewidth']",
+        ("matplotlib",),
+    ),
+    "cachetools": Decorated(
+        "import cachetools.func\n@cachetools.func.lru_cache", "tuple(f.cache_info())", ("cachetools",)
+    ),
+    "wrapt": Decorated(f"{WRAPT}@more", "x and f(x - 1)", ("wrapt",)),
+    "wrapt on a method": Decorated(
+        f"{WRAPT}class Model:\n    @more\n    def size(self): return 3\nsize = Model().size",
+        "size(), Model().size()",
+        ("wrapt",),
+    ),
+    "validate_call": Decorated("import pydantic\n@pydantic.validate_call", libraries=("pydantic",)),
+}
+
+
+def decorated(row, place):
+    """Return the project in which the notebook or a module has a function, and has already called it."""
+    code = f"{row.head}\ndef f(x: int): return {row.result}\ndef use(): return f(2), f(3)\nf(1)"
+    if place == "module":
+        return Project({"work.py": code}, "import work", "work.use()", row.libraries)
+    return Project({}, code, "use()", row.libraries)
+
+
 def projects(*, of_libraries):
     """Return the whole table, by name."""
     found = dict(MODULES)
@@ -217,6 +278,8 @@ def projects(*, of_libraries):
         # The import of a module can create any value again, so a module's value is never refused.
         places = PLACES[:-1] if value.refusal else PLACES
         found |= {f"{name} as {place}": placed(value, place) for place in places}
+    for name, row in DECORATORS.items():
+        found |= {f"{name} as {place}": decorated(row, place) for place in ("global", "module")}
     return {name: each for name, each in found.items() if bool(each.libraries) == of_libraries}
 
 

@@ -142,8 +142,8 @@ class Feature(Generic[T]):
     def _search(self, kind: type) -> T | None:
         for base in kind.__mro__[:-1]:
             home = registry.package_of(getattr(base, "__module__", ""))
-            # An extension class that declares no module claims to be built in.
-            is_homeless = home == "builtins" and base.__flags__ & HEAP_TYPE
+            # An extension class that declares no module claims to be built in. Proxies may be static types.
+            is_homeless = home == "builtins" and (base.__flags__ & HEAP_TYPE or "__wrapped__" in vars(base))
             for package in registry.imported() if is_homeless else [home]:
                 for entry in self._entries_of(package):
                     if entry.is_for(base) and entry.is_supported():

@@ -27,13 +27,14 @@ _LIBRARIES: Final = (
     "xarray", "xgboost", "comet_ml", "joblib", "optuna", "pint", "tensorboard",
     "boto3", "httpx", "openai", "requests", "sqlalchemy", "truststore", "networkx",
     "astropy", "bokeh", "cvxpy", "gymnasium", "pyscf", "rdkit", "shapely",
-    "absl", "gin", "omegaconf",
+    "absl", "gin", "omegaconf", "pydantic", "wrapt",
     "click", "fire", "hydra", "typer",
 )  # fmt: skip
 _OTHER_PACKAGES: Final = {
     "Cython": "cython",
     "PIL": "pillow",
     "_duckdb": "duckdb",
+    "_wrappers": "wrapt",
     "anthropic": "openai",
     "botocore": "boto3",
     "gym": "gymnasium",

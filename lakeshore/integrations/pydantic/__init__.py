@@ -1,0 +1,1 @@
+"""A function with `validate_call` refers to all variables of its module."""

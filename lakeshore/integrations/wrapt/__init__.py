@@ -1,0 +1,1 @@
+"""The proxies with which wrapt decorates functions have no pickle."""
