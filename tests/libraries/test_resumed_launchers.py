@@ -31,7 +31,8 @@ try: app.run(main)
 except SystemExit as end: results.append(end.code)
 """,
     "omegaconf": """
-omegaconf.OmegaConf.register_new_resolver("twice", lambda n: 2 * n, replace=True)
+omegaconf.OmegaConf.register_new_resolver("twice", lambda n: FACTOR * n, replace=True)
+FACTOR = 2
 fit(5, lambda: omegaconf.OmegaConf.create({"size": "${twice:4}"}).size)
 """,
     "hydra": """

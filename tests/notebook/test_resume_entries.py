@@ -31,12 +31,13 @@ CALLS = {
     "expression": ("def train(n):\n    return fit(n)['total'] / n", "train(5)"),
     "yield": ("def train(n):\n    yield {'n': n, **fit(n)}", "train(5)"),
     "comprehension": ("def train(n):\n    return {k: fit(k) for k in [n]}", "train(5)"),
+    "lock": ("import threading\ndef train(n):\n    lock = threading.Lock()\n    return [fit(n)]", "train(5)"),
     "cache": ("train = functools.cache(fit)", "train(5)"),
     "command": (COMMAND, "train('--n', '5')"),
     "runpy": ("def train():\n    return runpy.run_path('script.py')['summary']", "train()"),
 }
 SCRIPT = f"""{CRASH}
-import argparse, dataclasses, random
+import argparse, dataclasses, logging, random
 parser = argparse.ArgumentParser()
 parser.add_argument("--n", type=int, default=5)
 args = parser.parse_args(None if __name__ == "__main__" else [])
@@ -49,11 +50,19 @@ def record(loss):
     global n_recorded
     n_recorded += 1
     history.append(Step(loss))
+    log.warning("step")
+
+class Counting(logging.Handler):
+    def emit(self, record):
+        lines.append(record.msg)
 
 def batches():
     for index in range(args.n):
         yield index, n_recorded
 
+lines, log = [], logging.getLogger("script")
+log.handlers = [Counting()]
+log.propagate = False
 random.seed(7)
 history, n_recorded, this = [], 0, sys.modules[__name__]
 print("started")
@@ -62,8 +71,9 @@ for step, n_before in batches():
     record(random.random() + n_before)
     print("step", step)
 is_whole = this.history is history and type(history[0]) is Step and this is sys.modules[__name__]
-summary = [each.loss for each in history], n_recorded, is_whole, __name__ == "__main__" and sys.argv[1:]
+summary = [each.loss for each in history], lines, is_whole, __name__ == "__main__" and sys.argv[1:]
 del this
+log.handlers.clear()
 """
 EVALUATE = f"""{CRASH}
 import json, pathlib

@@ -466,8 +466,9 @@ class VariablePickler(Pickler):
         if kind is weakref.ref:
             return rebuild.weak, (obj(),)
         if kind in _LOCKS:
-            # A lock in a variable is for threads that stay in this process. One within an object is rebuilt.
-            if obj is self.root or not _is_free(obj):
+            # A lock in a variable is for threads that stay in this process, unless all of them end with it.
+            is_for_snapshot = self.table.reduce_live is not None and not self.table.is_for_save
+            if (obj is self.root and not is_for_snapshot) or not _is_free(obj):
                 raise Culprit(f"a {capture.type_name(obj)} cannot be sent to another process")
             return rebuild.lock, (kind is _thread.RLock,)
         if kind is threading.local:

@@ -7,7 +7,7 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from pathlib import Path
@@ -77,7 +77,7 @@ class FirstCall:
     def run(self) -> Any:
         """Make the call, and return its result."""
         __tracebackhide__ = True
-        with self._while_needed, self._until_entry, contextlib.ExitStack() as stack:
+        with self._lasting() as stack:
             try:
                 with self._budget.spending():
                     self._prepare(stack, is_repeated=False)
@@ -85,6 +85,15 @@ class FirstCall:
                 stack.close()
                 self._budget.is_refused = True
             return self._call.function(*self._call.args, **self._call.kwargs)
+
+    @contextlib.contextmanager
+    def _lasting(self) -> Iterator[contextlib.ExitStack]:
+        """Provide a stack for the whole call. This object is in a cycle, so it then drops the arguments."""
+        try:
+            with self._while_needed, self._until_entry, contextlib.ExitStack() as stack:
+                yield stack
+        finally:
+            vars(self).clear()
 
     def _prepare(self, stack: contextlib.ExitStack, *, is_repeated: bool) -> None:
         """Start to observe the call. `stack` lasts until its end."""

@@ -45,7 +45,7 @@ class RepeatedCall(FirstCall):
     def run(self) -> Any:
         """Make the call again, and return its result."""
         __tracebackhide__ = True
-        with self._while_needed, self._until_entry, contextlib.ExitStack() as stack:
+        with self._lasting() as stack:
             try:
                 with accesses.unobserved():
                     self._rewind()

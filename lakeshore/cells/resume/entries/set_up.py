@@ -5,8 +5,10 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
+from typing import Any
 
 from lakeshore.analysis.scopes import DEFINITIONS
+from lakeshore.analysis.tree_copies import copy_of
 from lakeshore.cells import scripts
 from lakeshore.cells.resume.nodes import FLOW, method_call, named
 from lakeshore.cells.scripts import Script
@@ -23,7 +25,32 @@ def contexts_for(script: Script) -> dict[ast.stmt, ast.expr]:
 def recording(index: int) -> AbstractContextManager[None]:
     """Return the context for one of those statements in the innermost script."""
     script = scripts.running[-1]
-    return recorder.recording_statement(_candidates(script)[index], script.names)
+    statement = _candidates(script)[index]
+    if isinstance(statement, DEFINITIONS):
+        return recorder.recording_statement(statement, script.names)
+    lambdas = _Lambdas(script)
+    statement = lambdas.visit(copy_of(statement))
+    return recorder.recording_statement(statement, script.names | lambdas.functions)
+
+
+class _Lambdas(ast.NodeTransformer):
+    """Replaces the lambdas in a call by variables. A repeated call would give them copies of the globals."""
+
+    def __init__(self, script: Script) -> None:
+        self.functions: dict[str, object] = {}
+        self._script = script
+
+    def visit(self, node: ast.AST) -> Any:
+        if isinstance(node, (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)):
+            return node
+        if not isinstance(node, ast.Lambda):
+            return self.generic_visit(node)
+        if node.args.defaults or any(node.args.kw_defaults):  # they must not be evaluated twice
+            return node
+        name = f"lambda_{len(self.functions)}_of_script"
+        code = compile(ast.Expression(node), self._script.file, "eval", dont_inherit=True)
+        self.functions[name] = eval(code, self._script.names)  # noqa: S307 - it only defines the function
+        return ast.copy_location(named(name), node)
 
 
 def _candidates(script: Script) -> list[ast.stmt]:

@@ -1,4 +1,4 @@
-"""`LogHandlers`: carry over the handlers of `logging` that write to files.
+"""`LogHandlers`: carry over the handlers of `logging` that write to files, or whose classes are the user's.
 
 The settings of a cell describe only a plain `logging.FileHandler`, and create a new one. A rotating handler
 would be lost, and a variable would no longer be the handler of its logger.
@@ -18,20 +18,31 @@ _Handlers = dict[str, list[logging.FileHandler]]
 
 
 class LogHandlers(Aspect):
-    """The file handlers of each logger. They are pickled with their open files."""
+    """Those handlers of each logger. They are pickled with their open files."""
 
-    def objects(self) -> _Handlers:
+    def objects(self) -> dict[str, list[logging.Handler]]:
         """Return the handlers by the name of their logger."""
-        return file_handlers()
+        return _carried()
 
-    def restore(self, objects: _Handlers) -> None:
+    def restore(self, objects: dict[str, list[logging.Handler]]) -> None:
         """Replace the handlers that the notebook's settings have created."""
-        for name, handlers in file_handlers().items():
+        for name, handlers in _carried().items():
             for handler in handlers:
                 logging.getLogger(name).removeHandler(handler)
         for name, handlers in objects.items():
             for handler in handlers:
                 logging.getLogger(name).addHandler(handler)
+
+
+def _carried() -> dict[str, list[logging.Handler]]:
+    of_files = file_handlers()
+    found: dict[str, list[logging.Handler]] = {}
+    for name, logger in loggers.by_name().items():
+        others = (each for each in logger.handlers if not isinstance(each, logging.FileHandler))
+        handlers = [*of_files.get(name, ()), *(each for each in others if is_users_definition(type(each)))]
+        if handlers:
+            found[name] = handlers
+    return found
 
 
 def file_handlers() -> _Handlers:

@@ -1,5 +1,6 @@
 """A function behind a library's wrapper resumes exactly, or is not saved, or starts again with a reason."""
 
+import gc
 import sys
 import traceback
 from types import ModuleType
@@ -219,6 +220,19 @@ def test_an_error_has_the_frames_of_a_plain_run_and_leaves_the_function_unchange
 
     assert frames(lambda: Attempt(names).run("train(None)")) == frames(lambda: define("train(None)", names))
     assert function.__code__ is code
+
+
+@pytest.mark.parametrize("statement", ["size = train(Items())", "size = Items().copy_of(train([]))"])
+def test_an_argument_is_freed_with_its_statement(new_process, statement):
+    items = "import weakref\nclass Items(list):\n    def __init__(self): alive.append(weakref.ref(self))\n"
+    items += "    def copy_of(self, size): return abs(size)\nalive = []"
+    names = fresh(TRAIN.format(decorator="@library.timed"), items)
+    gc.disable()
+    try:
+        Attempt(names).run(f"{statement}\nleft = alive[0]()")
+    finally:
+        gc.enable()
+    assert names["left"] is None
 
 
 def test_the_command_of_a_group_resumes_with_its_context():
