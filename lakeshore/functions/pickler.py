@@ -187,6 +187,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.left_behind: set[str] = set()
         self._source_bytes = 0
         self._has_whole_module = False
+        self._of_managers: set[int] = set()  # the generator functions of context managers
         self._cells: dict[int, tuple[CellType, CellType]] = {}
         self._accepted: dict[int, _Rules] = {}  # by `id`, as a class may be unhashable
         self._named_types = named_types.NamedTypes(is_for_variables=self.is_for_variables)
@@ -271,6 +272,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return reducers.make_row, (obj.keys(), tuple(obj))
             if (own := process_objects.reduce(obj)) is not None:
                 return own
+            if type(kind) is ABCMeta and kind in wrappers.MANAGERS:
+                self._of_managers.add(id(vars(obj).get("func")))
             self.last = obj
             if id(kind) not in self._accepted:
                 if capture.is_refused(kind):
@@ -440,7 +443,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if "__annotate__" in slots:
             del slots["__annotations__"]
         code, space, *others = self._function_getnewargs(func)
-        library = wrappers.library_of_generator(func)
+        # A library's context manager must change the library's state, and not a copy of it.
+        library = wrappers.library_of(func) if id(func) in self._of_managers else None
         if library is not None:
             space = self._defer(vars, (library,))
         reduced = engine._make_function, (code, space, *others), (state, slots)

@@ -47,9 +47,8 @@ def _weak_dictionary(value: Any) -> Any:
 
 BY_TYPE: dict[type, Callable[[Any], Any]] = {
     **iterators.REDUCERS,
+    **dict.fromkeys(wrappers.MANAGERS, wrappers.reduce_manager),
     type(functools.lru_cache(lambda: None)): _lru_cache,
-    contextlib._GeneratorContextManager: wrappers.reduce_manager,
-    contextlib._AsyncGeneratorContextManager: wrappers.reduce_manager,
     functools.cached_property: _cached_property,
     functools.partialmethod: _partial_method,
     weakref.WeakKeyDictionary: _weak_dictionary,

@@ -5,21 +5,22 @@ The pickles name nothing of ours, so all releases load them.
 
 from __future__ import annotations
 
+import contextlib
 import copyreg
-import inspect
 import operator
 import sys
 from collections.abc import Iterator, Mapping
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from lakeshore.analysis.modules import is_installed, loaded_own_modules, namespace_of
+from lakeshore.analysis.modules import is_installed, loaded_own_modules, names_installed_module, namespace_of
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.functions import markers
 from lakeshore.functions.completions import Completion, Sender
-from lakeshore.functions.reference import by_reference, goes_by_value, reference_of
+from lakeshore.functions.reference import goes_by_value, reference_of
 
 _NEW: Final = copyreg.__newobj__  # type: ignore[attr-defined]
+MANAGERS: Final = (contextlib._GeneratorContextManager, contextlib._AsyncGeneratorContextManager)
 
 
 def completion_for(kind: type) -> Completion | None:
@@ -27,17 +28,21 @@ def completion_for(kind: type) -> Completion | None:
     if kind.__name__ == "_patch_dict":  # of `unittest.mock` or its backport
         return _reduce_dict_patch
     has_own_pickle = type(kind.__reduce__) is FunctionType
-    has_only_attributes = kind.__new__ is object.__new__
+    has_only_attributes = not any("__new__" in vars(base) for base in kind.__mro__[:-1])
     is_callable = any("__call__" in vars(base) for base in kind.__mro__)
     return _reduce_named_wrapper if has_own_pickle and has_only_attributes and is_callable else None
 
 
 def reduce_to_name(wrapper: Any, sender: Sender) -> tuple[Any, ...] | None:
     """Return the reduction of a wrapper to its name, if the other process can import it."""
-    find = reference_of if getattr(sender, "is_for_variables", False) else by_reference
-    if find(wrapper) is None:
+    reference = reference_of(wrapper)
+    if reference is None:
         return None
-    return operator.attrgetter(wrapper.__qualname__), (sys.modules[wrapper.__module__],)
+    module, qualname = reference
+    is_imported = names_installed_module(module) and not goes_by_value(module)
+    if not is_imported and not getattr(sender, "is_for_variables", False):
+        return None
+    return operator.attrgetter(qualname), (sys.modules[module],)
 
 
 def _reduce_named_wrapper(wrapper: Any, sender: Sender) -> tuple[Any, ...] | None:
@@ -56,10 +61,8 @@ def reduce_manager(manager: Any) -> Any:
     return type(manager), (manager.func, manager.args, manager.kwds)
 
 
-def library_of_generator(function: FunctionType) -> ModuleType | None:
-    """Return the module of a library's generator function. That of a manager changes the module's state."""
-    if not (inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)):
-        return None
+def library_of(function: FunctionType) -> ModuleType | None:
+    """Return the module that has a function's globals, if a worker imports that module."""
     name = function.__globals__.get("__name__", "")
     home = sys.modules.get(name)
     if home is None or namespace_of(home) is not function.__globals__:

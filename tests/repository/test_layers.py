@@ -63,6 +63,8 @@ IMPORTED_IN = {
 }
 NAMES_A_LIBRARY = {
     "cells/arrays.py": "numpy",  # shared memory is described by arrays, also that of tensors
+    "cells/parameters.py": "omegaconf pydantic",  # it reads the fields of configurations
+    "shipping/configurations.py": "gin",  # a file extension
     "cli/output.py": "rich pandas",  # it draws with rich, and prints a table as a result
     "functions/track.py": "rich",
     "metrics/lines.py": "keras safetensors",  # it parses text, which may come from another program
@@ -73,6 +75,7 @@ NAMES_A_LIBRARY = {
     "magics/command_table.py": "pandas",
     "operations/tables.py": "pandas",
     "queues/sync.py": "pandas",
+    "wire/values.py": "pydantic",  # the advice for a model
 }
 """The only files outside `integrations` whose code names a user's library."""
 ORDINARY_WORDS = {"requests", "accelerate", "datasets", "rich", "transformers"}

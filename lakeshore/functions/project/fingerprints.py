@@ -194,9 +194,14 @@ class _Reader(pickle.Pickler):
         return self._reduced(obj), instance_dict(obj)  # the pickle of an array has only its items
 
     def _settings(self, client: object) -> object:
-        """Return the public numbers, strings and arrays of a client. Its other parts change with each use."""
-        public = [each for name, each in instance_dict(client).items() if not name.startswith("_")]
+        """Return a client's public numbers, strings and arrays, and what its properties let the user assign.
+
+        Its other parts change with each use.
+        """
+        attributes = instance_dict(client)
+        public = [each for name, each in attributes.items() if not name.startswith("_")]
         settings = [each for each in public if type(each) in ATOMS or hasattr(type(each), "__array__")]
+        settings += [each for name, each in attributes.items() if _is_behind_setter(type(client), name)]
         return id(client), settings
 
     def _reduced(self, obj: Any) -> object:
@@ -289,6 +294,12 @@ def _is_cache(kind: type, attribute: str) -> bool:
     if attribute == "_cache":
         return hasattr(kind, "__array__")
     return any(type(attributes_of_class(base).get(attribute)) is cached_property for base in kind.__mro__)
+
+
+def _is_behind_setter(kind: type, attribute: str) -> bool:
+    """Return whether a private attribute has a property with a setter, as the ``_headers`` of a client do."""
+    members = (attributes_of_class(base).get(attribute[1:]) for base in kind.__mro__)
+    return attribute[:1] == "_" and any(type(each) is property and each.fset is not None for each in members)
 
 
 def _is_flat(value: Any) -> bool:

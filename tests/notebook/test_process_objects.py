@@ -1,0 +1,43 @@
+"""What a job gets of the objects that belong to a process: the environment, and the clients of modules."""
+
+import pytest
+from support.same_inputs import HEADERS, TYPED, assert_no_key_is_stored, notebook_with_workers
+
+pytestmark = pytest.mark.slow
+API = "import httpx, os\nclient = httpx.Client()\ndef ask(): return client.get(os.environ['MOCK_URL']).json()"
+
+
+@pytest.fixture(scope="module")
+def notebook(tmp_path_factory):
+    with notebook_with_workers(tmp_path_factory.mktemp("process")) as started:
+        yield started
+
+
+def shown_by(notebook, way, call):
+    seen = notebook.kernel.run(f"{HEADERS[way]}\n{'value' if way == 'run' else 'job'} = {call}")
+    assert seen.status == "ok", seen.text
+    return seen.text
+
+
+def test_an_imported_list_of_the_process_is_the_jobs_own(notebook):
+    check = "def check(): return path is sys.path, modules is sys.modules"
+    notebook.enter({}, f"from sys import modules, path\n{check}")
+    shown_by(notebook, "process", "check()")
+    assert notebook.kernel.value("value") == (True, True)
+
+
+@pytest.mark.parametrize("way", ["run", "process"])
+def test_a_change_to_the_client_of_a_package_is_named_but_its_use_is_not(notebook, way):
+    notebook.enter({f"lab/{way}_api.py": API}, f"from lab import {way}_api as api", "api.ask()")
+    assert "_api.client" not in shown_by(notebook, way, "api.ask()")
+    notebook.ok(f"api.client.headers['Authorization'] = {TYPED}")
+    assert f"lab.{way}_api.client" in shown_by(notebook, way, "api.ask()")
+    assert_no_key_is_stored(notebook)
+
+
+def test_the_environment_as_an_argument_is_a_copy(tmp_path):
+    with notebook_with_workers(tmp_path) as notebook:
+        notebook.enter({}, "def check(given): return given is os.environ, 'OPENAI_API_KEY' in given")
+        shown = shown_by(notebook, "process", "check(os.environ)")
+        assert notebook.kernel.value("value") == (False, True)
+        assert "stores a copy of `os.environ`" in shown
