@@ -15,6 +15,7 @@ that it is not, the user's code gets no save points. If only the next attempt ca
 `runners`        The same for the code that ``%run`` and `runpy` execute.
 `set_up`         Records the statements with which such a script sets libraries up.
 `passage`        What the library has done on its way to the entry, and whether it can do that again.
+`library_state`  What the user's code must not change in that library meanwhile.
 `contents`       Reads and replaces the contents of the objects that the library holds.
 `process_state`  Returns the process to the start of the call, and afterwards to the snapshot.
 ===============  ====================================================================================

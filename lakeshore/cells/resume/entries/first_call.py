@@ -17,6 +17,7 @@ from typing import Any, Final, NoReturn, Protocol
 from lakeshore.cells.resume.bodies import Site
 from lakeshore.cells.resume.entries import runners, set_up, wrapped
 from lakeshore.cells.resume.entries.budget import Budget
+from lakeshore.cells.resume.entries.library_state import LibraryState
 from lakeshore.cells.resume.entries.passage import Arrival, Passage
 from lakeshore.cells.resume.entries.process_state import ProcessState
 from lakeshore.cells.resume.entries.prologues import Prologues
@@ -27,7 +28,7 @@ from lakeshore.cells.scripts import Script
 from lakeshore.tracking import accesses
 from lakeshore.worker.os_process import process_token
 
-_UNCHECKED: Final = Arrival(b"", [], [])
+_UNCHECKED: Final = Arrival(b"", [], [], LibraryState(()))
 
 
 class Session(Protocol):
@@ -165,7 +166,10 @@ class FirstCall:
     def saved(self) -> Entry:
         """Return what a snapshot needs, or raise `Obstacle`. `lakeshore.cells.resume.position` calls this."""
         assert self._entry is not None
-        if not all(each.contents.is_in(each.obj) for each in self._arrival.private):
+        is_collecting = not all(each.contents.is_in(each.obj) for each in self._arrival.private)
+        # An inner call may have changed the same library, and is repeated too.
+        *_, innermost = (each for each in self._flow.held.values() if issubclass(type(each), FirstCall))
+        if is_collecting or (innermost is self and self._arrival.library.has_changed()):
             raise Obstacle(self._refusal("it collects something while the function runs"))
         before = self._entry.before
         if self._before.folder != Path.cwd():

@@ -18,6 +18,7 @@ from lakeshore.cells import arrays
 from lakeshore.cells.pickling.hashers import fast_digest
 from lakeshore.cells.resume.entries import contents
 from lakeshore.cells.resume.entries.contents import Contents
+from lakeshore.cells.resume.entries.library_state import LibraryState
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.functions.capture import type_name
 from lakeshore.tracking import accesses
@@ -63,6 +64,7 @@ class Arrival(NamedTuple):
     digest: bytes
     given: list[Any]
     private: list[Kept]
+    library: LibraryState
 
 
 class Passage:
@@ -135,7 +137,7 @@ class Passage:
         values = [self._text_of(each) for each in (*variables, *made)]
         values.append(sorted(ascii(self._text_of(each)) for each in private))  # a set has no stable order
         digest = blake3(ascii([places, values]).encode()).digest(16)
-        return Arrival(digest, given, _kept_within(variables, others))
+        return Arrival(digest, given, _kept_within(variables, others), LibraryState(frames))
 
     def _text_of(self, value: Any, levels: int = _LEVELS) -> object:
         """Describe a value in a way that is the same in another process."""

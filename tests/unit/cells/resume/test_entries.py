@@ -9,8 +9,9 @@ import pytest
 from support.flow_attempts import Attempt, StartsAgain, define, fresh
 
 LIBRARY = """
-import contextlib, dis, functools, io, os, random, sys, threading, time, uuid
+import contextlib, contextvars, functools, io, os, random, sys, threading, time, uuid
 state = {"mode": "train", "collector": None}
+usage = contextvars.ContextVar("usage")
 
 def around(before, after=lambda result, token, args: result):
     '''Make a decorator. `before` may change the list of arguments.'''
@@ -42,6 +43,8 @@ def collect(args):
 def log(value):
     if state["collector"] is not None:
         state["collector"].append(value)
+    if usage.get(None) is not None:
+        usage.set(usage.get() + 1)
 
 evaluating = around(lambda args: switch("eval"), lambda result, old, args: (result, switch(old)))
 timed = around(lambda args: time.perf_counter())
@@ -55,6 +58,7 @@ naming = around(lambda args: uuid.uuid4().hex)
 writing = around(lambda args: open("runs", "a").close())
 calling = around(lambda args: os.system("true"))
 locking = around(lambda args: args[0].append(0) or args.__setitem__(0, [threading.Lock()]))
+metering = around(lambda args: bool(usage.set(0)), lambda result, token, args: usage.get())
 collecting = around(collect, with_token)
 
 def counting(function):
@@ -169,9 +173,10 @@ def test_a_wrapper_that_cannot_run_twice_is_named_and_gets_no_save_points(new_pr
     assert reason in obstacle
 
 
-def test_a_wrapper_that_collects_something_prevents_the_snapshot(new_process):
+@pytest.mark.parametrize("name", ["collecting", "metering"])
+def test_a_wrapper_that_collects_something_prevents_the_snapshot(new_process, name):
     with pytest.raises(Exception, match="it collects something while the function runs"):
-        Attempt(fresh(TRAIN.format(decorator="@library.collecting")), last=3).run(CELL)
+        Attempt(fresh(TRAIN.format(decorator=f"@library.{name}")), last=3).run(CELL)
 
 
 @pytest.mark.parametrize("name", ["measuring", "copying", "naming"])
