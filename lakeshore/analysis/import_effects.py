@@ -7,16 +7,23 @@ import contextlib
 import enum
 import functools
 import importlib.util
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from lakeshore.analysis.parsing import parse_source
+from lakeshore.analysis.syntax import called_name
 
 TOP_LEVEL: Final = ""
 """The key for the statements that an import runs."""
 
 _MAIN_GUARD: Final = "__name__ == '__main__'"
 _SINGLETON_GETTERS: Final = frozenset({"instance", "get_instance", "getInstance"})
+_UNREPEATABLE: Final = re.compile(
+    r"input|os\.(remove|system)|subprocess\.\w+"
+    r"|(.*\.)?(dump|parse_args|rmtree|save|savetxt|savez|to_(csv|parquet|pickle)|unlink|write_(bytes|text))"
+)
+_REPLACING: Final = re.compile(r"[bt]?[wx][bt+]*")
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
@@ -48,6 +55,28 @@ def effects_in(source: bytes, module: str, package: str) -> Mapping[str, frozens
     for name, function in functions.items():
         found[name] = _effects_of(function.body, dict(outer), package)
     return found
+
+
+@functools.lru_cache(maxsize=1024)
+def unrepeatable_line(source: bytes) -> int | None:
+    """Return a line at which each import of a module replaces a file, runs a program or reads input."""
+    tree = parse_source(source)
+    waiting: list[ast.AST] = [] if tree is None else list(tree.body)
+    for node in waiting:  # the list grows in this loop
+        if isinstance(node, ast.Call) and _is_unrepeatable(node):
+            return node.lineno
+        if not isinstance(node, (*_FUNCTIONS, ast.Lambda, ast.If)):
+            waiting += ast.iter_child_nodes(node)
+    return None
+
+
+def _is_unrepeatable(call: ast.Call) -> bool:
+    name = called_name(call)
+    if _UNREPEATABLE.fullmatch(ast.unparse(call.func)):
+        return name != "parse_args" or not (call.args or call.keywords)
+    modes = [each.value for each in call.keywords if each.arg in ("mode", "filemode")]
+    modes += call.args[:2] if name in ("open", "File", "FileHandler") else []
+    return any(_REPLACING.fullmatch(str(getattr(each, "value", ""))) for each in modes)
 
 
 def _effects_of(body: list[ast.stmt], aliases: dict[str, str], package: str) -> frozenset[Effect]:

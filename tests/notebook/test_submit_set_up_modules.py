@@ -43,6 +43,22 @@ def test_a_module_that_only_computes_is_still_copied(nb):
     assert (nb.folder / "imports").read_text() == "x"
 
 
+def test_a_module_whose_import_replaces_a_file_is_still_copied(nb):
+    source = (
+        "import pathlib, registry\nregistry.remember('v', int)\npathlib.Path('rows').write_text('head')\n"
+    )
+    nb.enter({"work.py": source + "N = 3\ndef fit():\n    return N"}, "import work")
+    (nb.folder / "rows").write_text("head, and the rows of earlier jobs")
+    assert "line 3 of work must not run again" in nb.submit("work.fit()")
+    assert nb.result() == 3
+    assert (nb.folder / "rows").read_text().endswith("earlier jobs")
+
+
+def test_a_decorator_of_a_library_changes_the_real_globals_of_that_library(nb):
+    nb.enter({}, "import registry\n@registry.evaluating\ndef mode():\n    return registry.present_mode()")
+    assert nb.call("mode()") == "evaluation"
+
+
 def test_a_lock_that_the_notebook_has_imported_is_that_of_its_module(nb):
     cell = "from work import lock, is_locked\ndef check():\n    with lock:\n        return is_locked()"
     nb.enter({"work.py": LOCKED + "def is_locked():\n    return lock.locked()"}, cell)

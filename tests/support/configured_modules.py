@@ -15,6 +15,16 @@ def named(name):
         entries[name] = function
         return function
     return add
+mode = 'training'
+def present_mode():
+    return mode
+def evaluating(function):
+    def wrapper():
+        global mode
+        mode = 'evaluation'
+        try: return function()
+        finally: mode = 'training'
+    return wrapper
 def get(name, default=object()):
     return entries[name]
 """

@@ -38,6 +38,7 @@ from lakeshore.functions.project.importing import (
     neighbors,
     packages_imported_with,
     trial_pickler,
+    why_not_imported,
 )
 from lakeshore.functions.project.mentions import (
     IMPORTS_BY_NAME,
@@ -173,6 +174,8 @@ class CallPickler(ImportingPickler):
                 "because the job imports the module again. Delete these in the job's function too",
                 EnvironmentWarning,
             )
+        for warning in filter(None, map(why_not_imported, self.sent)):
+            warn_user(warning, EnvironmentWarning)
         # A cached function is copied as the function that it wraps, whose name leads to it or to its class.
         copied = (each.__globals__.get(each.__qualname__.partition(".")[0]) for each in self.functions)
         self._changed_caches.update(cached_results.changed_among(copied))
@@ -196,7 +199,7 @@ class CallPickler(ImportingPickler):
         if successor is not None and successor.__code__ is func.__code__:
             return operator.getitem, ((successor,), 0)
         reduced = super()._dynamic_function_reduce(func)
-        return in_own_library(func, reduced) if self.manner.imports_modules else reduced
+        return in_own_library(func, reduced, is_required=self.manner.imports_modules)
 
     def _state_of(self, name: str, names: dict[str, Any]) -> dict[str, Any]:
         if not self.manner.has_whole_modules:
@@ -289,7 +292,7 @@ class CallPickler(ImportingPickler):
                 continue
             used = set(map(package_of, module.imports(name)))
             wanted = used if name in imports else used & packages
-            if wanted and not wanted.isdisjoint(libraries_set_up_by(name)):
+            if wanted and not wanted.isdisjoint(libraries_set_up_by(name)) and not why_not_imported(name):
                 found.add(name)
         return found
 

@@ -12,16 +12,19 @@ import operator
 import pickle
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from types import FunctionType, ModuleType
+from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple, Self
 
 from cloudpickle import cloudpickle as engine
 
+from lakeshore.analysis.bytecode import globals_assigned
+from lakeshore.analysis.import_effects import unrepeatable_line
 from lakeshore.analysis.imports import direct_imports
 from lakeshore.analysis.modules import is_installed, is_own_source, loaded_own_modules, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.base.integrations.registry import package_of
+from lakeshore.base.text import some
 from lakeshore.functions import marker_texts, markers
 from lakeshore.functions.pickler import BoundedFile, Pickler, SmallFile, try_load
 from lakeshore.functions.project import running
@@ -29,9 +32,11 @@ from lakeshore.functions.project.configuring import libraries_set_up_by
 from lakeshore.functions.project.copying import CopyingPickler, Step
 from lakeshore.functions.project.guesses import is_token
 from lakeshore.functions.project.module_origins import origin_of
+from lakeshore.functions.reference import goes_by_value
 from lakeshore.functions.uses import installed
 from lakeshore.wire.memo import Memo
 
+_CODE: Final = (type, FunctionType, BuiltinFunctionType, ModuleType)
 _TRIAL_BYTES: Final = 1024 * 1024
 """A value whose pickle gets this far is taken for data."""
 
@@ -68,6 +73,22 @@ def packages_imported_with(names: Iterable[str]) -> frozenset[str]:
         imports = (each for name in loaded if package_of(name) in new for each in origin_of(name).imports)
         new = tops.intersection(map(package_of, imports)) - found
     return frozenset(found)
+
+
+def why_not_imported(name: str) -> str | None:
+    """Return a warning if a neighbor sets a library up, but its import must not run again."""
+    if name not in sys.modules or not _is_neighbor(name) or not libraries_set_up_by(name):
+        return None
+    libraries = some(sorted(libraries_set_up_by(name)))
+    packages = packages_imported_with([name])
+    for module in (each for each in neighbors() if package_of(each) in packages):
+        line = unrepeatable_line(origin_of(module).source)
+        if line is not None:
+            return (
+                f"a job in another process lacks what the import of {name} sets up in {libraries}, "
+                f"because line {line} of {module} must not run again. Move that line into a function"
+            )
+    return None
 
 
 class ImportingPickler(CopyingPickler):
@@ -128,7 +149,7 @@ class ImportingPickler(CopyingPickler):
     def copy_of(self, name: str) -> Step:
         """Return what loads as the copy of a module."""
         is_new = self._may_start_again and name not in self.sent
-        if is_new and _is_neighbor(name) and libraries_set_up_by(name):
+        if is_new and _is_neighbor(name) and libraries_set_up_by(name) and not why_not_imported(name):
             raise _StartAgain(modules=[name])
         return super().copy_of(name)
 
@@ -215,12 +236,19 @@ def trial_pickler(file: Any, imported: frozenset[str]) -> Pickler:
     return ImportingPickler(file, "", imported=imported) if imported else Pickler(file, "")
 
 
-def in_own_library(function: FunctionType, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Give a library's inner function, such as a decorator's wrapper, the real globals instead of copies."""
+def in_own_library(function: FunctionType, reduced: tuple[Any, ...], *, is_required: bool) -> tuple[Any, ...]:
+    """Give a library's inner function, such as a decorator's wrapper, the real globals instead of copies.
+
+    Unless that `is_required`, a function that uses no data there is copied, so that it needs no import.
+    """
     home = sys.modules.get(function.__globals__.get("__name__", ""))
     if home is None or namespace_of(home) is not function.__globals__ or not is_installed(home):
         return reduced
     make, (code, _, *others), (state, slots), *rest = reduced
+    has_data = not all(issubclass(type(each), _CODE) for each in slots["__globals__"].values())
+    has_state = has_data or bool(globals_assigned(function.__code__))
+    if not is_required and (not has_state or goes_by_value(home.__name__)):
+        return reduced
     return make, (code, Step(vars, home), *others), (state, slots | {"__globals__": {}}), *rest
 
 
