@@ -200,6 +200,15 @@ MODULES = {
     "lock in a variable": Project(
         {}, "import threading\nlock = threading.Lock()\ndef fit(): return lock.locked()", "fit()", (), "lock"
     ),
+    "wrapper that assigns a global of its package": Project(
+        {
+            "lab/steps.py": "import functools\nn = 0\ndef step():\n    global n\n    n += 1\n"
+            "def counted(f):\n    @functools.wraps(f)\n    def wrapper():\n        global n\n"
+            "        n = 0\n        f()\n        return n\n    return wrapper"
+        },
+        "from lab import steps\n@steps.counted\ndef fit(): steps.step()",
+        "fit()",
+    ),
     "client of an editable package": Project(
         {
             "lab/api.py": "import httpx\nclient = httpx.Client(headers={'team': 'vision'})\n"
