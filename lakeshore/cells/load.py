@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, NamedTuple
@@ -25,7 +25,7 @@ from lakeshore.cells.request import FORMATS, Cell, cell_of
 from lakeshore.cells.resident.group_parcels import apply_group, read_parcel, table_of
 from lakeshore.cells.resident.request import is_value_name
 from lakeshore.cells.resume import inspection
-from lakeshore.cells.resume.calls.inspection import assign_locals
+from lakeshore.cells.resume.calls.inspection import assign_locals, assign_script_variables
 from lakeshore.cells.resume.position import StoredFrame
 from lakeshore.cells.settings import process_settings
 from lakeshore.cells.stored import Stored, parcel_in
@@ -68,12 +68,13 @@ class Loaded(NamedTuple):
 
 
 class _Source(NamedTuple):
-    """The changes of a job. `snapshot` is that of `Loaded`. Only a call has `frames`."""
+    """The changes of a job. `snapshot` is that of `Loaded`. A snapshot has `frames`."""
 
     ending: Ending
     parcel: Callable[[], Parcel]
     snapshot: str | None
-    frames: list[StoredFrame] | None = None
+    frames: Sequence[StoredFrame] = ()
+    is_call: bool = False
 
 
 class _Group(NamedTuple):
@@ -165,8 +166,8 @@ def _read_snapshot(plane: Plane, row: JobRow) -> _Source | None:
     if found is None:
         return None
     head, parcel = found
-    frames = head.state["frames"] if is_call else None
-    return _Source(head.ending, lambda: parcel, head.describe(row, with_age=True), frames)
+    described = head.describe(row, with_age=True)
+    return _Source(head.ending, lambda: parcel, described, head.state["frames"], is_call)
 
 
 def load(
@@ -205,8 +206,10 @@ def load(
         values = variables_in(inputs_of(plane, envelope, cell, table, is_input))
     with rebuild.keeping_modules():
         applied = apply(ending, source.parcel(), table, values)
-    if source.frames is not None:
-        assign_locals(source.frames, applied, values)
+    if not source.is_call:
+        assign_script_variables(list(source.frames), applied, values)
+    else:
+        assign_locals(list(source.frames), applied, values)
         of_cell = envelope.cfg.get("keep", {}).get("assigned", ())
         wanted = dict.fromkeys([*names, *of_cell])
         applied.assigned += [name for name in wanted if name in values and name not in applied.assigned]
@@ -237,7 +240,7 @@ def load(
     chosen = {name: values[name] for name in names or sorted(changed) if name not in missing}
     _use_own_classes(objects, namespace, chosen)
     notes = [] if source.snapshot is None else inspection.incomplete_notes(chosen, namespace)
-    left = [] if source.frames is None or names else _globals_among(values, chosen)
+    left = [] if names or not source.is_call else _globals_among(values, chosen)
     return Loaded(chosen, {} if names else missing, source.snapshot, notes, left)
 
 

@@ -115,6 +115,16 @@ def test_a_cell_warns_of_a_second_job_if_a_loaded_variable_was_changed(k):
     assert k.ok("model[:2]") == "[-1, 0]"
 
 
+def test_the_variables_of_a_script_can_be_loaded_while_it_runs(k, other):
+    (k.folder / "train.py").write_text(f"{PAUSE}\nmodel = []\ndef size(): return len(model)\n{TRAINING}")
+    other.ok("%reset -f")
+    interrupted(k, RUN.replace("\n", " --name script\n") + "%run train.py", once=" s ago")
+    wait_until(
+        lambda: other.ok("%lakeshore load script --now", "globals().get('model')") == "[0, 1, 2, 3]", 60
+    )
+    assert other.ok("size()") == "4"
+
+
 def test_a_job_without_snapshots_says_why(k):
     interrupted(k, f"%%lakeshore run q --no-resume\n{TRAINING}\nis_saved = False")
     assert "--no-resume" in k.run("%lakeshore load _lakeshore --now").text.partition("has no snapshot")[2]

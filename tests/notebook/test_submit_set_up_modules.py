@@ -47,10 +47,10 @@ def test_a_module_whose_import_replaces_a_file_is_still_copied(nb):
     source = (
         "import pathlib, registry\nregistry.remember('v', int)\npathlib.Path('rows').write_text('head')\n"
     )
-    nb.enter({"work.py": source + "N = 3\ndef fit():\n    return N"}, "import work")
+    nb.enter({"work.py": source + "def fit():\n    return len(registry.__name__)"}, "import work")
     (nb.folder / "rows").write_text("head, and the rows of earlier jobs")
     assert "line 3 of work must not run again" in nb.submit("work.fit()")
-    assert nb.result() == 3
+    assert nb.result() == 8
     assert (nb.folder / "rows").read_text().endswith("earlier jobs")
 
 

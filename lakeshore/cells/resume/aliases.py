@@ -26,7 +26,7 @@ def check(operands: Sequence[Any], statement: ast.stmt, line: str) -> None:
     for operand in operands:
         owner = operand.__self__ if type(operand) is BuiltinMethodType else operand
         is_namespace = type(owner) is dict and _gets_namespace(statement)
-        if is_namespace or _is_row(owner) or _is_of_library(owner, statement):
+        if is_namespace or type(owner) is memoryview or _is_row(owner) or _is_of_library(owner, statement):
             raise Obstacle(
                 f"the statement at {line} holds a part of another object, which cannot be saved. Assign the "
                 "result of its long call to a variable first"

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import suspended
 from lakeshore.base.text import first_line
-from lakeshore.cells.ending import Applied
+from lakeshore.cells.ending import Applied, variables_in
 from lakeshore.cells.resume.live import LeftInJob
 from lakeshore.cells.resume.position import StoredFrame
 from lakeshore.wire.parcel_records import Kind
@@ -66,6 +66,17 @@ def assign_locals(frames: list[StoredFrame], applied: Applied, values: dict[str,
                 applied.assigned.append(name)
 
 
+def assign_script_variables(frames: list[StoredFrame], applied: Applied, values: dict[str, Any]) -> None:
+    """Add the globals of the scripts that a cell is running, as ``%run`` would once the script has ended."""
+    for scope in (_of_frame(index, frame, applied) for index, frame in enumerate(frames)):
+        if scope.code is not None:
+            continue
+        found = variables_in(scope.values)
+        values.update(found)
+        applied.assigned += [name for name in found if name not in applied.assigned]
+        applied.missing.update(scope.missing)
+
+
 def _of_frame(index: int, frame: StoredFrame, applied: Applied) -> _Scope:
     prefix = Kind.CELL.name_for(f"frame {index}:")  # as in `position.capture`
     scope = _Scope(applied.others.get(f"{prefix}the code"), {}, {})
@@ -77,6 +88,9 @@ def _of_frame(index: int, frame: StoredFrame, applied: Applied) -> _Scope:
             scope.missing[name] = _failure(applied.errors[stored])
         elif stored in applied.others:
             scope.values[name] = applied.others[stored]
+    script = applied.others.get(f"{prefix}the script")
+    if scope.code is None and script is not None:
+        script.names.update(scope.values)  # the methods of a loaded model need the script's globals
     return scope
 
 
