@@ -443,9 +443,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if "__annotate__" in slots:
             del slots["__annotations__"]
         code, space, *others = self._function_getnewargs(func)
-        # A library's decorator must change the library's state, and not a copy of it.
-        changes_state = id(func) in self._of_managers or wrappers.assigns_globals(func)
-        library = wrappers.library_of(func) if changes_state else None
+        # A library's context manager must change the library's state, and not a copy of it.
+        library = wrappers.library_of(func) if id(func) in self._of_managers else None
         if library is not None:
             space = self._defer(vars, (library,))
         reduced = engine._make_function, (code, space, *others), (state, slots)

@@ -13,7 +13,6 @@ from collections.abc import Iterator, Mapping
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from lakeshore.analysis.bytecode import globals_assigned
 from lakeshore.analysis.modules import is_installed, loaded_own_modules, names_installed_module, namespace_of
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.functions import markers
@@ -60,11 +59,6 @@ def reduce_manager(manager: Any) -> Any:
     if "func" not in vars(manager):  # entering the manager deletes the call
         return manager.__reduce_ex__(5)
     return type(manager), (manager.func, manager.args, manager.kwds)
-
-
-def assigns_globals(function: FunctionType) -> bool:
-    """Return whether a function is a decorator's wrapper with a ``global`` statement."""
-    return "__wrapped__" in vars(function) and bool(globals_assigned(function.__code__))
 
 
 def library_of(function: FunctionType) -> ModuleType | None:
