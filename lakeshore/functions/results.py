@@ -5,6 +5,7 @@ Stored results refer to this module and to `find_class` by name.
 
 from __future__ import annotations
 
+import builtins
 import contextlib
 import io
 import operator
@@ -112,6 +113,8 @@ def pickled(value: object, splits: Callable[[], bool] | None = None) -> Pickled:
     PackError
         If a part cannot be pickled. The message includes the path to that part.
     """
+    if type(value) is dict and value.get("__builtins__") is vars(builtins):  # as `runpy` returns them
+        value = value | {"__builtins__": builtins}  # that dict may lead to the kernel
     file = SmallFile()
     pickler = _ResultPickler(file, "", splits=splits)
     try:
