@@ -78,6 +78,8 @@ def receive():
             loaded = pickler.loads(data)
             if place[0] not in sys.modules:
                 importlib.import_module(place[0])
+            if place[1] is not None and type(read(*place)).__name__ == "lazy_import":
+                getattr(sys.modules[place[0]], place[1])  # only the sender has used this import
             if loaded is not read(*place):
                 wrong.append(f"{place}: a copy of {type(loaded)}")
         except Exception as error:

@@ -42,7 +42,7 @@ def test_a_library_without_the_marker_gets_one_copy(monkeypatch):
 
 
 def test_the_users_own_objects_are_copied():
-    own = [object(), type(dataclasses.MISSING)(), argparse.Namespace()]
+    own = [object(), type(dataclasses._FIELD)("_FIELD"), argparse.Namespace()]
     assert not any(
         copy is original for copy, original in zip(pickler.loads(pickler.dumps(own)), own, strict=True)
     )
