@@ -20,11 +20,15 @@ from lakeshore.tracking import accesses
 
 _NAME: Final = "__lakeshore_prologues__"
 _PROLOGUE: Final = f"""
-if {_NAME}.enter({{arguments}}):
-    try: return {_NAME}.chosen()({{arguments}})
-    except: {_NAME}.hide_frame(); raise
-    finally: {_NAME}.leave()
+try: {_NAME}
+except: pass
+else:
+    if {_NAME}.enter({{arguments}}):
+        try: return {_NAME}.chosen()({{arguments}})
+        except: {_NAME}.hide_frame(); raise
+        finally: {_NAME}.leave()
 """
+"""A kernel may be saved while a library runs a program, so this must also work in another process."""
 _READ: Final = "object.__getattr__"
 """https://docs.python.org/3/library/audit_events.html"""
 
@@ -91,9 +95,9 @@ class Prologues:
 
     def enter(self, frame: FrameType, arguments: list[Any]) -> bool:
         """Ask the listener about a call that has started, and keep its answer as `chosen`."""
-        if not self._is_here():
+        function = self._replaced.get(id(frame.f_code))  # another thread may just have read its code
+        if function is None or not self._is_here():
             return False
-        function = self._replaced[id(frame.f_code)]
         self.remove()  # a snapshot must not have a prologue
         del self._originals[function]
         self.chosen = self._listener.enter(function, frame, arguments)

@@ -3,7 +3,7 @@
 import gc
 import sys
 import traceback
-from types import ModuleType
+from types import FunctionType, ModuleType
 
 import pytest
 from support.flow_attempts import Attempt, StartsAgain, define, fresh
@@ -80,6 +80,14 @@ def capturing(function):
 
 def compiling(function):
     return lambda *args: (function.__code__.co_code, function(*args))
+
+def saving(function):
+    from lakeshore.tracking.accesses import unobserved
+    def wrapper(*args):
+        with unobserved():
+            code = function.__code__
+        return function(*args), code
+    return wrapper
 
 def threaded(function):
     def wrapper(*args):
@@ -238,6 +246,13 @@ def test_an_argument_is_freed_with_its_statement(new_process, statement):
     finally:
         gc.enable()
     assert names["left"] is None
+
+
+def test_a_function_that_is_pickled_on_the_way_to_it_works_in_another_process(new_process, monkeypatch):
+    names = fresh("import library\n@library.saving\ndef train(n):\n    for _ in 'a': abs(n)\n    return n")
+    code = Attempt(names).run("_, code = train(1)").names["code"]
+    monkeypatch.delattr("builtins.__lakeshore_prologues__")
+    assert FunctionType(code, names)(2) == 2
 
 
 def test_the_command_of_a_group_resumes_with_its_context():
