@@ -279,14 +279,15 @@ def report(shared, result):
     assert len(attempt.lines) < 4
 
 
-def test_a_snapshot_within_a_statement_of_an_earlier_release_keeps_its_slots():
+def test_a_snapshot_within_a_statement_of_an_earlier_release_keeps_its_slots(monkeypatch):
     """Such a snapshot knows no inner calls, which would give the slots other numbers."""
     source = "def one(): return [1]\ndef scale(n):\n    for _ in 'abc': n = abs(n + 1)\n    return n"
-    cell = "total = 5\ntotal += scale(len(one() + one()))"
-    first = Attempt(fresh(source), last=2).run(cell)
-    frames, *rest = first.saved
-    number, *_ = frames[0].pop("target")
-    frames[0]["statement"] = number
+    cell = "total = 5\ntotal += len(one()) + sum([scale(n) for n in (1, 2, 3)])"
+    monkeypatch.setattr("lakeshore.cells.resume.loops.base.LEAST_SECONDS", 0)
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr("lakeshore.cells.resume.statements.calls_within", lambda *_, **__: [])
+        frames, *rest = Attempt(fresh(source), last=2).run(cell).saved
+    assert "target" not in frames[0]
     attempt = Attempt(fresh())
     attempt.restore(frames, *rest)
-    assert attempt.run(cell).names["total"] == 10
+    assert attempt.run(cell).names["total"] == 21
