@@ -159,8 +159,8 @@ class FirstCall:
 
     def _refusal(self, why: str) -> str:
         return (
-            f"{self._name} cannot be saved while it runs, because the code that starts it cannot safely run "
-            f"twice: {why}. Call the function without its decorator, or use `run.checkpoint`"
+            f"{self._name} cannot be saved while it runs, because its decorator or launcher cannot safely "
+            f"run twice: {why}. Call the undecorated function directly, or use `run.checkpoint`"
         )
 
     def saved(self) -> Entry:
