@@ -17,6 +17,7 @@ from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_loca
 
 from lakeshore import settings
 from lakeshore.cell_jobs.auto.mode import Redirect, auto_of
+from lakeshore.cell_jobs.client.observing import observes_all
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.debugging import restore_debugger, watch_debugger
 from lakeshore.errors import Detached, LakeshoreError
@@ -120,7 +121,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
                 plane=plane_of(options),
                 number=number,
                 text=text,
-                seeding=session_of(self.shell).lineage,
+                seeding=session_of(self.shell).light,
             )
         except SyntaxError as error:
             raise self._without_frames(error, header, body, number) from None
@@ -209,7 +210,10 @@ def _start_worker_early(options: argparse.Namespace) -> None:
 
 def load(ipython: Any) -> None:
     """Register the magics and the completer in a shell, replacing any earlier registration."""
+    is_full = observes_all(ipython)
     _remove(ipython)
+    if is_full:
+        session_of(ipython).observe_all()
     magics = LakeshoreMagics(ipython)
     ipython.register_magics(magics)
     completion.matchers_of(ipython).append(magics.matcher)

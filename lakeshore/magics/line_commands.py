@@ -22,6 +22,7 @@ from lakeshore.base import hooks, posix
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import first_line, plural, visible
 from lakeshore.cell_jobs.auto.mode import auto_of
+from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.errors import DispatchError, UnknownInvocation
 from lakeshore.magics import commands
 from lakeshore.magics.overview import overview
@@ -94,6 +95,7 @@ class LineCommands:
             require_cell_worker(plane_of(options), queue, "%lakeshore auto", "use %%lakeshore submit")
             require_consent(self.shell, plane_of(options), is_given=options.allow_pickled)
             options.allow_pickled = False  # the consent is for this plane, not for one that is chosen later
+            session_of(self.shell).observe_all()
             auto.switch_on(options)
         say([auto.describe()])
 

@@ -122,19 +122,34 @@ shortcuts: dict[tuple[Any, ...], Callable[[], object]] = {}
 _set_by_imports: dict[str, str] = {}
 """The environment variables that still have the value which an import gave them."""
 _pause: ContextVar[_Pause | None] = ContextVar("lakeshore_unobserved", default=None)
+_has_hook = False
 
 
 @functools.cache
-def _install() -> None:
+def _prepare() -> None:
     with contextlib.suppress(Exception):  # such as a user without a home directory
         _not_the_users()  # it expands a path itself, which must not be reported
-    sys.addaudithook(audit)  # Python cannot remove it again, so it does nothing without a listener
     posix.after_fork(_listeners.clear)
     posix.after_fork(_event_listeners.clear)
 
 
+def install_hook() -> None:
+    """Install the audit hook, unless this process has it."""
+    global _has_hook
+    _prepare()
+    if not _has_hook:
+        _has_hook = True
+        sys.addaudithook(audit)  # Python cannot remove it again, so it does nothing without a listener
+
+
+def has_hook() -> bool:
+    """Return whether this process has the audit hook."""
+    return _has_hook
+
+
 def watching(listener: Listener, *, needs_repeats: bool = False) -> contextlib.AbstractContextManager[None]:
     """Call `listener` before accesses to the user's files, in any thread. See `add_shortcut` for repeats."""
+    install_hook()
     return _listed(listener, _listeners, ("open", _REPEATS) if needs_repeats else _ALL_EVENTS)
 
 
@@ -142,12 +157,25 @@ def watching_events(
     listener: EventListener, events: Container[str] = _ALL_EVENTS
 ) -> contextlib.AbstractContextManager[None]:
     """Call `listener` with these events about any file or command, before the listeners of `watching`."""
+    install_hook()
+    return receiving_events(listener, events)
+
+
+def receiving(listener: Listener) -> contextlib.AbstractContextManager[None]:
+    """Act like `watching` and `skip_reads`, but install no hook. See `lakeshore.tracking.wrapped_calls`."""
+    return _listed(listener, _listeners, ())
+
+
+def receiving_events(
+    listener: EventListener, events: Container[str] = _ALL_EVENTS
+) -> contextlib.AbstractContextManager[None]:
+    """Act like `watching_events`, but install no hook."""
     return _listed(listener, _event_listeners, events)
 
 
 @contextlib.contextmanager
 def _listed(listener: Any, listeners: dict[Any, Container[str]], events: Container[str]) -> Iterator[None]:
-    _install()
+    _prepare()
     if "open" in events:
         _wanting_reads.append(listener)
     listeners[listener] = events

@@ -15,7 +15,7 @@ from lakeshore import settings
 from lakeshore.analysis.parsing import WORD
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import nearest, some, timestamp
-from lakeshore.cell_jobs.client import background, lookups, page_notice, resend
+from lakeshore.cell_jobs.client import background, lookups, observing, page_notice, resend
 from lakeshore.cell_jobs.client import code as cell_code
 from lakeshore.cell_jobs.client.apply_result import Result, ResultApplier, held_variables_of
 from lakeshore.cell_jobs.client.attach import Attachment
@@ -93,9 +93,11 @@ class Run:
         """Run the cell. Return the error that it raised, or None. `header` is None under ``auto``."""
         __tracebackhide__ = True
         require_cell_worker(self._plane, self._queue, "%%lakeshore run", "use %%lakeshore submit")
+        self._session.observe_all()
         cell = self.prepare(header, body, number)
         if cell is None:
             return None
+        observing.note_run(self._shell)
         if header is not None:
             self.notes += mistaken_queue_notes(self._options)
         if self._options.grid:
@@ -237,6 +239,7 @@ class Run:
             with self.submitter() as submitter:
                 id = submitter.add(cell, inputs)
             self._submitter = submitter
+            self.notes += self._session.late_start_notes(inputs.names)
         else:
             id = earlier.row["id"]
             self._queue = earlier.row["queue"]  # `--attach` may name a job of another queue

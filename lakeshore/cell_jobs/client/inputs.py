@@ -302,7 +302,9 @@ def _add_beside(
     packer: Packer, names: list[str], namespace: dict[str, Any], lineage: Lineage
 ) -> dict[str, VariableIdentity]:
     """Add the variables that share random numbers with `names`, as far as they fit, and identify them."""
-    identities = {}
+    identities: dict[str, VariableIdentity] = {}
+    if lineage.late_since is not None:  # a later kernel could not tell whether they are from the same code
+        return identities
     room = BESIDE_BYTES
     for name, entry in lineage.variables.drawn_with(names).items():
         if type(namespace[name]) is Placeholder:  # it is too large, or cannot be pickled

@@ -125,6 +125,8 @@ def identify_variable(name: str, digest: bytes, entry: Entry | None, lineage: Li
     if entry is None:
         return VariableIdentity(content=digest)
     trace = lineage.variables.present_trace(name, entry)
+    if trace.draws and lineage.late_since is not None:  # see `lakeshore.cell_jobs.reuse.late_start`
+        return VariableIdentity(content=digest)
     return VariableIdentity(
         content=digest,
         origin=entry.origin,

@@ -226,6 +226,8 @@ def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs, role: repea
         # A file that a running job is writing has no stamp, but a cell above may have emptied it.
         if use.kind == "changing" and jobs.replaced.get(path, 0.0) > earlier.row["submitted_at"]:
             found.unsure.append(f"{files.name_of(path)} (overwritten while that job was writing it)")
+        elif use.kind == "changing" and jobs.unobserved_until > earlier.row["submitted_at"]:
+            found.unsure.append(f"{files.name_of(path)} (which an earlier cell may have overwritten)")
 
 
 def _differing_generators(theirs: Cell, ours: Cell, stored: StoredFacts) -> Iterator[str]:

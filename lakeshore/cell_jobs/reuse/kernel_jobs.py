@@ -41,6 +41,8 @@ class KernelJobs:
         The cells of the unfinished jobs that this kernel has examined, by job id.
     has_restored : bool
         Whether the notebook has got the unseeded random values of an earlier kernel.
+    unobserved_until : float
+        Until when plain cells may have overwritten files that `replaced` lacks.
     """
 
     def __init__(self, replaced: Mapping[str, float]) -> None:
@@ -49,6 +51,7 @@ class KernelJobs:
         self.inspected: dict[str, dict[str, bytes | None]] = {}
         self.origins: dict[str, Origin] = {}
         self.has_restored = False
+        self.unobserved_until = 0.0
         self._finished_cells: dict[CellKey, str] = {}  # the last job of each, oldest first
         self._pages: dict[str, str | None] = {}
         self._finished: set[str] = set()

@@ -8,18 +8,16 @@ consulted for values whose content differs.
 from __future__ import annotations
 
 import contextlib
-import functools
 import time
 from collections.abc import Collection, Iterator, Mapping
 from itertools import islice
-from types import CodeType, FunctionType, ModuleType
+from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from lakeshore.analysis import clock
 from lakeshore.analysis.modules import names_installed_module
 from lakeshore.analysis.parsing import parse_source
 from lakeshore.base import panics
-from lakeshore.base.patching import Patches, RunCode
 from lakeshore.cell_jobs.reuse.derivations import Derivations, Entry, Trace, may_share
 from lakeshore.cell_jobs.reuse.history.observation import Observation
 from lakeshore.cell_jobs.reuse.history.recorder import (
@@ -29,14 +27,12 @@ from lakeshore.cell_jobs.reuse.history.recorder import (
     note_states,
 )
 from lakeshore.cell_jobs.reuse.history.records import FAILED, LOADS, Executed, Execution
+from lakeshore.cell_jobs.reuse.late_start import execution_of
+from lakeshore.cell_jobs.reuse.light_record import LightRecord, Started
 from lakeshore.cell_jobs.reuse.statement import Statement
 from lakeshore.cell_jobs.reuse.step import ModuleStates, Step
 from lakeshore.cell_jobs.reuse.survey import home_of
 from lakeshore.cells import generators
-from lakeshore.functions.project import module_origins, unobserved
-from lakeshore.tracking import accesses
-from lakeshore.tracking.activity import Activity
-from lakeshore.tracking.patches import reporting_entropy
 from lakeshore.wire.last_changes import LastChange
 from lakeshore.wire.origin import Origin
 
@@ -47,19 +43,15 @@ _MOST_REPLACED: Final = 10_000
 
 
 class _Running(NamedTuple):
-    """A statement that has started.
+    """The records of a statement that has started.
 
     Attributes
     ----------
     step, observation
         None for one of lakeshore's magics, which should not wait for its variables to be examined.
-    generators : dict
-        The states of the random generators before it.
     """
 
-    statement: Statement
     step: Step | None
-    generators: dict[str, Any]
     record: Executed
     observation: Observation | None
     started: float
@@ -97,7 +89,7 @@ def _is_imported(name: str, value: Any) -> bool:
 
 
 class Lineage:
-    """The record of one shell, kept from `start` to `stop`.
+    """The record of one shell. It is empty until `follow` is called.
 
     Attributes
     ----------
@@ -105,51 +97,58 @@ class Lineage:
         The record of each variable.
     history : History
         The statements in the order in which they ran.
-    imports : dict
-        The modules that the notebook has imported, in order, as keys.
-    seeded : set of str
-        The global generators that were given a seed.
-    seeded_by_cells : set of str
-        Those of them that the notebook's own code has seeded, as opposed to a job on one of its threads.
-    set_by_imports : set of str
-        The environment variables that modules have set. A worker gets them by importing those modules.
+    imports, set_by_imports
+        Those of the light record.
     replaced : dict
         For the files that plain statements have most recently overwritten or removed, when they did.
-    is_in_statement : bool
-        Whether the shell is running a statement.
+    late_since : float or None
+        When it began to follow, if plain statements had run by then. See `late_start`.
     """
 
-    def __init__(self, shell: Any) -> None:
+    def __init__(self, shell: Any, light: LightRecord) -> None:
         self.variables = Derivations(shell)
         self.history = History(shell)
-        self._has_loaded = False
-        self.imports: dict[str, None] = {}
-        self.seeded: set[str] = set()
-        self.seeded_by_cells: set[str] = set()
-        self.set_by_imports: set[str] = set()
+        self.imports = light.imports
+        self.set_by_imports = light.set_by_imports
         self.replaced: dict[str, float] = {}
+        self.late_since: float | None = None
         self._shell = shell
+        self._light = light
         self._modules = ModuleStates()
-        self._restore = contextlib.ExitStack()
-        self._is_on = False
-        self.is_in_statement = False
+        self._is_following = False
+        self._running: _Running | None = None
+        self._has_loaded = False
         self._job: Job | None = None
 
-    def start(self) -> None:
-        """Record each statement that the shell runs from now on."""
-        self._is_on = True
-        patches = self._restore.enter_context(Patches())
-        patches.add(lambda: self._shell, "run_code", self._recorded)
-        self._restore.enter_context(reporting_entropy())
+    @property
+    def is_in_statement(self) -> bool:
+        """Whether the shell is running a statement."""
+        return self._light.running is not None
 
-    def stop(self) -> None:
-        """Stop recording, and restore the patched functions."""
-        self._is_on = False  # our wrapper stays in use if another extension has wrapped it
-        self._restore.close()
+    def follow(self) -> None:
+        """Record each statement from now on. One that is running counts as a command of lakeshore."""
+        if self._is_following:
+            return
+        self._is_following = True
+        missed = self._light.missed
+        started = self._light.running
+        if missed.has_plain_code:
+            self.late_since = time.time()
+        with self._never_failing():
+            current = None if started is None else missed.cell_of(started)
+            cells = [execution_of(cell, self._shell.user_ns) for cell in missed.cells if cell is not current]
+            self.history.add_earlier(cells)
+            if started is not None:
+                record = self.history.enter(started.result, started.code, started.statement)
+                self._running = _Running(None, record, None, time.monotonic())
+        missed.cells.clear()
+        self._job = None
+        self._has_loaded = False
+        self._light.pass_to(self)
 
     def is_seeded(self, name: str) -> bool:
         """Return whether the generator of a loaded library was seeded."""
-        return name in self.seeded or generators.shows_seed(name)
+        return self._light.is_seeded(name)
 
     def was_ever_seeded(self, name: str) -> bool:
         """Act like `is_seeded`, but include the statements before a durable kernel's recovery."""
@@ -160,45 +159,33 @@ class Lineage:
     def note_job(self, job: Job) -> None:
         """Record the running statement as a job."""
         self._job = job
-        if not self.is_in_statement:  # a button has loaded the job
+        if self._is_following and not self.is_in_statement:  # a button has loaded the job
             with self._never_failing():
                 self._record_job(self._job, Statement.of(compile("", "<button>", "exec")), has_drawn=False)
 
-    def _recorded(self, run_code: RunCode) -> RunCode:
-        @functools.wraps(run_code)
-        async def recorded(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
-            module_origins.record_new()
-            if not self.is_in_statement:
-                unobserved.begin_statement(code)
-            # A magic such as `%%capture` runs further statements, which count as a part of it.
-            if self.is_in_statement or not self._is_on:
-                return await run_code(code, result, **kwargs)
-            activity = Activity(self.set_by_imports)
-            running = None
-            self._job = None
-            self._has_loaded = False
-            with self._never_failing():
-                running = self._start(code, result)
-            observation = running.observation if running else None
-            try:
-                self.is_in_statement = True
-                with (
-                    accesses.watching(activity.note),
-                    observation.watching() if observation else contextlib.nullcontext(),
-                ):
-                    has_failed = await run_code(code, result, **kwargs)
-            finally:
-                self.is_in_statement = False
-            if running is not None:
-                with self._never_failing():
-                    changed = self._changed_generators(running)
-                    self._end(running, activity, changed, has_failed=bool(has_failed))
-                    self._add_to_history(running, activity, changed, has_failed=bool(has_failed))
-            module_origins.record_new()  # the user may edit a new module before the next statement
-            unobserved.end_statement()
-            return has_failed
+    def begin(self, started: Started) -> contextlib.AbstractContextManager[object]:
+        """Examine the inputs of a statement, and return the context in which it runs."""
+        self._job = None
+        self._has_loaded = False
+        self._running = running = None
+        with self._never_failing():
+            self._running = running = self._start(started)
+        if running is None or running.observation is None:
+            return contextlib.nullcontext()
+        return running.observation.watching()
 
-        return recorded
+    def end(self, started: Started, changed: dict[str, Any], *, has_failed: bool) -> None:
+        """Record a statement. `changed` has the new state of each generator that it has used or seeded."""
+        running, self._running = self._running, None
+        if running is not None:
+            with self._never_failing():
+                self._add_to_variables(started, running.step, changed, has_failed=has_failed)
+                self._add_to_history(started, running, changed, has_failed=has_failed)
+
+    def forget(self) -> None:
+        """Forget all variables, because a statement could not be recorded."""
+        self.variables.clear()
+        self.history.current.is_observed = False
 
     @contextlib.contextmanager
     def _never_failing(self) -> Iterator[None]:
@@ -206,21 +193,20 @@ class Lineage:
         try:
             yield
         except panics.or_errors():  # such as a working directory that is gone
-            self.variables.clear()
-            self.history.current.is_observed = False
+            self.forget()
 
-    def _start(self, code: CodeType, result: Any) -> _Running:
-        statement = Statement.of(code)
+    def _start(self, started: Started) -> _Running:
+        statement = started.statement
         values = self._shell.user_ns
-        record = self.history.enter(result, code, statement)
+        record = self.history.enter(started.result, started.code, statement)
         step = observation = None
         if not statement.is_ours:
             step = Step(statement, values, self.variables, self._modules)
             observation = Observation(record, statement, step, self.history, values)
-        return _Running(statement, step, generators.states(), record, observation, time.monotonic())
+        return _Running(step, record, observation, time.monotonic())
 
     def _add_to_history(
-        self, running: _Running, activity: Activity, changed: dict[str, Any], *, has_failed: bool
+        self, started: Started, running: _Running, changed: dict[str, Any], *, has_failed: bool
     ) -> None:
         if self._has_loaded:
             return
@@ -231,14 +217,14 @@ class Lineage:
             record.is_block = True
             record.obstacle = None if self._job.is_complete else FAILED
             record.reads.update(self._job.given)
-            self._note_generators(record, running.generators, changed)
+            self._note_generators(record, started.generators, changed)
             self.history.note_results(record, self._job.assigned, self._job.changes)
         elif running.observation is not None:
-            self._note_generators(record, running.generators, changed)
-            running.observation.finish(activity, running.generators, has_failed=has_failed)
+            self._note_generators(record, started.generators, changed)
+            running.observation.finish(started.activity, started.generators, has_failed=has_failed)
         else:
             record.obstacle = "is a command of lakeshore"
-            record.assigns.update(running.statement.stores)
+            record.assigns.update(started.statement.stores)
         self.history.add(record)
 
     def _note_generators(self, record: Executed, before: dict[str, Any], changed: dict[str, Any]) -> None:
@@ -255,7 +241,8 @@ class Lineage:
         yield
         self._has_loaded = True
         with self._never_failing():
-            count = self.history.current.count
+            missed = self._light.missed.cells
+            count = missed[-1].count if missed else self.history.current.count
             replay = cell.get("replay") if cell else None
             reads = [*(cell["firm"] if cell else ()), *(replay["rebuilt"] if replay else ())]
             record = Executed(count, 1, "...", reads=set(filter(str.isidentifier, reads)), obstacle=LOADS)
@@ -270,20 +257,13 @@ class Lineage:
             load.has_rebuilt = replay is not None
             self.history.add(record, load)
 
-    def _end(
-        self, running: _Running, activity: Activity, changed: dict[str, Any], *, has_failed: bool
+    def _add_to_variables(
+        self, started: Started, step: Step | None, changed: dict[str, Any], *, has_failed: bool
     ) -> None:
-        statement = running.statement
-        step = running.step
-        traits = statement.traits if step is None else step.traits
-        for name, state in changed.items():
-            if "seeds" in traits or generators.was_just_seeded(name, state):
-                self.seeded.add(name)
-        if "seeds" in traits and step is not None and statement.words.isdisjoint(("submit", "thunk")):
-            self.seeded_by_cells.update(changed)
+        statement = started.statement
+        activity = started.activity
         seeded = {name: state for name, state in changed.items() if self.is_seeded(name)}
         has_drawn = len(seeded) < len(changed)
-        self.imports |= dict.fromkeys(statement.imports)
         if self._job is not None:  # what lakeshore did in order to run the job is no input
             self._record_job(self._job, statement, has_drawn=has_drawn)
             return
@@ -330,12 +310,3 @@ class Lineage:
             self.replaced[path] = time.time()
         for path in list(islice(self.replaced, max(0, len(self.replaced) - _MOST_REPLACED))):
             del self.replaced[path]
-
-    def _changed_generators(self, running: _Running) -> dict[str, Any]:
-        """Return the new state of each generator that a statement has used or seeded."""
-        changed = {}
-        for name, state in generators.states().items():
-            was_just_imported = name not in running.generators and bool(running.statement.imports)
-            if not was_just_imported and state != running.generators.get(name):
-                changed[name] = state
-        return changed

@@ -104,6 +104,8 @@ class GridRun:
         self._run.notes += self._grid.upstream.notes()
         self._run.notes += [*dict.fromkeys(self._notes), *self._unloaded_notes(ordered)]
         self._run.notes += self._reuse.notes(len(points))
+        if new:
+            self._run.notes += session_of(self._shell).late_start_notes(self._read)
         if len(ordered) > 1:
             # Only a new job records which jobs the name stands for.
             ref = shlex.quote(name) if new else "_lakeshore"

@@ -20,8 +20,9 @@ from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_users_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.scopes import DEFINITIONS
+from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.integrations.imports import patched
-from lakeshore.base.integrations.registry import package_of
+from lakeshore.base.integrations.registry import has_trait, package_of
 from lakeshore.base.patching import Patches, RunCode, tolerating
 from lakeshore.base.text import some
 from lakeshore.cells.clients import lending, standard
@@ -35,7 +36,7 @@ from lakeshore.cells.set_up.record import current
 from lakeshore.cells.set_up.statements import Arguments, Part
 from lakeshore.cells.settings.base import RECORDERS, loaded_functions, used_names
 from lakeshore.functions.project.module_origins import recorded_origins
-from lakeshore.tracking import accesses
+from lakeshore.tracking import accesses, wrapped_calls
 
 _ACTION: Final = "record the set-up of libraries"
 _LONGEST_SECONDS: Final = 10.0
@@ -77,7 +78,7 @@ def recording(shell: Any, *, is_kernel: bool) -> Iterator[None]:
                 return await run_code(code, *args, **kwargs)
             _running.append(watch)
             try:
-                with accesses.watching_events(watch.note_event):
+                with watch.watching():
                     has_failed = await run_code(code, *args, **kwargs)
             finally:
                 _running.remove(watch)
@@ -114,7 +115,7 @@ def recording_statement(statement: ast.stmt, namespace: dict[str, Any]) -> Itera
     if watch is None:
         yield
         return
-    with accesses.watching_events(watch.note_event):
+    with watch.watching():
         yield
     with tolerating(_ACTION), accesses.unobserved():
         watch.finish(has_failed=False)
@@ -311,7 +312,28 @@ class _Watch:
             return None
         return _address_of(Dotted(variable, (), is_local=False), self._own[0])
 
-    def note_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+    def watching(self) -> contextlib.AbstractContextManager[None]:
+        """Return the context that notices whether the statement may be repeated."""
+        if wrapped_calls.avoids_hook() and not self._may_set_up():
+            self._is_harmless = False
+            return contextlib.nullcontext()
+        return wrapped_calls.watching_effects(self._note_event)
+
+    def _may_set_up(self) -> bool:
+        """Return False if `_record` will not repeat the statement, whatever it does."""
+        if isinstance(self._statement, DEFINITIONS):
+            return any(statements.registrations_of(self._statement))
+        return any(
+            part.name is None
+            or effects.is_setter(part.name)
+            or self._probes[part.subject].patches_imports
+            or self._probes[part.subject].is_of_container
+            or has_trait(part.subject.module, Trait.HAS_DEFAULT_DATABASE)
+            for part in self._parts
+            if part.statement is self._statement
+        )
+
+    def _note_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         """Notice an audit event that must not happen twice, or a file that another machine may lack."""
         if not self._is_harmless or event in _HARMLESS_EVENTS:
             return
@@ -323,7 +345,7 @@ class _Watch:
                 return
         self._is_harmless = accesses.is_importing() or accesses.is_in_background()
         if not self._is_harmless:
-            accesses.skip_reads(self.note_event)
+            accesses.skip_reads(self._note_event)
 
     def finish(self, *, has_failed: bool) -> None:
         """Record the changes that the statement has made."""

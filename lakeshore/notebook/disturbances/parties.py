@@ -79,7 +79,7 @@ class Job:
     Attributes
     ----------
     folder : str or None
-        The working directory at its start, once any thread has called `os.chdir`.
+        The working directory at its start, or None if that was deleted.
     callers : sequence
         The statements that wait for it in place of doing its work.
     changed : set of str
@@ -90,7 +90,7 @@ class Job:
 
     call: ThreadCall
     callers: Sequence[Statement]
-    folder: str | None = None
+    folder: str | None
     changed: set[str] = field(default_factory=set)
     rivals: dict[str, str] = field(default_factory=dict)
     _reported: set[str] = field(default_factory=set)

@@ -9,7 +9,6 @@ import os
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from types import CodeType
 from typing import Any, Final
 
@@ -88,7 +87,7 @@ class Watch:
         if thread == threading.main_thread().ident:  # the job is a part of the cell that runs the worker
             yield
             return
-        job = Job(call, list(self._statements) if call.is_pooled else ())
+        job = Job(call, list(self._statements) if call.is_pooled else (), _folder())
         try:
             with self._lock:
                 if time.monotonic() > self._read_at + _FRESH_SECONDS:
@@ -97,18 +96,16 @@ class Watch:
             yield
         finally:
             try:
-                if job.rivals or len(self._jobs) > 1 or job.folder or self._may_cell_disturb():
+                if job.rivals or len(self._jobs) > 1 or job.folder != _folder() or self._may_cell_disturb():
                     self._compare_for_jobs()
             finally:
                 self._jobs.pop(thread, None)
 
     def _before_chdir(self) -> None:
-        """Record the directory of the jobs, or notice an earlier change, which may be about to be undone."""
+        """Notice an earlier change of the working directory, which may be about to be undone."""
         with self._lock, tolerating(_ACTION):
             for thread, job in self._jobs.copy().items():
-                if job.folder is None:
-                    job.folder = _folder()
-                elif thread != threading.get_ident():
+                if thread != threading.get_ident():
                     _check_folder(job)
 
     def _may_cell_disturb(self) -> bool:
@@ -179,7 +176,7 @@ def _check_folder(job: Job) -> None:
 
 def _folder() -> str | None:
     try:
-        return str(Path.cwd())
+        return os.getcwd()  # noqa: PTH109 - faster
     except OSError:  # it was deleted
         return None
 

@@ -16,7 +16,7 @@ from lakeshore import wire
 from lakeshore.base.file_version import FileVersion
 from lakeshore.errors import ClaimLost, JobCancelled
 from lakeshore.shipping.hidden import is_hidden
-from lakeshore.tracking import accesses, native
+from lakeshore.tracking import accesses, native, wrapped_calls
 from lakeshore.worker import output
 from lakeshore.worker.os_process import process_token
 
@@ -42,7 +42,7 @@ class PlainWrites:
     def watching(self) -> Iterator[None]:
         """Report the writes of the block, both while it runs and at its end."""
         try:
-            with native.reporting(), accesses.watching_events(self._on_event, ("open", "os.rename")):
+            with native.reporting(), wrapped_calls.watching_files(self._on_event):
                 accesses.skip_reads(self._on_event)
                 yield
         finally:

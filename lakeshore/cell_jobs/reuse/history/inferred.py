@@ -1,6 +1,6 @@
 """Complete a history from the source of the statements that were not observed one by one.
 
-These are the statements of jobs, those under ``%%time``, and those from before ``%load_ext lakeshore``. Each
+These are the statements of jobs, those under ``%%time``, and those from before the observation began. Each
 of their calls is assumed to draw random numbers and to change its arguments, as far as the observation of the
 whole cell allows that. A wrong assumption only makes a job repeat more statements.
 """
@@ -46,13 +46,14 @@ class Completed:
         self._later: dict[str, set[str]] = {}  # the globals that the code within each variable may read
         self._holds: dict[str, set[str]] = {}  # the variables whose objects each one may contain
         executions = [each for each in history.executions if each is not history.current]
-        if history.current.statements:  # they precede the call of the magic
-            executions.append(replace(history.current, id=None, text=""))
         known = {each.count for each in history.executions}
         for count, text in enumerate(shell.history_manager.input_hist_raw[: history.current.count]):
             if text and count not in known:
                 executions.append(Execution(count, None, text, is_observed=False))
         self.executions = list(map(self._completed, sorted(executions, key=lambda each: each.count)))
+        running = self._completed(replace(history.current, is_observed=True))
+        if running.statements:  # they precede the call of the magic
+            self.executions.append(replace(running, id=None, text=""))
         _add_repeated_seeds(record for each in self.executions for record in each.statements)
 
     def globals_of(self, names: Iterable[str]) -> set[str]:

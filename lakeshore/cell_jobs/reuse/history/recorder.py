@@ -81,6 +81,11 @@ class History:
             self._last = trees[0], Executed(self.current.count, line, source)
         return self._last[1]
 
+    def add_earlier(self, cells: list[Execution]) -> None:
+        """Add the cells that ran before the first statement was entered. A load stays after its cell."""
+        self.executions = deque(sorted([*cells, *self.executions], key=lambda each: each.count))
+        self.outlines = Outlines(self._shell)  # those cells may have changed what a load has outlined
+
     def _append(self, execution: Execution) -> None:
         self.executions.append(execution)
         n_kept = sum(1 + len(each.statements) for each in self.executions)

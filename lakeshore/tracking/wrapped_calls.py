@@ -1,0 +1,268 @@
+"""Report audit events from wrappers, so that a kernel which only submits needs no audit hook.
+
+Python cannot remove an audit hook, and even an empty one slows down every call of `id`. A wrapper can be
+removed again, but it misses the calls of C code, and those through a name that the user's code has imported
+earlier. Code that could lose data by missing an event must therefore use `lakeshore.tracking.accesses`.
+
+`lakeshore.base.patching` does not apply these wrappers. It would also restore the patches below them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import socket
+import sys
+from collections.abc import Callable, Collection, Iterator
+from contextlib import AbstractContextManager
+from typing import Any, Final, NamedTuple
+
+from lakeshore.analysis.modules import is_users_module, namespace_of
+from lakeshore.base import posix
+from lakeshore.base.locks import RLock
+from lakeshore.base.patching import Patches, Wrapper
+from lakeshore.tracking import accesses
+
+_Event = tuple[str, tuple[Any, ...]]
+_Describe = Callable[..., _Event]
+"""Has the parameters of a function, and returns the audit event of the call."""
+
+_FLAGS_OF_MODES: Final = {
+    "w": os.O_WRONLY | os.O_CREAT | os.O_TRUNC,
+    "a": os.O_WRONLY | os.O_CREAT | os.O_APPEND,
+    "x": os.O_WRONLY | os.O_CREAT | os.O_EXCL,
+}
+_COMPILED: Final = (os.name, "_io", "_sqlite3")
+"""The modules in which a pickle looks for the originals."""
+
+
+def _open(file: Any, mode: str = "r", *_: Any, **__: Any) -> _Event:
+    flags = next((flags for letter, flags in _FLAGS_OF_MODES.items() if letter in mode), os.O_RDONLY)
+    if "+" in mode:
+        flags = flags & ~os.O_WRONLY | os.O_RDWR
+    return _os_open(file, flags)
+
+
+def _os_open(path: Any, flags: int, *_: Any, **__: Any) -> _Event:
+    return "open", (path if isinstance(path, int) else os.fspath(path), None, flags)
+
+
+def _rename(src: Any, dst: Any, *, src_dir_fd: int | None = None, dst_dir_fd: int | None = None) -> _Event:
+    return "os.rename", (src, dst, src_dir_fd, dst_dir_fd)
+
+
+def _raised(event: str, *arguments: Any) -> _Event:
+    return event, arguments
+
+
+def _as(event: str) -> _Describe:
+    return lambda *arguments, **_: (event, arguments)
+
+
+class _Function(NamedTuple):
+    """A function of the standard library that raises an audit event."""
+
+    module: str
+    name: str
+    describe: _Describe
+
+
+_OF_THE_PROCESS: Final = (
+    _Function("os", "putenv", _as("os.putenv")),
+    _Function("os", "chdir", _as("os.chdir")),
+    _Function("os", "fchdir", _as("os.chdir")),
+)
+_OPENING: Final = (
+    _Function("io", "open", _open),
+    _Function("os", "open", _os_open),
+    _Function("os", "rename", _rename),
+    _Function("os", "replace", _rename),
+)
+_CHANGING: Final = ("chmod", "link", "mkdir", "remove", "rmdir", "symlink", "truncate", "utime")
+_WITH_EFFECTS: Final = (
+    *(_Function("os", name, _as(f"os.{name}")) for name in (*_CHANGING, "posix_spawn", "system")),
+    _Function("os", "unlink", _as("os.remove")),
+    _Function("os", "posix_spawnp", _as("os.posix_spawn")),
+    _Function("sqlite3", "connect", _as("sqlite3.connect")),
+    _Function("sqlite3.dbapi2", "connect", _as("sqlite3.connect")),
+    _Function("sys", "audit", _raised),  # `subprocess` and `http.client` raise their events with this
+)
+
+
+class _Reporting(Wrapper):
+    """Reports each call. It equals its original, because `shutil` looks for that in `os.supports_fd`."""
+
+    def __init__(self, original: Callable[..., Any], function: _Function) -> None:
+        super().__init__(original, f"{function.module}:{function.name}")
+        self._describe = function.describe
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
+        if not accesses.has_hook():
+            try:  # noqa: SIM105 - `suppress` is too slow for every file
+                accesses.audit(*self._describe(*args, **kwargs))
+            except Exception:  # noqa: BLE001, S110 - the original reports an invalid argument
+                pass
+        return self.__wrapped__(*args, **kwargs)
+
+    def __eq__(self, other: object) -> bool:
+        return other is self or other is self.__wrapped__
+
+    def __hash__(self) -> int:
+        return hash(self.__wrapped__)
+
+
+class _Place(NamedTuple):
+    """A global of a module that has one of the functions."""
+
+    names: dict[str, Any]
+    name: str
+    function: _Function
+
+
+class _Wrappers:
+    """The wrappers of some functions, which are in place while any thread needs them."""
+
+    def __init__(self, functions: Collection[_Function]) -> None:
+        self._functions = functions
+        self._aliases: list[_Place] = []
+        self._searched: set[str] = set()
+        self._n_modules = 0
+        self._wrapped: list[tuple[_Place, _Reporting]] = []
+        self._users: set[object] = set()  # unlike a count, this survives an interrupt at any line
+
+    @contextlib.contextmanager
+    def applied(self) -> Iterator[None]:
+        user = object()
+        try:
+            with _lock:
+                self._users.add(user)
+                self._wrap()
+            yield
+        finally:
+            with _lock:
+                self._users.discard(user)
+                if not self._users:
+                    self._restore()
+
+    def _wrap(self) -> None:
+        if self._n_modules != len(sys.modules):
+            self._find_aliases()
+        homes = (_Place(_globals_of(each.module), each.name, each) for each in self._functions)
+        for place in (*homes, *self._aliases):
+            found = place.names.get(place.name)
+            if callable(found) and type(found) is not _Reporting:
+                wrapper = _Reporting(found, place.function)
+                self._wrapped.append((place, wrapper))
+                place.names[place.name] = wrapper
+
+    def _restore(self) -> None:
+        while self._wrapped:
+            place, wrapper = self._wrapped.pop()
+            if place.names.get(place.name) is wrapper:
+                place.names[place.name] = wrapper.__wrapped__
+
+    def _find_aliases(self) -> None:
+        """Find the libraries that have their own names for the functions, as IPython has for `open`."""
+        modules = sys.modules.copy()
+        self._n_modules = len(modules)
+        originals = {id(each): function for function in self._functions for each in _originals_of(function)}
+        for module in modules.keys() - self._searched:
+            self._searched.add(module)
+            names = _globals_of(module)
+            if originals.keys().isdisjoint(map(id, list(names.values()))):
+                continue
+            # A changed global in one of the user's modules would be sent to the jobs.
+            if module not in _COMPILED and not is_users_module(module):
+                found = ((name, originals.get(id(value))) for name, value in list(names.items()))
+                self._aliases += (_Place(names, name, each) for name, each in found if each is not None)
+
+
+def _globals_of(module: str) -> Any:
+    return namespace_of(sys.modules.get(module))
+
+
+def _originals_of(function: _Function) -> list[object]:
+    home = {"os": os.name, "io": "_io", "sqlite3": "_sqlite3"}.get(function.module)
+    names = _globals_of(home) if home else {}
+    return [names[function.name]] if function.name in names else []
+
+
+def _renew_lock() -> None:
+    global _lock
+    _lock = RLock()  # the thread that held it does not exist in the child
+
+
+_lock = RLock()
+posix.after_fork(_renew_lock)
+_of_the_process: Final = _Wrappers(_OF_THE_PROCESS)
+_opening: Final = _Wrappers(_OPENING)
+_with_effects: Final = _Wrappers(_WITH_EFFECTS)
+_avoiding: Final[set[object]] = set()
+"""The running `instead_of_hook` blocks."""
+
+
+@contextlib.contextmanager
+def instead_of_hook() -> Iterator[None]:
+    """Let the other functions of this module use wrappers during the block, instead of the audit hook."""
+    # A worker's patch for its GPUs recognizes its caller, so no wrapper may come between the two.
+    if os.putenv is not _globals_of(os.name)["putenv"] and type(os.putenv) is not _Reporting:
+        yield
+        return
+    block = object()
+    try:
+        _avoiding.add(block)
+        with _of_the_process.applied():
+            yield
+    finally:
+        _avoiding.discard(block)
+
+
+def avoids_hook() -> bool:
+    """Return whether this process uses wrappers, so that watching costs time even if nothing happens."""
+    return bool(_avoiding) and not accesses.has_hook()
+
+
+def watching_settings(listener: accesses.Listener) -> AbstractContextManager[None]:
+    """Act like `accesses.watching`, but report at least the environment variables and the entropy."""
+    return accesses.receiving(listener) if _avoiding else accesses.watching(listener)
+
+
+@contextlib.contextmanager
+def watching_files(listener: accesses.EventListener) -> Iterator[None]:
+    """Call `listener` with the events ``open`` and ``os.rename``."""
+    events = ("open", "os.rename")
+    if not avoids_hook():
+        with accesses.watching_events(listener, events):
+            yield
+        return
+    with accesses.receiving_events(listener, events), _opening.applied():
+        yield
+
+
+@contextlib.contextmanager
+def watching_effects(listener: accesses.EventListener) -> Iterator[None]:
+    """Call `listener` with the events of files, programs and connections."""
+    if not avoids_hook():
+        with accesses.watching_events(listener):
+            yield
+        return
+    with (
+        accesses.receiving_events(listener),
+        _opening.applied(),
+        _with_effects.applied(),
+        Patches() as patches,
+    ):
+        for name in ("connect", "connect_ex"):
+            patches.add(lambda: socket.socket, name, _reporting_connection)
+        yield
+
+
+def _reporting_connection(original: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(original)
+    def connect(self: socket.socket, address: Any) -> Any:
+        accesses.audit("socket.connect", (self, address))
+        return original(self, address)
+
+    return connect
