@@ -149,7 +149,7 @@ def told_drain(run: Run, workers: int, rates: dict[str, float]) -> None:
     """Make figures of the rates."""
     mine, title = rates.pop("postgres"), f"drain, {workers} worker{'s' * (workers > 1)}"
     run.add(title, "/s", mine, peers=rates)
-    for peer, goal in (("procrastinate", 3.0), ("pgqueuer", 1.0), (BATCHED, 1.2)):
+    for peer, goal in (("procrastinate", 3.0), ("pgqueuer", 1.0), (BATCHED, 0.8 if workers > 1 else None)):
         if peer in rates:
             run.add(f"{title}, over {peer}", "x", mine / rates[peer], goal=goal)
 

@@ -25,6 +25,7 @@ from lakeshore.planes.owners import FAIR
 from lakeshore.states import State
 from lakeshore.wire.resumable import resumes
 from lakeshore.worker import lost_work, time_limit
+from lakeshore.worker.batching import Batching
 from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.heartbeat import Heartbeat, RunningJob, is_permanent, retry_while_unavailable
 from lakeshore.worker.inventory import InventoryReport
@@ -47,10 +48,8 @@ from lakeshore.worker.reporting.journals import Flusher, write_result
 
 CLAIM_WAIT: Final = 0.5
 """Seconds that an idle worker waits for a job before it checks `stop` again."""
-GATHER: Final = 0.005
-"""The batching window for completions, in seconds. It is also the longest that a job in a batch may take."""
-MOST_TOGETHER: Final = 64
-"""The maximum number of jobs claimed in one batch."""
+_HEAD_START: Final = 0.005
+"""The seconds that the flusher leaves a due batch to the slot, whose commit also claims the next jobs."""
 _PROBE_SECONDS: Final = 3.0
 """The timeout of one probe of an unavailable control plane. The worker checks for a drain between probes."""
 
@@ -128,7 +127,7 @@ class Slot:
 
     Short jobs are claimed in batches, and are completed together in the commit that claims the next batch. If
     a job turns out to be long, the flusher thread sends the completions of the jobs before it, and releases
-    the jobs behind it.
+    the jobs behind it. `lakeshore.worker.batching` decides what is short, and how large a batch is.
 
     Attributes
     ----------
@@ -153,8 +152,9 @@ class Slot:
         self._waiting: deque[Claimed] = deque()
         self._begun: Claimed | None = None  # set from the preparation of a job until it has finished
         self._finished: list[_Finished] = []
-        self._size = 1
+        self._batching = Batching(shared.spec.lease, takes_turns=shared.spec.kind == FAIR)
         self._taken_at = self._began_at = 0.0
+        self._start_by: dict[str, float] = {}  # when each job of a batch must start, earliest first
         self._together = False  # whether the waiting jobs were claimed as a batch
         self._unmarked = False  # whether the plane has yet to learn that the running job has started
 
@@ -250,7 +250,8 @@ class Slot:
                 return None
             claimed, self._unmarked = self._waiting.popleft(), self._together
             if self._together:
-                self._shared.flusher.at(self, self._began_at + GATHER)
+                self._start_by.pop(claimed.id, None)
+                self._shared.flusher.at(self, self._began_at + self._batching.window)
             return claimed
 
     def _wait_for_plane(self, exc: PlaneUnavailable) -> None:
@@ -375,38 +376,37 @@ class Slot:
 
     def _finish(self, finished: _Finished) -> None:
         """Add a completion to the batch. If the batch is complete or due, send it and claim more jobs."""
-        shared, now = self._shared, time.monotonic()
+        shared, batching, now = self._shared, self._batching, time.monotonic()
         with self._lock:
             self._finished.append(finished)
             self._unmarked = False
-        took, age = now - self._began_at, now - self._taken_at
-        is_long = took >= GATHER
+            is_overdue = now > next(iter(self._start_by.values()), now)
+        took = now - self._began_at
+        batching.note_job(took)
+        is_due = now - self._taken_at >= batching.window
+        is_blocking = is_overdue or took >= batching.window
         if shared.is_draining() or shared.options.once or self._admit is not None:
             self._send(release=True)
-        elif age >= GATHER or not self._waiting:
-            is_late = is_long or bool(self._waiting)
-            if is_late:  # only halve the batch for a small overrun, which a busy machine can cause
-                self._size = 1 if took >= 4 * GATHER else max(1, self._size // 2)
+        elif is_due or is_blocking or not self._waiting:
+            batching.resize()
             if took >= CLAIM_WAIT:  # a worker that is never idle also notices new packages
                 self._inventory.update()
-            self._send(release=is_long, next=shared.spec)
-            if not is_late and shared.spec.kind != FAIR:  # a job that is claimed ahead would use up a turn
-                self._size = min(2 * self._size, MOST_TOGETHER)
+            self._send(release=is_blocking, next=shared.spec)
 
     def flush_due(self) -> None:
         """Send the completions that are due while a job is running. The flusher calls this."""
         with self._lock:
-            now, running = time.monotonic(), self.running
-            is_long = running is not None and now - self._began_at >= GATHER
+            now, running, window = time.monotonic(), self.running, self._batching.window
+            is_long = running is not None and now - self._began_at >= window
             if is_long and self._unmarked and running is not None:
                 self._unmarked = False
                 running.renew_at = 0.0
                 self._shared.heartbeat.wake()
-            is_due = is_long or now - self._taken_at >= GATHER
+            is_due = is_long or now - self._taken_at >= window + _HEAD_START
             sent = self._exchange(release=is_long, retrying=False) if is_due else []
             if self._unmarked or self._finished:
-                due = now if is_long else min(self._taken_at, self._began_at)
-                self._shared.flusher.at(self, due + GATHER)
+                since = now if is_long else min(self._taken_at + _HEAD_START, self._began_at)
+                self._shared.flusher.at(self, since + window)
         try:
             self._report(sent)
         except BaseException as exc:  # noqa: BLE001 - SystemExit from `on_event` stops the worker
@@ -432,21 +432,28 @@ class Slot:
             unbegun = self._runner.take_back(unbegun)
         items = [(claimed, Ending("release")) for claimed in unbegun]
         items += [(done.claimed, done.end) for done in finished if done.end.verb != "drop"]
-        ended, n = Ended([], {}), max(1, self._size - len(self._waiting) + len(unbegun))
+        ended, n = Ended([], {}), max(1, self._batching.size - len(self._waiting) + len(unbegun))
         if items:
+            began = time.monotonic()
             try:
                 ended = self._deliver(items, next, n, retrying=retrying)
             except PlaneUnavailable as exc:
                 _log.debug("could not send %d completions, will retry: %s", len(items), exc)
                 return []
+            self._batching.note_commit(time.monotonic() - began)
         self._finished = []
         for _ in unbegun:
             self._waiting.pop()
+        if release:  # the jobs that still wait have started in a child process
+            self._start_by.clear()
         self._taken_at = time.monotonic()
         if next is not None:
             self._began_at = self._taken_at
             self._together = bool(self._waiting) or n > 1
             self._waiting.extend(ended.claims)
+            if self._together:
+                ids = [claimed.id for claimed in ended.claims]
+                self._start_by |= dict.fromkeys(ids, self._taken_at + self._batching.hold)
             self._runner.send_ahead(list(self._waiting))
         return [(done, ended.refused.get(done.claimed.id)) for done in finished]
 

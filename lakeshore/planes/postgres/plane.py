@@ -144,10 +144,9 @@ class PostgresDispatch(Store, HostedPlane):
 
         After a lost response, the retry changes nothing, and the fallback transaction then finds the claims.
         """
-        fence = steps[0].params["fence"]
-        is_plain = fence is not None and all(
+        is_plain = all(
             step.statement == "ack"
-            and step.params["fence"] == fence
+            and step.params["fence"] is not None
             and step.frame is step.large_result is None
             for step in steps
         )
@@ -162,9 +161,10 @@ class PostgresDispatch(Store, HostedPlane):
             ids = [step.params["id"] for step in steps]
             params = self._new_claim(next, worker_id, f"{BATCHED if n > 1 else ''}{steps[-1].claims_after}")
             params |= {"id_each": ids, "result_each": [step.params["result"] for step in steps]}
+            params["fence_each"] = [step.params["fence"] for step in steps]
             params |= holders.record_range(self._ns, next.queue)
             params["cut"] = params["now"] - holders.SILENT_SECONDS
-            rows = self._execute_autocommit("ack_and_claim_ready", {**params, "fence": fence, "n": n})
+            rows = self._execute_autocommit("ack_and_claim_ready", {**params, "n": n})
             if rows and rows[0].acks:
                 self._notifier.notify([topic for id in ids for topic in self._end_topics(id)])
                 until = params["now"] + next.lease

@@ -25,6 +25,7 @@ _TYPES = {
     **dict.fromkeys(("priority_each", "not_before_each"), "float8[]"),
     **dict.fromkeys(("id_each", "key_each", "parent_each", "owner_each"), "text[]"),
     **dict.fromkeys(("envelope_each", "result_each"), "bytea[]"),
+    "fence_each": "bigint[]",
     "asked": "float8",
 }
 _NOW = ("now", "mono")

@@ -131,7 +131,7 @@ SELECT due, seq, id, envelope, attempt, queue, fence, owned_by FROM others LEFT 
 ORDER BY priority DESC, seq DESC;
 
 -- name: ack_and_claim_ready
--- Acknowledge jobs that share one :fence and claim the next jobs, in a single statement with one round trip and one
+-- Acknowledge jobs, each under its own fence, and claim the next jobs, in a single statement with one round trip and one
 -- flush. It does both or nothing. It does nothing if other rows are due, if one of these jobs has dependents, or if one
 -- of the next jobs has journals, which would have to start a new attempt. `came_late` is true if a dependent was added
 -- while the statement ran. Rows are looked up one by one (the CASE forces that for the journals), because with outdated
@@ -144,7 +144,7 @@ ORDER BY priority DESC, seq DESC;
         error = NULL, traceback = NULL, lease_until = NULL, lease_boot = NULL
     WHERE seq = ANY (ARRAY(
             SELECT (SELECT seq FROM invocation WHERE ns = :ns AND id = its) FROM unnest(:id_each) AS its))
-        AND state IN ('running', '') AND worker_id = :worker AND (:fence IS NULL OR fence = :fence)
+        AND state IN ('running', '') AND worker_id = :worker AND fence = (:fence_each)[array_position(:id_each, id)]
         AND NOT (SELECT due FROM others)
         AND (SELECT id FROM journal WHERE ns = :notes AND id > :low AND id < :high AND posted_at > :cut
             ORDER BY id LIMIT 1) IS NULL

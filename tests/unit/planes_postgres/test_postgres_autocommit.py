@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 import threading
 import uuid
@@ -83,6 +84,7 @@ def test_the_acks_of_many_jobs_and_the_next_claims_are_one_statement(dp, ran):
     assert (list(refused), [claimed.id for claimed in claims]) == (["j1"], ["j3", "j4", "j5"])
     claims, refused = end(claims, 2)  # of different fences
     assert (refused, [claimed.id for claimed in claims]) == ({}, ["j6", "j7"])
+    assert names == ["ack_and_claim_ready"]
     lose.add("ack_and_claim_ready")
     claims, refused = end(claims, 9)
     assert (refused, [claimed.id for claimed in claims], lose) == ({}, ["j8"], set())
@@ -91,6 +93,19 @@ def test_the_acks_of_many_jobs_and_the_next_claims_are_one_statement(dp, ran):
     ended = (0, *range(2, 9))
     assert [dp.result(f"j{n}", timeout=0) for n in ended] == [b"j%d" % n for n in ended]
     assert dp.queues() == {"q": {"succeeded": 8, "cancelled": 1}}
+
+
+def test_each_ack_of_a_batch_needs_the_fence_of_its_own_job(dp):
+    submit(dp, "a", "b")
+    outdated, _ = dp.claim_many("q", "w", 2)
+    dp.release("a", "w", fence=outdated.fence)
+    current = dp.claim("q", "w")
+    acks = [(outdated, Ending("ack", result=b"old")), (dataclasses.replace(current, id="b"), Ending("ack"))]
+    assert set(dp.end_many("w", acks, next=ClaimSpec("q"), n=2).refused) == {"a", "b"}
+    acks = [(outdated, Ending("ack", result=b"old")), (current, Ending("ack", result=b"new"))]
+    dp.end_many("w", acks, next=ClaimSpec("q"), n=2)
+    assert dp.result("a", timeout=0) == b"new"
+    assert dp.get("b")["state"] == "running"
 
 
 @pytest.mark.parametrize("n", [1, 2])

@@ -17,6 +17,7 @@ from lakeshore import (
     run_worker,
     thunk,
 )
+from lakeshore.worker import batching
 from lakeshore.worker.reporting.journals import Flusher
 from lakeshore.worker.slot import Slot
 
@@ -28,7 +29,7 @@ def attempts(plane, jobs):
 
 
 def test_a_rejected_result_fails_no_other_job_of_its_batch(q, plane, monkeypatch):
-    monkeypatch.setattr("lakeshore.worker.slot.GATHER", 600.0)  # every job counts as short
+    monkeypatch.setattr(batching, "SHORTEST_WINDOW", 600.0)  # every job counts as short
     jobs = [q.submit(thunk(abs, n)) for n in range(N_JOBS)]
     rejected = jobs[10]
     batch_sizes, end_many, ack = [], Dispatch.end_many, Dispatch.ack
@@ -56,7 +57,8 @@ def test_a_rejected_result_fails_no_other_job_of_its_batch(q, plane, monkeypatch
 
 
 def test_results_that_wait_behind_a_long_job_outlast_an_outage(q, plane, registered, monkeypatch):
-    monkeypatch.setattr("lakeshore.worker.slot.GATHER", 600.0)  # until the long job, results are gathered
+    monkeypatch.setattr(batching, "SHORTEST_WINDOW", 600.0)  # until the long job, results are gathered
+    monkeypatch.setattr(batching, "LONGEST_HOLD", 600.0)
     is_away, has_failed, may_end = threading.Event(), threading.Event(), threading.Event()
     scheduled, at, end_many = [], Flusher.at, Dispatch.end_many
 
@@ -73,8 +75,9 @@ def test_results_that_wait_behind_a_long_job_outlast_an_outage(q, plane, registe
 
     def long():
         is_away.set()
-        monkeypatch.setattr("lakeshore.worker.slot.GATHER", 0.01)
+        monkeypatch.setattr(batching, "SHORTEST_WINDOW", 0.01)
         flusher, slot = scheduled[-1]
+        slot._batching.window = 0.01
         at(flusher, slot, 0.0)
         may_end.wait(60)
 

@@ -11,6 +11,7 @@ from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, WorkerThread, run_worker, thunk
 from lakeshore.states import State
+from lakeshore.worker import batching
 
 SHORT = 20
 """So many short jobs make a worker claim several at a time."""
@@ -32,7 +33,7 @@ def claims(plane, monkeypatch):
 
 @pytest.mark.slow
 def test_short_jobs_end_and_are_claimed_together(q, plane, claims, monkeypatch):
-    monkeypatch.setattr("lakeshore.worker.slot.GATHER", 600.0)  # every job counts as short
+    monkeypatch.setattr(batching, "SHORTEST_WINDOW", 600.0)  # every job counts as short
     jobs = [q.submit(thunk(lambda n: n, n)) for n in range(100)]
     ended = []
     run_worker(q, stop=lambda: len(ended) >= 200, on_event=ended.append)
@@ -110,7 +111,7 @@ def test_a_job_cancelled_before_it_begins_stays_cancelled(q, plane, registered):
 
 def test_on_event_may_end_the_worker_while_a_long_job_runs(q, registered, monkeypatch):
     """The ends of the jobs before it are reported from another thread then."""
-    monkeypatch.setattr("lakeshore.worker.slot.GATHER", 0.25)
+    monkeypatch.setattr(batching, "SHORTEST_WINDOW", 0.25)
     exited = threading.Event()
     long, registry = registered(lambda: exited.wait(5))
     for n in range(1, 10 * SHORT):  # on a busy machine some long ones are claimed alone
@@ -178,3 +179,14 @@ def test_a_long_job_in_a_child_process_holds_up_no_other(q, plane, tmp_path):
         (tmp_path / "go").touch()
         assert [q.result(job) for job in behind] == [2] * SHORT
     assert {plane.get(job)["attempt"] for job in [*before, running, *behind]} == {1}
+
+
+def test_a_batch_that_turns_out_slow_returns_the_jobs_that_it_has_held_too_long(q, monkeypatch):
+    """No job is long, but together they would keep the last ones from other workers."""
+    monkeypatch.setattr(batching, "SHORTEST_WINDOW", 600.0)  # every job counts as short
+    jobs = [q.submit(thunk(time.sleep, batching.LONGEST_HOLD if n == 3 else 0)) for n in range(7)]
+    with WorkerThread(q):
+        assert [q.result(job, timeout=60) for job in jobs] == [None] * 7
+    rows = [q.plane.get(job) for job in jobs]
+    assert rows[4]["fence"] > 1  # it was first claimed with the slow one
+    assert {row["attempt"] for row in rows} == {1}
