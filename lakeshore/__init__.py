@@ -72,7 +72,9 @@ if "joblib" in sys.modules:
 
 def load_ipython_extension(ipython: Any) -> None:
     """Register ``%%lakeshore`` and ``%lakeshore``. IPython calls this for ``%load_ext lakeshore``."""
-    import_module("lakeshore.magics.extension").load(ipython)
+    with import_module("lakeshore.base.large_imports").importing():
+        extension = import_module("lakeshore.magics.extension")
+    extension.load(ipython)
 
 
 def unload_ipython_extension(ipython: Any) -> None:

@@ -16,6 +16,7 @@ from IPython.core.error import UsageError
 from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_local_scope, no_var_expand
 
 from lakeshore import settings
+from lakeshore.base.large_imports import importing
 from lakeshore.cell_jobs.auto.mode import Redirect, auto_of
 from lakeshore.cell_jobs.client.observing import observes_all
 from lakeshore.cell_jobs.client.session import session_of
@@ -108,8 +109,9 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
 
     def _submit(self, options: argparse.Namespace, header: str, body: str, text: str) -> None:
         __tracebackhide__ = True
-        from lakeshore.notebook.space import warn_if_low
-        from lakeshore.notebook.submit.command import submit
+        with importing():
+            from lakeshore.notebook.space import warn_if_low
+            from lakeshore.notebook.submit.command import submit
 
         number = self._cell_number(body)
         try:
@@ -133,7 +135,8 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             # The whole notebook is already a job, so a submitted cell would wait for its own worker.
             return self._run_here(body)
         _start_worker_early(options)
-        from lakeshore.cell_jobs.client.command import Run
+        with importing():
+            from lakeshore.cell_jobs.client.command import Run
 
         number = self._cell_number(body)
         try:

@@ -19,6 +19,7 @@ from IPython.core.error import UsageError
 
 from lakeshore import settings
 from lakeshore.base import hooks, posix
+from lakeshore.base.large_imports import importing
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import first_line, plural, visible
 from lakeshore.cell_jobs.auto.mode import auto_of
@@ -404,11 +405,13 @@ class LineCommands:
         return delete(self.shell, options, plane, ids)
 
     def _worker(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
-        from lakeshore.notebook import kernel_workers
+        with importing():
+            from lakeshore.notebook import kernel_workers
 
         if options.action == "start":
             wanted = {name: getattr(options, name) for name in (*kernel_workers.Options._fields, "workers")}
-            started = kernel_workers.start(plane_of(options), options.queue, **wanted)
+            with importing():  # the store, the widgets and the code that runs a job
+                started = kernel_workers.start(plane_of(options), options.queue, **wanted)
             if difference := kernel_workers.difference(started, kernel_workers.Options(**wanted)):
                 say([difference])
             return started

@@ -226,7 +226,7 @@ def update_pending(new: Sequence[HostFile] = ()) -> None:
 
 
 def _folder() -> Path:
-    return settings.read().home / "returned"
+    return settings.home() / "returned"
 
 
 def _read(file: Path) -> list[tuple[str, Any]]:

@@ -6,7 +6,7 @@ import atexit
 import contextlib
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from lakeshore.cell_jobs.client.hashes import HashGuard
 from lakeshore.cell_jobs.client.unloaded import Unloaded
@@ -18,7 +18,9 @@ from lakeshore.cell_jobs.reuse.light_record import LightRecord
 from lakeshore.cell_jobs.reuse.lineage import Lineage
 from lakeshore.cells.set_up.recorder import recording
 from lakeshore.notebook.notes import listed
-from lakeshore.shipping.project import Wanted
+
+if TYPE_CHECKING:
+    from lakeshore.shipping.project import Wanted
 
 
 @dataclass(slots=True)
