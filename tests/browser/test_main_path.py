@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect
+from support.waiting import wait_until
 
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
@@ -106,7 +107,9 @@ def test_the_interrupt_buttons_keep_the_results_of_a_job_and_of_one_row(front):
         stops = sweep.get_by_role("button", name="Interrupt", exact=True)
         expect(stops).to_have_count(2)
         rows = sweep.locator(".lakeshore-rows tbody tr")
-        assert abs(stops.last.bounding_box()["y"] - rows.last.bounding_box()["y"]) < 8
+        # A live panel replaces its rows, and an element that has just been replaced has no box.
+        stop, row = (wait_until(each.last.bounding_box) for each in (stops, rows))
+        assert abs(stop["y"] - row["y"]) < 8
         stops.last.click()
         expect(rows.last).to_contain_text("kept model 2")
         expect(rows.first).to_contain_text("running")

@@ -426,7 +426,8 @@ def test_a_sweep_of_30_jobs_shows_its_whole_summary(front: Front) -> None:
     output = front.cell("ids = q.submit_many(list(range(30))); panel = show_jobs(plane, ids, name='sweep')")
     front.execute("for _ in range(9): job = plane.claim('gpu', 'w'); plane.ack(job.id, 'w')")
     output.locator(f"{LIVE} .lk-head").get_by_text("9 of 30 finished").wait_for()
-    view, head = (output.locator(name).bounding_box() for name in (".lakeshore-view", f"{LIVE} .lk-head"))
+    names = ".lakeshore-view", f"{LIVE} .lk-head"
+    view, head = (wait_until(output.locator(name).bounding_box) for name in names)
     assert view["y"] <= head["y"] < view["y"] + 12, "the summary is in view"
     expect(output.locator(".lakeshore-rows tbody td").first).to_have_text("\u25cf\u00a0succeeded")
     output.get_by_role("button", name="Cancel").click()
