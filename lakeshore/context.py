@@ -19,15 +19,18 @@ import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar, Token
 from pathlib import Path, PurePath
-from typing import Any, NamedTuple, Protocol, cast
+from typing import Any, NamedTuple, ParamSpec, Protocol, TypeVar, cast
 
 from lakeshore import settings
-from lakeshore.base import hooks
+from lakeshore.base import hooks, once_hooks
 from lakeshore.base.file_version import FileVersion
 from lakeshore.errors import ClaimLost, KeyContractError
 from lakeshore.keys import KeyNotFound, absolute, check_prefix, inside, join, mirror, normal, strings
 
 __all__ = ["RunContext", "current", "job_context", "run", "scope"]
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 PROGRESS_INTERVAL = 0.1
 """The minimum interval between two progress reports, in seconds. The final report is always sent."""
@@ -363,6 +366,35 @@ class RunContext:
             self._on_display(obj)
         else:
             getattr(builtins, "display", print)(obj)
+
+    def once(self, load: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Return ``load(*args, **kwargs)``, and keep the value in this process for later jobs.
+
+        Later jobs of the same owner get the same object, if the function's code, the globals that it reads,
+        the arguments and the working directory are the same. An edited function first frees its earlier
+        values. A worker frees all values after a minute without a job. Outside a job, the values stay until
+        the process exits. An error is not kept.
+
+        Parameters
+        ----------
+        load : callable
+            A function that returns a model, a data set or another value that jobs do not modify.
+        *args, **kwargs
+            Its arguments, which are compared by their content.
+
+        Raises
+        ------
+        TypeError
+            If `load` is not callable, or returns a generator or a coroutine.
+        CaptureError
+            If the content of the function or of an argument cannot be read.
+
+        Examples
+        --------
+        >>> run.once(list, "ab") is run.once(list, "ab")
+        True
+        """
+        return cast("T", once_hooks.value_of(load, args, kwargs))
 
     def resume(self, default: Any = None) -> Any:
         """Return the value of the job's latest `checkpoint`, or `default` if there is none.

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from lakeshore.base import call_hooks, client_hooks, frame_hooks, hooks
+    from lakeshore.base import call_hooks, client_hooks, frame_hooks, hooks, once_hooks, preload_hooks
     from lakeshore.cell_jobs.fetch import bring_back_all
     from lakeshore.cell_jobs.ipython_cell import submit_cell
     from lakeshore.cell_jobs.reuse.call_identity import identify
@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from lakeshore.cells.call_settings.job import applied
     from lakeshore.cells.call_settings.rank_seeds import seeded_states, starting_from
     from lakeshore.cells.call_settings.sender import read
+    from lakeshore.cells.call_settings.variables import changes_for
     from lakeshore.cells.call_values import as_variable
     from lakeshore.cells.clients.of_calls.files import opened_files
     from lakeshore.cells.clients.of_calls.job import using
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from lakeshore.cells.load import variables
     from lakeshore.cells.resume.calls.running import ResumingCall
     from lakeshore.functions.pickler import loads
+    from lakeshore.integrations.preloadable import comes_first, libraries
     from lakeshore.joblib import Backend
     from lakeshore.kernel.client.magic import run_in_shell
     from lakeshore.notebook.kernel_workers import ensure_thread, show_worker
@@ -36,6 +38,7 @@ if TYPE_CHECKING:
     from lakeshore.planes.base import inherit_public_methods
     from lakeshore.planes.default import fetch_key
     from lakeshore.shipping.own_folders.layout import pruning
+    from lakeshore.worker.once.values import value_of
     from lakeshore.worker.thread import start_worker
 
     call_hooks.apply_surroundings = applied
@@ -73,3 +76,7 @@ if TYPE_CHECKING:
     hooks.show_worker = show_worker
     hooks.start_worker = start_worker
     hooks.submit_ipython_cell = submit_cell
+    once_hooks.value_of = value_of
+    preload_hooks.comes_first = comes_first
+    preload_hooks.libraries = libraries
+    preload_hooks.variables_for = changes_for

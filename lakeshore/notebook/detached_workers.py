@@ -76,6 +76,14 @@ def ensure_for_submit(plane: Plane, queue: str) -> None:
     shares = [share_of(row["worker_id"]) for row in plane.workers(queue) if is_present(row, now)]
     if Share(environment=None) not in shares:
         ensure(plane, queue)
+        send_libraries(plane, queue)
+
+
+def send_libraries(plane: Plane, queue: str) -> None:
+    """Let the processes of a queue's workers on this machine import the notebook's libraries ahead."""
+    from lakeshore.notebook import preload_plans  # a worker on a thread does not need it
+
+    preload_plans.send_to(plane, queue)
 
 
 def is_starting(plane: Plane, queue: str) -> bool:

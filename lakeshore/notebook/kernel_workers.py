@@ -426,6 +426,8 @@ def start(plane: Plane, queue: str, **options: Any) -> KernelWorker:
         if existing is not None:
             _stopping.append(existing)
         _workers[id(plane), queue] = worker
+    if worker.n_processes:
+        detached_workers.send_libraries(plane, queue)
     deadline = time.monotonic() + START_SECONDS
     poll_until(lambda: not worker.starting, deadline, _LOOK_SECONDS)
     return worker

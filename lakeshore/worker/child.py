@@ -49,6 +49,7 @@ from lakeshore.worker.job_project import has_copies, kernel_of
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState
 from lakeshore.worker.outcome import Done, Failed, Outcome
+from lakeshore.worker.preloading import in_child, plan
 from lakeshore.worker.programs.attempt import export_marks
 from lakeshore.worker.reporting import stack_probes
 from lakeshore.worker.sigterm_effects import watch
@@ -445,6 +446,8 @@ class ChildMain:
 
     def __init__(self, sock: socket.socket, grants: int, life: int) -> None:
         self._inbox = pipe.Inbox(sock, views=True)
+        self._arrivals = select.poll()
+        self._arrivals.register(sock, select.POLLIN)
         self._messages: deque[list[Any]] = deque()
         self._replies: deque[Any] = deque()
         self._grants, self._granted = grants, select.poll()
@@ -484,6 +487,10 @@ class ChildMain:
     def _handle(self, kind: str, *fields: Any) -> None:
         if kind == "rules":
             self._take_rules(*fields)
+        elif kind == "preload":
+            self._preload(bytes(fields[0]))
+        elif kind == "stop preloading":
+            pass  # its arrival has done that
         elif kind == "drop":
             self._drop_objects()
         elif kind == "deleted":
@@ -501,6 +508,17 @@ class ChildMain:
         left = [each for each in threading.enumerate() if not each.daemon]
         left.remove(threading.main_thread())
         threading.Thread(target=_exit_despite, args=[left], name="lakeshore-exit").start()
+
+    def _preload(self, packed: bytes) -> None:
+        """Import a plan's modules, until the next message arrives."""
+        in_child.preload(
+            plan.unpacked(packed),
+            is_automatic=self._rules.is_automatic,
+            announce=lambda name: self._line.send("importing", "", 0, name),
+            is_wanted=lambda: not self._messages and not self._arrivals.poll(0),
+        )
+        _flush_streams()
+        self._line.send("preloaded", "", 0)
 
     def _drop_objects(self) -> None:
         """Drop the notebook's objects. An exception ends the process, which drops them too."""
@@ -621,6 +639,12 @@ class ChildMain:
             reports.end("unusable")
         elif "process" in job.cfg:
             self._end_cell(reports)
+        if (
+            job.fn.get("kind") != NOTICE
+            and self._rules.rank is None
+            and (wanted := in_child.take_plan()) is not None
+        ):
+            reports.end("plan", wanted)
         if not isinstance(outcome, Done) and outcome.post_mortem is not None:
             reports.end("post_mortem", outcome.post_mortem)  # apart, for a worker from before an upgrade
         if isinstance(outcome, Done):

@@ -6,6 +6,7 @@ Errors are returned as outcomes. Only a lost claim is raised.
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import copy_context
@@ -15,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore import settings, wire
-from lakeshore.base import client_hooks, frame_hooks, hooks, interrupts, thread_jobs
+from lakeshore.base import client_hooks, frame_hooks, hooks, interrupts, once_hooks, thread_jobs
 from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.context import RunContext, job_context
 from lakeshore.errors import (
@@ -96,6 +97,8 @@ def perform(
     cancel.with_programs = attempt.interrupting
     context = copy_context()
     context.run(attempt.begin)
+    borrower = once_hooks.Borrower(claimed.owner)
+    context.run(once_hooks.borrower.set, borrower)
     watch.begin_job()
     outcome = None
     try:
@@ -105,6 +108,7 @@ def perform(
                 outcome = replace(outcome, post_mortem=run.post_mortem)
         return outcome
     finally:
+        borrower.ended_at = time.monotonic()
         if run.project is not None:  # a cancellation may have come just before its clean-up
             context.run(run.project.close)
         # As in a kernel, the next cell may use the programs of one that has failed. A retry ends them first.

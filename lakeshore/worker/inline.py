@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import functools
 import os
+import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from lakeshore.errors import LakeshoreError
 from lakeshore.functions import transport
@@ -35,6 +36,9 @@ if TYPE_CHECKING:
     from lakeshore.wire.job_config import JobConfig
     from lakeshore.worker.children.process import ChildRunner
 
+_KEPT_VALUES: Final = "lakeshore.worker.once.values"
+"""The module with the values of `run.once`, which only their first use imports."""
+
 
 class InlineRunner:
     """Runs job functions in the slot's own thread.
@@ -54,9 +58,11 @@ class InlineRunner:
         keeper: Keeper,
         *,
         tee: Callable[[str], object] | None = None,
+        once: bool = False,
     ) -> None:
         self._plane, self._rules, self._flusher, self._tee = plane, rules, flusher, tee
         self._keeper = keeper
+        self._once = once
         # Restore the working directory after each job, except in a kernel, where it belongs to the user.
         self._directory = str(Path.cwd()) if owns_the_process() else None
         self._state = ProcessState(environ=False)
@@ -144,8 +150,10 @@ class InlineRunner:
         return self._child.run(job, envelope)
 
     def warm_up(self) -> None:
-        """Stop passing the run context to new threads while no job is running."""
+        """While no job is running, stop passing the run context to new threads, and free unused memory."""
         self._stop_carrying()
+        if _KEPT_VALUES in sys.modules:
+            sys.modules[_KEPT_VALUES].free_idle()
         if self._child is not None:
             self._child.warm_up()
 
@@ -153,6 +161,8 @@ class InlineRunner:
         """Undo the patches, and stop the child process if there is one."""
         self._stop_carrying()
         self._installed.__exit__()
+        if _KEPT_VALUES in sys.modules:
+            sys.modules[_KEPT_VALUES].free_after_worker(may_return=self._once)
         if self._child is not None:
             self._child.close()
 

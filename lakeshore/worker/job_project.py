@@ -12,6 +12,7 @@ from lakeshore.functions import pickler
 from lakeshore.functions.project import record, surroundings
 from lakeshore.functions.project.record import OpenContent, Project
 from lakeshore.functions.reference import from_registry
+from lakeshore.planes.place import working_folder
 from lakeshore.wire import Envelope
 from lakeshore.worker.children.outdated import OutdatedProcess
 from lakeshore.worker.options import Rules
@@ -75,6 +76,7 @@ class JobProject:
             project = Project()
         if self._has_modules(project, mount) or rules.rank is not None:
             self._open_modules(project, mount, may_move=may_move)
+        set_by_imports = self._take_preloaded(project)
         applied = surroundings.applied(
             project.get("surroundings"),
             open_content=self._open_content,
@@ -84,8 +86,22 @@ class JobProject:
         )
         self._ending.callback(self.settings.close)
         self._finish_settings = self.settings.enter_context(applied)
+        os.environ.update(set_by_imports)
         if self.modules is not None and "changes" in project:
             self._load_changes(project)
+
+    def _take_preloaded(self, project: Project) -> dict[str, str]:
+        """Check what a child has imported ahead of the job, and return the variables that this has set."""
+        if not self._rules.is_child or "preloads" not in project or "code" in self._envelope.cfg:
+            return {}
+        from lakeshore.worker.preloading import in_child  # a worker on a thread does not need it
+        from lakeshore.worker.preloading.plan import Conditions
+
+        stored = project["surroundings"]["variables"]
+        variables = bytes(self._open_content(stored) if isinstance(stored, str) else stored)
+        conditions = Conditions(variables.decode(), project["surroundings"]["file"], working_folder() or "")
+        own = [] if self.modules is None else [*self.modules.bundle.modules, *self.modules.copies]
+        return in_child.begin_job(project["preloads"], conditions, own, is_automatic=self._rules.is_automatic)
 
     def _has_modules(self, project: Project, mount: Mount | None) -> bool:
         """Return whether the job runs the submitter's code, instead of the worker's own version."""

@@ -420,7 +420,10 @@ class Worker:
         else:
             from lakeshore.worker.inline import InlineRunner
 
-            slot.work(InlineRunner(self.plane, self.rules, self.flusher, slot.keeper, tee=self.tee))
+            once = self.options.once
+            slot.work(
+                InlineRunner(self.plane, self.rules, self.flusher, slot.keeper, tee=self.tee, once=once)
+            )
 
     def _child_runner(self, keeper: Keeper, **options: Any) -> ChildRunner:
         from lakeshore.worker.children.process import ChildRunner
@@ -434,6 +437,7 @@ class Worker:
             once=self.options.once,
             most_jobs=self.options.jobs_per_process,
             concurrency=1 if self.options.once else self.options.concurrency,
+            queue=self.queue.name,
             **options,
         )
 

@@ -159,6 +159,12 @@ def read(
     return contents
 
 
+def file_of_variables(shell: Any, plane: Plane) -> str | None:
+    """Return the name of a private file with all variables that a call would now get, if it needs one."""
+    found = _notebook_of(shell).environment()
+    return _file_with(plane, found.plain | found.private, found.everything)
+
+
 def _is_shared(plane: Plane, cell: int) -> bool:
     """Ask a plane once in each cell, since one in a file examines all directories above it."""
     with contextlib.suppress(TypeError):  # a plane of a third party may not be a weak key

@@ -82,6 +82,12 @@ def for_child(data: bytes, file: str | None, *, is_automatic: bool) -> tuple[Cha
     return changes, notes
 
 
+def changes_for(data: bytes, file: str | None, is_automatic: bool) -> Changes:
+    """Return only the changes of `for_child`."""
+    changes, _ = for_child(data, file, is_automatic=is_automatic)
+    return changes
+
+
 def _n_ranks() -> int:
     return int(os.environ.get("WORLD_SIZE", "0")) if "TORCHELASTIC_RUN_ID" in os.environ else 0
 

@@ -523,6 +523,8 @@ class CallPickler(ImportingPickler):
             raise Culprit(
                 f"the present value of {some(lost, _MOST_NAMED)} cannot be pickled, or is too large"
             )
+        self.needs.imports = self._mentions.imports
+        self.needs.steers_imports = self._mentions.steers_imports
         fields = self.needs.fields
         imported = list(filter(self.is_imported, sorted(self.needs.bundle.needed)))
         if configuring := libraries_configuring(imported, self._mentions.names):

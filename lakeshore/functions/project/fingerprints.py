@@ -105,9 +105,9 @@ def _read(value: object) -> Fingerprint:
     try:
         with without_warnings(), panics.AsErrors():
             try:
-                return _Reader(_Hash()).read(value)
+                return Reader(Hash()).read(value)
             except _HasConnection:
-                return _Reader(_Hash(), looks_for_clients=True).read(value)
+                return Reader(Hash(), looks_for_clients=True).read(value)
     except Exception:  # noqa: BLE001 - the value is nested too deeply, or another thread is changing it
         return Fingerprint(id(value), is_complete=False, size_bytes=0)
 
@@ -116,8 +116,8 @@ class _HasConnection(Exception):
     """Ends the first reading of a value, which is faster because it does not look for clients."""
 
 
-class _Hash:
-    """The file of a `_Reader`."""
+class Hash:
+    """The file of a `Reader`."""
 
     def __init__(self) -> None:
         self.hasher = xxhash.xxh3_128()
@@ -125,26 +125,29 @@ class _Hash:
         self.is_complete = True
 
     def write(self, data: Any) -> None:
+        """Add some bytes to the hash."""
         view = pickle.PickleBuffer(data).raw()
         self.hasher.update(view)
         self.size_bytes += view.nbytes
 
 
-class _Reader(pickle.Pickler):
+class Reader(pickle.Pickler):
     """Writes a pickle that nobody loads, so each object is reduced to its parts alone."""
 
-    def __init__(self, file: _Hash, *, looks_for_clients: bool = False) -> None:
+    def __init__(self, file: Hash, *, looks_for_clients: bool = False) -> None:
         super().__init__(file, _PROTOCOL, buffer_callback=file.write)
         self._file = file
         self._looks_for_clients = looks_for_clients
-        self._ways: dict[int, Callable[[_Reader, Any], object]] = {}  # by `id`, as a class may be unhashable
+        self._ways: dict[int, Callable[[Reader, Any], object]] = {}  # by `id`, as a class may be unhashable
 
     def read(self, value: object) -> Fingerprint:
+        """Return the checksum of a value."""
         self.fast = _is_flat(value)  # the memo would take most of the time
         self.dump(value)
         return Fingerprint(self._file.hasher.intdigest(), self._file.is_complete, self._file.size_bytes)
 
     def reducer_override(self, obj: Any) -> Any:
+        """Return the parts of an object that the checksum covers."""
         if obj is tuple:
             return NotImplemented
         kind = type(obj)
@@ -153,26 +156,26 @@ class _Reader(pickle.Pickler):
             way = self._ways[id(kind)] = self._way_for(obj)
         return tuple, (), (kind.__name__, way(self, obj))  # as a state, the parts may refer to the object
 
-    def _way_for(self, obj: object) -> Callable[[_Reader, Any], object]:
+    def _way_for(self, obj: object) -> Callable[[Reader, Any], object]:
         """Return the method that finds the parts of all objects of this one's class."""
         kind = type(obj)
         if issubclass(kind, (type, FunctionType)):
-            return _Reader._definition
+            return Reader._definition
         if _is_connection(kind) and not self._looks_for_clients:
             raise _HasConnection
         if issubclass(kind, (ModuleType, CodeType)) or _is_connection(kind) or _belongs_to_process(kind):
-            return _Reader._identity
+            return Reader._identity
         users = list(filter(is_users_definition, kind.__mro__))
         if len(users) == len(kind.__mro__) - 1:
             has_slots = any("__slots__" in attributes_of_class(base) for base in users)
-            return _Reader._stored if has_slots else _Reader._attributes
+            return Reader._stored if has_slots else Reader._attributes
         if issubclass(kind, enum.Enum):
-            return _Reader._member
+            return Reader._member
         if any(_HOOKS & attributes_of_class(base).keys() for base in users):
-            return _Reader._stored
+            return Reader._stored
         if self._looks_for_clients and not users and _is_client(obj):
-            return _Reader._settings
-        return _Reader._with_attributes if users else _Reader._reduced
+            return Reader._settings
+        return Reader._with_attributes if users else Reader._reduced
 
     def _definition(self, obj: Any) -> object:
         is_local = "<" in obj.__qualname__
@@ -224,7 +227,7 @@ class _Reader(pickle.Pickler):
     def _state(self, kind: type, part: object) -> object:
         """Return a part of the state in the pickle of a library's object, without the object's caches."""
         if _is_flat(part):  # such as the items of an array of strings
-            return _Reader(self._file).read(part).number
+            return Reader(self._file).read(part).number
         if type(part) is not dict:
             return part
         return {name: value for name, value in part.items() if not _is_cache(kind, name)}

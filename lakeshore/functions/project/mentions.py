@@ -12,7 +12,7 @@ from itertools import islice
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis import bytecode, dynamic, stores
+from lakeshore.analysis import bytecode, dynamic, import_steering, stores
 from lakeshore.analysis.imports import all_imports
 from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.primitives import ATOMS
@@ -84,6 +84,7 @@ class Mentions:
     open_modules: set[str] = field(default_factory=set)
     changes_containers: bool = False
     may_unpickle: bool = False
+    steers_imports: bool = False
 
     def add(self, function: FunctionType) -> None:
         """Add a function that is pickled by value."""
@@ -94,6 +95,7 @@ class Mentions:
         self.assigned |= found.assigned
         self.changes_containers |= found.changes_containers
         self.may_unpickle |= found.may_unpickle
+        self.steers_imports |= import_steering.code_steers(code)
         if found.reads_any_global:
             self.open_modules.add(str(function.__globals__.get("__name__")))
         if all_imports(code) or "import_module" in found.names:

@@ -21,6 +21,10 @@ class Needs:
         Whether the needs stay the same for as long as the pickled functions and their globals do.
     has_path : bool
         Whether the job needs the loader at all.
+    imports : set of str
+        What the import statements in the pickled code may import.
+    steers_imports : bool
+        Whether that code may change how a library is imported.
     """
 
     fields: Project = field(default_factory=Project)
@@ -29,3 +33,5 @@ class Needs:
     strings: set[str] = field(default_factory=set)
     is_lasting: bool = True
     has_path: bool = True
+    imports: set[str] = field(default_factory=set)
+    steers_imports: bool = False

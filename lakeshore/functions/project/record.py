@@ -71,6 +71,8 @@ class Project(TypedDict, total=False):
     configuring : dict
         The packages that fill in the arguments of functions in the imported modules, each with those of its
         functions that the job's own functions may call.
+    preloads : list of str
+        The libraries that a process may have imported before the call. See `preloads`.
     surroundings : dict
         See `lakeshore.functions.project.surroundings`. Only the jobs of a notebook have them.
     """
@@ -94,6 +96,7 @@ class Project(TypedDict, total=False):
     assigned: list[str]
     written: list[str]
     configuring: dict[str, list[str]]
+    preloads: list[str]
     surroundings: Any
 
 

@@ -14,7 +14,7 @@ from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.source_scan import strings_in
 from lakeshore.base.processes.identity import this_process
 from lakeshore.functions import transport
-from lakeshore.functions.project import surroundings
+from lakeshore.functions.project import preloads, surroundings
 from lakeshore.functions.project.fingerprints import Known, remembering
 from lakeshore.functions.project.import_path import has_entry, own_path, read_file
 from lakeshore.functions.project.mentions import parts_of, strings_among
@@ -124,6 +124,8 @@ def with_project(
         project = _project_of(call.needs, split, batch)
     if found is not None:
         project["surroundings"] = found
+        if libraries := preloads.of_call(call.needs):
+            project["preloads"] = list(libraries)
     fn = {name: value for name, value in described.items() if name != "needs"}
     return fn | {"project": project} if project else fn
 

@@ -201,6 +201,10 @@ class ChildProcess:
         self._read_all(printed)
         return None
 
+    def has_news(self) -> bool:
+        """Return whether `listen` would return at once."""
+        return bool(self._messages or self._poll.poll(0))
+
     def _until_an_end(self, messages: list[list[Any]]) -> list[list[Any]]:
         """Return the messages up to and including the first outcome, and keep the rest for later."""
         n = next((n for n, message in enumerate(messages, 1) if message[0] in _ENDS), len(messages))

@@ -127,6 +127,7 @@ class Conversation:
         self._is_call = False  # whether the snapshots are those of a call rather than of a cell
         self._holdings: Holdings | None = None
         self._post_mortem: bytes | None = None
+        self.plan: bytes | None = None  # see `lakeshore.worker.preloading`
         self._refusal: Failed | None = None  # set if a piece of a large result or a notification is rejected
 
     def begin_call(self) -> None:
@@ -238,6 +239,8 @@ class Conversation:
             self._is_leaving = True
         elif kind == "unusable":
             self._child.is_usable = False
+        elif kind == "plan":
+            self.plan = fields[0]
         elif kind == "holds":
             self._holdings = Holdings(*fields)
         elif kind == "printed":

@@ -36,7 +36,8 @@ slots share the flusher and the heartbeat. `lakeshore.worker.children.spawned` s
 `lakeshore.worker.children.pipe` frames the messages. The cells of a notebook run in a separate child, which
 `lakeshore.worker.children.keeper` keeps between them. A job with ranks gets new children; see
 `lakeshore.worker.ranks`. Two more pipes, and a thread of the child, tell the worker where the job's code is;
-see `lakeshore.worker.reporting.stack_probes`.
+see `lakeshore.worker.reporting.stack_probes`. Before its first job, an idle child imports the libraries of a
+notebook; see `lakeshore.worker.preloading`.
 
 The worker holds the claim, renews the lease, writes the journals and completes the job. A crash of the child
 therefore costs one attempt, and never the worker. With a control plane, the child has a client of its own,
@@ -83,6 +84,8 @@ from lakeshore.worker.outcome import (
     Outcome,
     Stopped,
 )
+from lakeshore.worker.preloading import preloader
+from lakeshore.worker.preloading.preloader import Preloader
 from lakeshore.worker.programs import ending
 from lakeshore.worker.programs.attempt import Attempt
 from lakeshore.worker.reporting.journals import Flusher, Journals
@@ -113,6 +116,8 @@ class ChildRunner:
         Starts a child, and takes the arguments of `Spawned`.
     checks_gpus : bool
         Whether to refuse a job that has more ranks than this process has GPUs.
+    queue : str, optional
+        The queue for which a notebook may say what to preload.
     """
 
     def __init__(
@@ -129,6 +134,7 @@ class ChildRunner:
         concurrency: int = 1,
         spawn: Callable[..., Spawned] = Spawned,
         checks_gpus: bool = True,
+        queue: str | None = None,
     ) -> None:
         posix.require("running a job in its own process")
         self._plane, self._rules, self._flusher, self._tee = plane, rules, flusher, tee
@@ -145,26 +151,35 @@ class ChildRunner:
         self._takes_ahead = rules.remote is None and most_jobs is None and sys.platform == "linux"
         self._code: str | None = None
         self._registry = _described(rules.registry)
+        self._preloader = Preloader(self._store, queue)
+        self._preloads = rules.allow_pickled and preloader.is_enabled()
         if spawned is not None or not once:
             self._child = self._spawn(spawned)
 
     def warm_up(self) -> None:
-        """Use idle time to wait until the child is ready.
+        """Use idle time to wait until the child is ready, and to let it import a notebook's libraries.
 
         A child that has run jobs is replaced after a while, because libraries hold on to RAM and GPU memory.
         """
         if self._child is None:
-            if self._keeper.holder is None:
-                self._replace()
+            is_wanted = not self._once or (self._preloads and self._preloader.has_plan())
+            if is_wanted and self._keeper.holder is None:
+                self._start_idle_child()
         elif self._child.n_jobs and time.monotonic() - self._ended_at >= IDLE_SECONDS:
             self._replace()
-        if self._child is not None:
-            self._child.wait_ready()
+        child = self._child
+        if child is None:
+            return
+        child.wait_ready()
+        if self._preloads and not child.n_jobs and not self._preloader.advance(child):
+            self._replace()
 
     def send_ahead(self, claims: Sequence[Claimed]) -> None:
         """Send these jobs ahead, so that they run without pauses. The first few may have been sent."""
         child = self._child
         if child is None or not self._takes_ahead or self._is_stale or self._code:
+            return
+        if self._preloader.has_begun_in(child):  # its first job needs a check
             return
         if not child.n_ahead and not child.is_idle():
             return
@@ -184,6 +199,8 @@ class ChildRunner:
 
     def run(self, job: RunningJob, envelope: Envelope) -> Outcome:
         """Run one job function in a child, and return its outcome."""
+        if self._preloader.has_begun_in(self._child) and not self._preloader.hand_over(envelope):
+            self._discard()
         if "process" in envelope.cfg:
             return self._run_cell(job, envelope.cfg)
         if n_ranks := ranks.ranks_of(envelope.fn):
@@ -317,6 +334,7 @@ class ChildRunner:
             child.ends_for_stop = cancel.reason is not None and conversation.holdings() is None
         cancel.close()
         child.n_jobs += 1
+        self._preloader.note_job(conversation.plan)
         journals.close(has_result=isinstance(outcome, Done))
         return _Ended(outcome, conversation.holdings())
 
@@ -346,8 +364,11 @@ class ChildRunner:
     def _replace(self) -> None:
         self._discard()
         if not self._once:
-            with contextlib.suppress(OSError):  # if the error persists, the next job raises it
-                self._child = self._spawn()
+            self._start_idle_child()
+
+    def _start_idle_child(self) -> None:
+        with contextlib.suppress(OSError):  # if the error persists, the next job raises it
+            self._child = self._spawn()
 
     def _discard(self) -> None:
         child, self._child = self._child, None

@@ -1,0 +1,125 @@
+"""Chooses the libraries that a process may have imported before it gets a notebook's call.
+
+They are those that the notebook has imported, in its order, if their import is known to be harmless. A call
+gets none if its code could notice the difference. See `lakeshore.worker.preloading` for the worker's side.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from types import FunctionType, ModuleType
+from typing import Any
+
+from lakeshore.analysis import import_steering
+from lakeshore.analysis.modules import (
+    find_own,
+    is_importable,
+    is_own,
+    is_standard_or_ours,
+    location_of,
+    namespace_of,
+)
+from lakeshore.base import preload_hooks
+from lakeshore.base.integrations.registry import package_of
+from lakeshore.functions.project.import_path import read_file
+from lakeshore.functions.project.needs import Needs
+from lakeshore.functions.project.record import Bundle
+
+
+def of_notebook() -> tuple[str, ...]:
+    """Return the libraries of this process that a worker may import ahead."""
+    return _of_notebook(len(sys.modules), len(_notebooks_names()))
+
+
+def of_call(needs: Needs | None) -> tuple[str, ...]:
+    """Return those that may be imported before a call, which is either all of them or none."""
+    libraries = of_notebook()
+    if needs is None or not libraries:
+        return libraries
+    if needs.steers_imports or _has_new_library(needs.imports) or _bundle_steers(needs.bundle, libraries):
+        return ()
+    return libraries
+
+
+def _has_new_library(imports: Iterable[str]) -> bool:
+    """Return whether some imports load a library that this process lacks, and that may have to come first."""
+    packages = set(map(package_of, imports)).difference(sys.modules)
+    return any(not is_standard_or_ours(name) and _is_library(name) for name in packages)
+
+
+def _is_library(package: str) -> bool:
+    return package.isidentifier() and is_importable(package) and find_own(package) is None
+
+
+@functools.lru_cache(maxsize=1)
+def _of_notebook(n_modules: int, n_names: int) -> tuple[str, ...]:
+    allowed = sys.modules.keys() & preload_hooks.libraries()
+    if not allowed:
+        return ()
+    # Python lists a module when its import ends, so each library follows those that it needs.
+    libraries = tuple(name for name in list(sys.modules) if name in allowed and not is_own(sys.modules[name]))
+    named_earlier = []
+    for package in _packages_named_in(_notebooks_names(), set()):
+        if package in libraries:
+            named_earlier.append(package)
+        elif len(named_earlier) < len(libraries) and _must_come_first(package, libraries):
+            return tuple(name for name in libraries if name in named_earlier)
+    return libraries
+
+
+def _notebooks_names() -> Mapping[str, Any]:
+    return namespace_of(sys.modules.get("__main__"))
+
+
+def _packages_named_in(names: Mapping[str, Any], seen: set[str]) -> Iterator[str]:
+    """Yield the libraries that a namespace and the user's modules in it have imported, in that order."""
+    for value in list(names.values()):
+        home = _home_of(value)
+        if home is None or home in seen or home not in sys.modules or is_standard_or_ours(home):
+            continue
+        seen.add(home)
+        package = package_of(home)
+        if is_own(sys.modules[home]):
+            yield from _packages_named_in(namespace_of(sys.modules[home]), seen)
+        elif home == package or package not in seen:
+            seen.add(package)
+            yield package
+
+
+def _home_of(value: object) -> str | None:
+    kind = type(value)
+    name = None
+    if issubclass(kind, ModuleType):
+        name = namespace_of(value).get("__name__")
+    elif kind is FunctionType or issubclass(kind, type):
+        name = getattr(value, "__module__", None)
+    return name if type(name) is str and name != "__main__" else None
+
+
+@functools.lru_cache(maxsize=256)
+def _must_come_first(package: str, libraries: tuple[str, ...]) -> bool:
+    """Return whether the import of a library may change how later libraries are imported."""
+    if package in ("IPython", "ipykernel"):  # every notebook names them, and no job imports them first
+        return False
+    if preload_hooks.comes_first(package):
+        return True
+    modules = [module for name, module in sys.modules.copy().items() if package_of(name) == package]
+    files = {location_of(module).file or "" for module in modules}
+    sources = (read_file(file) or b"" for file in files if file.endswith(".py"))
+    return any(import_steering.import_steers(source, libraries) for source in sources)
+
+
+def _bundle_steers(bundle: Bundle, libraries: tuple[str, ...]) -> bool:
+    for name, module in bundle.modules.items():
+        if _source_steers(module.source, libraries):
+            return True
+        if not module.mark and name in bundle.needed and _has_new_library(module.imports(name)):
+            return True
+    return False
+
+
+@functools.lru_cache(maxsize=4096)
+def _source_steers(source: bytes, libraries: tuple[str, ...]) -> bool:
+    return import_steering.source_steers(source) or import_steering.import_steers(source, libraries)

@@ -1,0 +1,135 @@
+"""Checksums that are equal for two jobs' copies of the user's code and data, and differ after an edit."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Collection, Iterable
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+
+from lakeshore.analysis import bytecode, parts
+from lakeshore.analysis.code_objects import function_content
+from lakeshore.analysis.module_source import modules_imported
+from lakeshore.analysis.modules import (
+    is_own,
+    is_standard_or_ours,
+    is_users_module,
+    names_installed_module,
+    namespace_of,
+)
+from lakeshore.analysis.parsing import without_warnings
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base import panics
+from lakeshore.functions.project import running, sources
+from lakeshore.functions.project.fingerprints import Fingerprint, Hash, Reader
+
+
+def checksum(value: object) -> Fingerprint:
+    """Return the checksum of a value, including the user's code in it and the globals which that code reads.
+
+    This may raise any error of a library that refuses to be read.
+    """
+    with without_warnings(), panics.AsErrors():
+        return _ContentReader(Hash(), looks_for_clients=True).read(value)
+
+
+def is_users(module: object) -> bool:
+    """Return whether a module name is that of the notebook, or of a module that the user may edit."""
+    return running.is_copy(module) or is_users_module(module) or not names_installed_module(module)
+
+
+def names_in_module(name: str) -> Any:
+    """Return the globals that the calling code sees in a module, without importing or completing it."""
+    job = running.current()
+    own = None if job is None else job.modules.get(name)
+    return namespace_of(sys.modules.get(name) if own is None else own)
+
+
+class _ContentReader(Reader):
+    """Reads the user's definitions by their content, where its base class takes their identity."""
+
+    def persistent_id(self, obj: object) -> object:
+        """Make equal strings and sets alike, whichever of them are the same object."""
+        kind = type(obj)
+        if kind is str:
+            return bytearray(obj.encode("utf-8", "surrogatepass"))  # type: ignore[attr-defined]
+        if (kind is set or kind is frozenset) and ATOMS.issuperset(map(type, obj)):  # type: ignore[call-overload]
+            return kind.__name__, sorted(map(repr, obj))  # type: ignore[call-overload]
+        return None
+
+    def _way_for(self, obj: object) -> Callable[[Reader, Any], object]:
+        kind = type(obj)
+        if issubclass(kind, type):
+            return lambda _, cls: _of_class(cls)
+        if kind is FunctionType:
+            return lambda _, function: _of_function(function)
+        if kind is CodeType:
+            return lambda _, code: function_content(code)
+        if issubclass(kind, ModuleType):  # `_of_function` adds the attributes that are used
+            return lambda _, module: namespace_of(module).get("__name__")
+        if kind is parts.CACHED_FUNCTION or kind in (staticmethod, classmethod):
+            return lambda _, wrapper: wrapper.__wrapped__
+        if kind is property:
+            return lambda _, accessors: (accessors.fget, accessors.fset)
+        return super()._way_for(obj)
+
+
+def _of_class(cls: type) -> object:
+    if not is_users(cls.__module__):
+        return cls.__module__, cls.__qualname__
+    # Libraries keep records in special attributes, which differ between two copies of a class.
+    members = parts.attributes_of_class(cls).items()
+    kept = {name: each for name, each in members if type(each) is FunctionType or not _is_special(name)}
+    return cls.__module__, cls.__qualname__, cls.__bases__, sorted(kept.items())
+
+
+def _is_special(name: str) -> bool:
+    return name.startswith(("__", "_abc_"))
+
+
+def _of_function(function: FunctionType) -> object:
+    names = function.__globals__
+    code = function.__code__
+    if not is_users(names.get("__name__")):
+        wrapped = vars(function).get("__wrapped__")
+        held = parts.closure_of(function) if wrapped is None else wrapped
+        return function.__module__, function.__qualname__, code, held
+    read = {name: names[name] for name in sorted(bytecode.globals_read(code)) if name in names}
+    held = [function.__defaults__, function.__kwdefaults__, parts.closure_of(function)]
+    imported = _own_sources(modules_imported(code, names.get("__package__") or ""))
+    modules = [*read.values(), *parts.closure_of(function).values()]
+    namespaces = [*map(_names_if_users, modules), *map(names_in_module, imported)]
+    return code, read, held, imported, _attributes(namespaces, bytecode.identifiers(code))
+
+
+def _names_if_users(value: object) -> Any:
+    if not issubclass(type(value), ModuleType):
+        return {}
+    name = namespace_of(value).get("__name__")
+    return names_in_module(str(name)) if is_own(value) or is_users(name) else {}
+
+
+def _attributes(namespaces: list[Any], used: Collection[str]) -> list[object]:
+    """Return the globals of the user's modules that code may use, such as ``config.MODEL``."""
+    found: list[object] = []
+    seen = set()
+    for names in namespaces:  # the list grows in this loop
+        if id(names) in seen:
+            continue
+        seen.add(id(names))
+        values = {name: names[name] for name in sorted(used) if name in names and name[:2] != "__"}
+        namespaces += filter(None, map(_names_if_users, values.values()))
+        found += values.items()
+    return found
+
+
+def _own_sources(imports: Iterable[str]) -> dict[str, bytes]:
+    """Return the sources of the user's modules that some imports lead to, which may not have run yet."""
+    found: dict[str, bytes] = {}
+    names = sorted(imports)
+    for name in names:  # the list grows in this loop
+        module = None if name in found or is_standard_or_ours(name) else sources.source_of(name)
+        if module is not None:
+            found[name] = module.source
+            names += sorted(module.imports(name))
+    return found

@@ -1,0 +1,322 @@
+"""The values that `run.once` keeps in this process."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import gc
+import inspect
+import math
+import os
+import threading
+import time
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import PurePath
+from typing import Any, Final, NamedTuple
+
+from lakeshore.analysis.code_objects import is_same_code
+from lakeshore.base import once_hooks, posix
+from lakeshore.base.file_version import FileVersion
+from lakeshore.base.locks import RLock
+from lakeshore.base.once_hooks import Borrower
+from lakeshore.base.warning import warn_user
+from lakeshore.errors import CaptureError
+from lakeshore.functions.project.import_path import stamp_of
+from lakeshore.planes.place import working_folder
+from lakeshore.worker import os_process
+from lakeshore.worker.children import gpu_use, process
+from lakeshore.worker.once import checksums, classes
+
+_WAIT_SECONDS: Final = 0.05
+"""A thread that waits for another one's load can be cancelled this often."""
+
+
+class _Call(NamedTuple):
+    """A call of a loader. The instance of a method and the values of a `partial` are arguments."""
+
+    loader: Callable[..., Any]
+    args: tuple[Any, ...]
+    kwargs: Mapping[str, Any]
+
+    @property
+    def name(self) -> str:
+        """The loader's name, which stays the same when it is edited."""
+        named = self.loader if hasattr(self.loader, "__qualname__") else type(self.loader)
+        return f"{getattr(named, '__module__', None)}.{named.__qualname__}"
+
+
+@dataclass(eq=False)
+class _Kept:
+    """One loaded value.
+
+    Attributes
+    ----------
+    classes : set of type
+        The user's classes of which it has instances.
+    files : dict
+        The version of each file that an argument names.
+    opaque : object
+        The arguments, if their checksum contains addresses, which no other object must get.
+    borrowers : list of Borrower
+        The latest job that has used it, and any others that were still running then.
+    """
+
+    arguments: Hashable
+    value: object
+    classes: set[type]
+    files: dict[str, FileVersion | None]
+    opaque: object
+    borrowers: list[Borrower] = field(default_factory=list)
+
+    @property
+    def returned_at(self) -> float:
+        """When the last job that has used the value ended. It is infinite while one runs."""
+        return max((each.ended_at for each in self.borrowers), default=-math.inf)
+
+
+@dataclass(eq=False)
+class _Version:
+    """One version of a loader, with its values.
+
+    Attributes
+    ----------
+    checksums : set of int
+        Those before and after its loads, since a load may change a counter or import a module.
+    code : object
+        Its own code object, if it is a function.
+    scope : object
+        The job or the cell that has last used it.
+    """
+
+    checksums: set[int]
+    code: object
+    scope: object
+    values: list[_Kept] = field(default_factory=list)
+
+
+@dataclass(eq=False)
+class _Loader:
+    """The versions of the loaders with one name. The lock is held during a load."""
+
+    versions: list[_Version] = field(default_factory=list)
+    lock: Any = field(default_factory=RLock)
+
+
+class _Holder(NamedTuple):
+    """Who may share values: the jobs of one owner, or else the code outside of jobs."""
+
+    is_job: bool
+    owner: str | None
+
+
+_loaders: Final[dict[tuple[_Holder, str], _Loader]] = {}
+_timer: threading.Timer | None = None
+
+
+def value_of(load: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+    """Implement `RunContext.once`."""
+    _check(load)
+    call = _unbound(load, args, kwargs)
+    job = once_hooks.borrower.get()
+    holder = _Holder(job is not None, None if job is None else job.owner)
+    loader = _loaders.setdefault((holder, call.name), _Loader())
+    with _turn_at(loader):
+        return _kept_for(call, loader, job).value
+
+
+@contextlib.contextmanager
+def _turn_at(loader: _Loader) -> Iterator[None]:
+    lock = loader.lock
+    try:
+        while not lock.acquire(timeout=_WAIT_SECONDS):
+            continue
+        yield
+    finally:
+        with contextlib.suppress(RuntimeError):  # a cancellation has come while another thread held it
+            lock.release()
+
+
+def _check(load: object) -> None:
+    if not callable(load):
+        raise TypeError(
+            f"run.once: expected a function, got a {type(load).__name__}. Pass the function and its "
+            "arguments separately, as in run.once(load, path), instead of calling it."
+        )
+
+
+def _unbound(load: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> _Call:
+    if type(load) is functools.partial:
+        return _unbound(load.func, (*load.args, *args), {**load.keywords, **kwargs})
+    if inspect.ismethod(load):
+        return _unbound(load.__func__, (load.__self__, *args), kwargs)
+    return _Call(load, args, kwargs)
+
+
+def _kept_for(call: _Call, loader: _Loader, job: Borrower | None) -> _Kept:
+    version = _version_of(call, loader, job or getattr(os_process.shell(), "execution_count", None))
+    given = [_checksum(call, each) for each in (*call.args, *map(call.kwargs.get, sorted(call.kwargs)))]
+    arguments = working_folder(), tuple(sorted(call.kwargs)), *(each.number for each in given)
+    kept = _find(call, version, arguments, job)
+    if kept is None:
+        value = _load(call)
+        version.checksums.add(_checksum(call, call.loader).number)
+        own_classes = set(map(type, classes.contents_of(value).instances))
+        opaque = None if all(each.is_complete for each in given) else call
+        kept = _Kept(arguments, value, own_classes, _files_named(call), opaque)
+        version.values.append(kept)
+    if job is not None and job not in kept.borrowers:
+        kept.borrowers = [job, *(each for each in kept.borrowers if each.ended_at == math.inf)]
+    return kept
+
+
+def _checksum(call: _Call, value: object) -> checksums.Fingerprint:
+    try:
+        return checksums.checksum(value)
+    except Exception as error:
+        raise CaptureError(
+            f"run.once cannot tell whether {call.loader!r:.80} and its arguments have changed, because a "
+            f"{type(value).__name__} cannot be read ({type(error).__name__}). Pass plain values such as a "
+            "path or a name, and create that object inside the function."
+        ) from error
+
+
+def _version_of(call: _Call, loader: _Loader, scope: object) -> _Version:
+    """Return the present version of a loader. If that is new, free the values of the earlier ones."""
+    number = _checksum(call, call.loader).number
+    version = next((each for each in loader.versions if number in each.checksums), None)
+    if version is None:
+        function = inspect.unwrap(call.loader)
+        version = _Version({number}, getattr(function, "__code__", None), scope)
+        others = [each for each in loader.versions if _is_sibling(each, function, scope)]
+        had_values = any(each.values for each in loader.versions if each not in others)
+        loader.versions = [*others, version]
+        if had_values:
+            _give_memory_back()
+    version.scope = scope
+    return version
+
+
+def _is_sibling(other: _Version, function: object, scope: object) -> bool:
+    """Return whether a version belongs to another loader of the same name, rather than to an earlier edit."""
+    if other.scope != scope:
+        return False
+    if not inspect.isfunction(function):
+        return not inspect.isclass(function)  # another instance of a callable class
+    has_same_maker = bool(function.__closure__) and is_same_code(function.__code__, other.code)
+    return has_same_maker or function.__name__ == "<lambda>"
+
+
+def _find(call: _Call, version: _Version, arguments: Hashable, job: Borrower | None) -> _Kept | None:
+    """Return a value that the caller can use, and free those that nobody can use any more."""
+    n_values = len(version.values)
+    found = next((each for each in list(version.values) if _suits(each, call, version, arguments, job)), None)
+    if len(version.values) < n_values:
+        _give_memory_back()
+    if found is not None:
+        _warn_of_changed_files(call, found)
+    return found
+
+
+def _suits(kept: _Kept, call: _Call, version: _Version, arguments: Hashable, job: Borrower | None) -> bool:
+    """Return whether a value is that of a call, after giving it the caller's classes if necessary."""
+    if kept.arguments != arguments:
+        return False
+    if all(classes.successor_of(each) is each for each in kept.classes):
+        return True
+    if any(each.ended_at == math.inf and each is not job for each in kept.borrowers):
+        return False  # a job on another thread needs the present classes
+    contents = classes.contents_of(kept.value)
+    obstacle = classes.renew(contents)
+    if obstacle is not None:
+        version.values.remove(kept)
+        warn_user(
+            f"run.once calls {call.name} again, because its value holds {obstacle}. Each job has its own "
+            "copies of the classes in a notebook. To keep the value, move them into an editable package"
+        )
+        return False
+    kept.classes = set(map(type, contents.instances))
+    return True
+
+
+def _load(call: _Call) -> object:
+    value = call.loader(*call.args, **call.kwargs)
+    if inspect.iscoroutine(value) or inspect.isgenerator(value) or inspect.isasyncgen(value):
+        if inspect.iscoroutine(value):
+            value.close()
+        raise TypeError(
+            f"run.once: {call.name} has returned a {type(value).__name__}, which only one job could use. "
+            "Pass a plain function that returns the finished value."
+        )
+    return value
+
+
+def _files_named(call: _Call) -> dict[str, FileVersion | None]:
+    given: Iterable[object] = (*call.args, *call.kwargs.values())
+    paths = [str(each) for each in given if issubclass(type(each), (str, PurePath))]
+    return {path: stamp_of(path) for path in paths if os.path.isfile(path)}  # noqa: PTH113 - it raises no error
+
+
+def _warn_of_changed_files(call: _Call, kept: _Kept) -> None:
+    for path, loaded in kept.files.items():
+        if stamp_of(path) != loaded:
+            warn_user(
+                f"{path} has changed since {call.name} was called with it, and run.once returns the earlier "
+                "value. To load each version, pass the file's modification time as a further argument"
+            )
+
+
+def free_idle() -> None:
+    """Free the values of jobs on threads after the time for which an idle child keeps its own."""
+    _free_unused(process.IDLE_SECONDS)
+
+
+def free_after_worker(*, may_return: bool) -> None:
+    """Free the values that a stopped worker leaves. A worker for one job `may_return` for the next."""
+    global _timer
+    if not may_return:
+        _free_unused(0.0)
+        return
+    if _timer is not None:
+        _timer.cancel()
+    _timer = threading.Timer(process.IDLE_SECONDS, free_idle)
+    _timer.name = "lakeshore-once"
+    _timer.daemon = True
+    _timer.start()
+
+
+def _free_unused(seconds: float) -> None:
+    """Free the values of jobs that no job has used for this long."""
+    before = time.monotonic() - seconds
+    has_freed = False
+    for (holder, _), loader in _loaders.copy().items():
+        if holder.is_job and loader.lock.acquire(blocking=False):
+            try:
+                has_freed |= _keep_later(loader, before)
+            finally:
+                loader.lock.release()
+    if has_freed:
+        _give_memory_back()
+
+
+def _keep_later(loader: _Loader, before: float) -> bool:
+    """Drop the values that were returned before a time, and return whether there were any."""
+    n_values = sum(len(version.values) for version in loader.versions)
+    for version in loader.versions:
+        version.values = [kept for kept in version.values if kept.returned_at > before]
+    loader.versions = [version for version in loader.versions if version.values]
+    return n_values > sum(len(version.values) for version in loader.versions)
+
+
+def _give_memory_back() -> None:
+    gc.collect()  # models have reference cycles
+    for library in gpu_use.GPU_LIBRARIES.active():
+        library.free_cache()
+
+
+def _renew_locks() -> None:
+    for loader in _loaders.values():  # another thread may have held one
+        loader.lock = RLock()
+
+
+posix.after_fork(_renew_locks)

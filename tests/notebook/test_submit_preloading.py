@@ -1,0 +1,207 @@
+"""An idle worker imports the notebook's libraries ahead, unless a job could notice that."""
+
+import contextlib
+import sys
+
+import pytest
+from support.call_situations import SITUATIONS
+from support.preloading import PreloadingSubmitter
+from support.processes import alive
+from support.submitting import Submitter
+from support.waiting import wait_until
+
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="it needs child processes")
+
+LOOK = """
+import xarray
+def look():
+    return os.getpid(), xarray.MODE, xarray.FOLDER, os.environ.get("SET_BY_IMPORT")
+"""
+SETS_MODE = "import os\nos.environ['MODE'] = 'own'\nimport xarray\n"
+MUST_BE_FIRST = (
+    "import sys\nif 'xarray' in sys.modules and 'ipykernel' not in sys.modules: raise ImportError\n"
+)
+ROW = "__import__('lakeshore').planes.default.default_plane().get(job)"
+HIDE_PLAN = "from lakeshore.notebook import preload_plans\npreload_plans._planes.clear()"
+SHOW_PLAN = (
+    "from lakeshore.notebook import preload_plans\nfrom lakeshore.planes.default import default_plane\n"
+    "preload_plans.send_to(default_plane(), 'q')"
+)
+
+
+@pytest.fixture(scope="module")
+def notebook(tmp_path_factory):
+    with contextlib.closing(PreloadingSubmitter(tmp_path_factory.mktemp("preloading"))) as submitter:
+        yield submitter
+
+
+@pytest.fixture
+def nb(notebook):
+    yield notebook
+    notebook.extra.unlink(missing_ok=True)
+    notebook.ok("import os\nos.environ.pop('MODE', None)", SHOW_PLAN)
+
+
+def test_the_first_job_and_later_ones_find_the_library_imported_as_for_themselves(nb):
+    nb.enter({}, LOOK, "os.environ['MODE'] = 'fast'")
+    first = nb.prepared("fast")
+    nb.ok(HIDE_PLAN)
+    assert nb.call("look()") == (first, "fast", str(nb.folder), "1")
+    wait_until(lambda: not alive(first))
+    second = nb.prepared("fast")
+    assert nb.call("look()") == (second, "fast", str(nb.folder), "1")
+
+
+def test_a_job_with_other_variables_gets_a_new_process(nb):
+    nb.enter({}, LOOK)
+    idle = nb.prepared()
+    nb.ok(HIDE_PLAN, "os.environ['MODE'] = 'slow'")
+    pid, mode, *_ = nb.call("look()")
+    assert (pid != idle, mode) == (True, "slow")
+    assert nb.kernel.value(f"{ROW}['attempt']") == 1
+
+
+def test_a_job_in_another_directory_gets_a_new_process(nb):
+    nb.enter({"other/file": ""}, LOOK)
+    nb.prepared()
+    nb.ok(HIDE_PLAN, "os.chdir('other')")
+    assert nb.call("look()")[2] == str(nb.folder / "other")
+
+
+@pytest.mark.variants(first=3)
+@pytest.mark.parametrize(
+    "files, body",
+    [
+        ({}, "os.environ['MODE'] = 'own'\n    import xarray"),
+        ({"lab/first.py": SETS_MODE}, "from lab.first import xarray"),
+        ({"script.py": SETS_MODE}, "import runpy\n    xarray = runpy.run_path('script.py')['xarray']"),
+        ({}, "os.environ.update(MODE='own')\n    import xarray"),
+        ({"first.py": SETS_MODE}, "from first import xarray"),
+    ],
+)
+def test_a_job_that_sets_a_variable_before_the_import_gets_a_new_process(nb, files, body):
+    nb.enter(files, f"import xarray as loaded\ndef mode():\n    {body}\n    return xarray.MODE")
+    nb.prepared()
+    assert nb.call("mode()") == "own"
+
+
+def test_a_job_that_only_reads_variables_keeps_the_prepared_process(nb):
+    module = "import os\nRANK = os.environ.get('RANK')\ndef seed(): os.environ['PYTHONHASHSEED'] = '0'\n"
+    cell = (
+        "import xarray, lab.seeds\ndef run(): return lab.seeds.seed() or os.environ['PATH'] and os.getpid()"
+    )
+    nb.enter({"lab/seeds.py": module}, cell)
+    idle = nb.prepared()
+    assert nb.call("run()") == idle
+
+
+@pytest.mark.parametrize("is_in_notebook", [False, True])
+def test_a_library_that_must_come_first_does(nb, is_in_notebook):
+    name = f"simulator_{is_in_notebook}"
+    nb.install(f"{name}.py", MUST_BE_FIRST)
+    nb.enter({}, "import xarray")
+    nb.prepared()
+    cell = f"def run():\n    import {name}, xarray\n    return 'ran'"
+    nb.ok(HIDE_PLAN, f"del xarray\nimport {name}, xarray" if is_in_notebook else "", cell)
+    assert nb.call("run()") == "ran"
+
+
+def test_a_job_gets_a_package_that_was_upgraded_meanwhile(nb):
+    nb.install("helper_1.py", "VERSION = 1")
+    nb.extra.write_text("from helper_1 import VERSION")
+    nb.enter({}, "import xarray\ndef version(): return xarray.VERSION")
+    nb.prepared()
+    (nb.packages / "helper_1.py").unlink()
+    nb.install("helper_1.py", "VERSION = 22")
+    assert nb.call("version()") == 22
+
+
+def test_a_module_of_the_project_still_takes_the_place_of_an_installed_one(nb):
+    nb.install("helper_2.py", "HOME = 'installed'")
+    nb.extra.write_text("from helper_2 import HOME")
+    nb.enter({"helper_2.py": "HOME = 'project'"}, "import xarray\ndef home(): return xarray.HOME")
+    nb.prepared()
+    assert nb.call("home()") == "project"
+
+
+def test_a_job_does_not_wait_for_a_library_that_it_does_not_use(nb):
+    nb.extra.write_text("time.sleep(1000)")
+    nb.enter({}, "import xarray\ndef pid(): return os.getpid()")
+    idle = nb.prepared()
+    nb.extra.unlink()
+    assert nb.call("pid()") != idle
+    assert not alive(idle)
+
+
+def test_a_job_waits_for_a_library_that_it_uses(nb):
+    gate = nb.root / "import-gate"
+    nb.extra.write_text(f"while not os.path.exists({str(gate)!r}): time.sleep(0.01)")
+    nb.enter({}, LOOK)
+    idle = nb.prepared()
+    nb.submit("look()")
+    wait_until(lambda: nb.kernel.value(f"{ROW}['state']") == "running")
+    gate.touch()
+    assert nb.result()[0] == idle
+
+
+def test_a_run_cell_gets_a_new_process(nb):
+    nb.enter({}, "import xarray")
+    idle = nb.prepared()
+    nb.ok("%%lakeshore run q\npid = os.getpid()", "%lakeshore release")
+    assert nb.kernel.value("pid") != idle
+
+
+@pytest.mark.variants(every=12)
+@pytest.mark.parametrize("name", SITUATIONS)
+def test_a_prepared_process_gives_the_result_of_a_direct_call(nb, name):
+    files, cell, call, result, then = SITUATIONS[name]
+    nb.enter(files, "import xarray", cell)
+    nb.prepared()
+    assert nb.call(call) == result
+    assert nb.kernel.value(then) is True
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "raise RuntimeError('only a job may see this')",
+        pytest.param("import jax; jax.devices()", id="jax"),
+        pytest.param("import torch; torch.cuda._raw_device_count_nvml()", id="torch"),
+    ],
+)
+@pytest.mark.variants(first=1)
+def test_an_import_that_fails_or_would_reach_a_gpu_is_left_to_the_job(tmp_path, line):
+    if line.startswith("import"):
+        pytest.importorskip(line.split()[1].rstrip(";"))
+    with contextlib.closing(PreloadingSubmitter(tmp_path)) as nb:
+        marker = tmp_path / "reached"
+        nb.extra.write_text(
+            f"try:\n    {line}\nexcept OSError:\n    pass\nopen({str(marker)!r}, 'w').close()"
+        )
+        nb.enter({}, LOOK, "def pid(): return os.getpid()")
+        [[idle, *_]] = wait_until(nb.importers)
+        wait_until(lambda: not alive(idle))
+        assert not marker.exists()
+        nb.call("pid()")
+        nb.extra.unlink()
+        assert nb.call("look()")[3] == "1"
+        assert len(nb.importers()) == 2, "the worker has tried that import again"
+
+
+@pytest.mark.parametrize("worker", ["process", "detached"])
+@pytest.mark.variants(first=1)
+def test_a_worker_that_the_notebook_has_started_learns_of_later_imports(tmp_path, worker):
+    with contextlib.closing(Submitter(tmp_path, worker)) as nb:
+        log = tmp_path / "imports.log"
+        library = f"import os\nprint(os.getpid(), file=open({str(log)!r}, 'a'), flush=True)"
+        next((tmp_path / "env").glob("lib/python*/site-packages")).joinpath("xarray.py").write_text(library)
+        nb.enter({}, "import xarray\ndef pid(): return xarray.os.getpid()")
+        wait_until(lambda: len(log.read_text().split()) == 2)
+
+
+def test_a_variable_turns_it_off(tmp_path):
+    with contextlib.closing(PreloadingSubmitter(tmp_path, LAKESHORE_PRELOAD="0")) as nb:
+        nb.enter({}, "import xarray, time\ndef pid(): return os.getpid()")
+        nb.call("pid()")
+        nb.ok("time.sleep(2)")  # four idle claims
+        assert nb.importers() == []

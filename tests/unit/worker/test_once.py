@@ -1,0 +1,218 @@
+"""`run.once` outside of jobs, and in the jobs of a program."""
+
+import contextlib
+import functools
+import os
+import random
+import threading
+import time
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from support.long_form import LONG
+from support.waiting import wait_until
+
+from lakeshore import run, run_worker, thunk
+from lakeshore.base import once_hooks
+from lakeshore.base.patching import Assigned
+from lakeshore.errors import CaptureError
+from lakeshore.worker.children import process
+from lakeshore.worker.once import values
+
+
+class Model:
+    pass
+
+
+@pytest.fixture(autouse=True)
+def no_values():
+    yield
+    values._loaders.clear()
+
+
+def defined(source, **names):
+    """Return the function `load` of a cell."""
+    namespace = {"__name__": "__main__", "Model": Model, "managed": contextlib.contextmanager, **names}
+    exec(source, namespace)
+    return namespace["load"]
+
+
+def test_equal_arguments_give_the_same_object():
+    calls = []
+
+    def load(name, sizes=()):
+        calls.append(name)
+        return Model()
+
+    first = run.once(load, "a", sizes=[{"x": "ab", "y": "ab"}, {1, 9}])
+    other = run.once(load, "b")
+    assert run.once(load, "a", sizes=[{"x": "ab", "y": "".join("ab")}, {9, 1}]) is first
+    assert run.once(load, "b") is other is not first
+    assert calls == ["a", "b"]
+
+
+@pytest.mark.parametrize("seed", range(50 if LONG else 3))
+def test_only_equal_arguments_do(seed):
+    rng = random.Random(seed)
+
+    def value(depth):
+        if depth and rng.random() < 0.6:
+            items = [value(depth - 1) for _ in range(rng.randrange(3))]
+            return rng.choice([items, tuple(items), dict(zip("ab", items, strict=False))])
+        return rng.choice([0, 1, 1.0, True, None, "1", b"1", bytearray(b"1"), {1}, frozenset({1}), ["1"]])
+
+    def load(*args):
+        return [repr(args)]
+
+    seen = {}
+    for _ in range(300):
+        args = tuple(value(2) for _ in range(rng.randrange(3)))
+        kept = run.once(load, *args)
+        assert kept == [repr(args)]
+        assert seen.setdefault(repr(args), kept) is kept
+
+
+def test_arrays_are_compared_by_their_content():
+    numpy = pytest.importorskip("numpy")
+    array = numpy.zeros(100_000)
+    first = run.once(numpy.cumsum, array)
+    assert run.once(numpy.cumsum, array.copy()) is first
+    array[50_000] = 1
+    assert run.once(numpy.cumsum, array)[-1] == 1
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        "def load(): return Model(), {}",
+        "N = {}\ndef load(): return Model(), N",
+        "C = {{'n': [{}]}}\ndef load(): return Model(), C['n'][0]",
+        "def load(n={}): return Model(), n",
+        "def n(): return {}\ndef load(): return Model(), n()",
+        "import functools\n@functools.cache\ndef n(): return {}\ndef load(): return Model(), n()",
+        "class A:\n    @property\n    def n(self): return {}\ndef load(): return Model(), A().n",
+        "class A:\n    n = {}\nclass B(A): pass\ndef load(): return Model(), B.n",
+        "n = managed(lambda: (yield {}))\ndef load(): return Model(), n().__enter__()",
+    ],
+)
+def test_an_edit_loads_again_and_a_rerun_of_the_definition_does_not(template):
+    first = run.once(defined(template.format(1)))
+    assert run.once(defined("\n\n" + template.format(1))) is first
+    earlier = weakref.ref(first[0])
+    del first
+    assert run.once(defined(template.format(2)))[1] == 2
+    assert earlier() is None
+
+
+def test_an_edited_loader_frees_its_values_before_it_runs():
+    source = "def load(n):\n    model = Model()\n    model.cycle = model\n    return model"
+    earlier = [weakref.ref(run.once(defined(source), n)) for n in range(2)]
+    edited = defined("def load(n): return [each() for each in earlier]", earlier=earlier)
+    assert run.once(edited, 0) == [None, None]
+
+
+def test_loaders_that_share_a_name_keep_their_own_values():
+    def making(n):
+        def load():
+            return [n]
+
+        return load
+
+    class Loader:
+        def __init__(self, n):
+            self.n = n
+
+        def __call__(self):
+            return [self.n]
+
+    loaders = [lambda: [0], lambda: [1], making(2), making(3), Loader(4), Loader(5), Loader(6).__call__]
+    loaders += [Loader(7).__call__, functools.partial(list, [8]), functools.partial(list, [9])]
+    first = [run.once(each) for each in loaders]
+    assert first == [[n] for n in range(10)]
+    assert all(run.once(each) is value for each, value in zip(loaders, first, strict=True))
+
+
+def test_an_error_is_not_kept(tmp_path):
+    path = tmp_path / "model"
+    with pytest.raises(FileNotFoundError):
+        run.once(path.read_text)
+    path.write_text("weights")
+    assert run.once(path.read_text) == "weights"
+
+
+def test_a_relative_path_is_loaded_for_each_directory_and_a_changed_file_is_named(tmp_path, monkeypatch):
+    load = defined("def load(path):\n    with open(path) as file: return file.read()")
+    for name in "ab":
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "model").write_text(name)
+        monkeypatch.chdir(tmp_path / name)
+        assert run.once(load, "model") == name
+    (tmp_path / "b" / "model").write_text("retrained")
+    with pytest.warns(UserWarning, match="model has changed since __main__.load was called with it"):
+        assert run.once(load, "model") == "b"
+
+
+def test_bad_input_says_what_to_pass():
+    async def fetch():
+        pass
+
+    with pytest.raises(TypeError, match=r"expected a function, got a Model.*run.once\(load, path\)"):
+        run.once(Model())
+    with pytest.raises(TypeError, match="fetch has returned a coroutine"):
+        run.once(fetch)
+    with pytest.raises(TypeError, match="has returned a generator"):
+        run.once(lambda: (n for n in ()))
+    nested = functools.reduce(lambda inner, _: [inner], range(200_000), [])
+    with pytest.raises(CaptureError, match="Pass plain values"):
+        run.once(len, nested)
+
+
+def test_threads_wait_for_one_load_and_a_loader_may_use_another():
+    started = threading.Barrier(4)
+
+    def load():
+        time.sleep(0.1)
+        return [run.once(Model)]
+
+    def ask(_):
+        started.wait()
+        return run.once(load)
+
+    with ThreadPoolExecutor(4) as pool:
+        assert len(set(map(id, pool.map(ask, range(4))))) == 1
+
+
+def test_owners_and_the_code_outside_of_jobs_share_nothing():
+    found = [run.once(Model)]
+    for owner in (None, "ada", "bo", "ada"):
+        with Assigned(once_hooks.borrower, once_hooks.Borrower(owner)):
+            found.append(run.once(Model))
+    assert len(set(map(id, found))) == 4
+    assert found[2] is found[4]
+
+
+def job_with_token():
+    return run.once(os.urandom, 8)
+
+
+@pytest.mark.slow
+def test_an_idle_worker_frees_the_value(q, isolation, monkeypatch):
+    outside = job_with_token()
+    with q.worker(isolation=isolation):
+        first, second = [q.result(q.submit(thunk(job_with_token))) for _ in range(2)]
+        assert first == second != outside
+        monkeypatch.setattr(process, "IDLE_SECONDS", 0.1)
+        wait_until(lambda: time.sleep(0.7) or q.result(q.submit(thunk(job_with_token))) != first)
+    assert job_with_token() == outside
+
+
+def test_a_stopped_worker_frees_the_value_unless_it_was_for_one_job(q):
+    jobs = [q.submit(thunk(job_with_token)) for _ in range(3)]
+    run_worker(q, once=True)
+    run_worker(q, once=True)
+    values._timer.cancel()
+    with q.worker():
+        assert len({q.result(job) for job in jobs}) == 1
+    with q.worker():
+        assert q.result(q.submit(thunk(job_with_token))) != q.result(jobs[0])
