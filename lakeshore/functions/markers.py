@@ -15,18 +15,24 @@ import operator
 import struct
 import sys
 import weakref
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import repeat
 from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import is_own, names_installed_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base import posix
 from lakeshore.base.integrations.features import HEAP_TYPE
 from lakeshore.base.integrations.registry import package_of
+from lakeshore.base.locks import RLock
 
 Defer = Callable[[Callable[..., Any], tuple[Any, ...]], object]
 """Returns what a pickle loads as the result of a call."""
+_Read = Callable[[str, Mapping[str, Any]], Iterator[tuple[object, "Place"]]]
+_KindsIn = Callable[[str, object], Iterable[type]]
 
+_NEVER_SOUGHT: Final = frozenset({FunctionType, type, *ATOMS})
 _MOST_ATTRIBUTES: Final = 8
 _POINTER_BYTES: Final = struct.calcsize("P")
 _OWN_PICKLE: Final = ("__reduce_ex__", "__setstate__", "__del__")
@@ -94,34 +100,82 @@ def _has_only_constants(obj: object) -> bool:
 
 
 class _Index:
-    """The places of the possible markers in the loaded libraries. It reads each module once."""
+    """The places of the possible markers in the loaded libraries.
 
-    def __init__(self, read: Callable[[str, Mapping[str, Any]], Iterator[tuple[object, Place]]]) -> None:
+    PyTorch alone has thousands of modules. The index therefore lists each module under the classes that
+    `kinds_in` finds in it, which is quick. Only a search for an instance of such a class calls `read`.
+    """
+
+    def __init__(self, read: _Read, kinds_in: _KindsIn | None = None) -> None:
         self._read = read
+        self._kinds_in = kinds_in or _kinds_of_globals
         self._places: dict[int, Place] = {}
+        self._unread: dict[int, list[str]] = {}  # by the `id` of a class
         self._seen: set[str] = set()
         self._n_modules = 0
+        self._lock = RLock()
+        posix.after_fork(self._renew_lock)
+
+    def _renew_lock(self) -> None:
+        self._lock = RLock()  # the thread that held it does not exist in the child
 
     def find(self, obj: object) -> Place | None:
         """Return where a library has an object."""
-        if self._n_modules != len(sys.modules):
-            self._update()
+        kind = type(obj)
+        if self._n_modules != len(sys.modules) or id(kind) in self._unread:
+            with self._lock:
+                self._list_new_modules()
+                self._read_modules_with(kind)
         place = self._places.get(id(obj))
         return place if place is not None and place.read() is obj else None
 
-    def _update(self) -> None:
-        # A module comes after those that it imports, so the first place of a marker is its home.
+    def _list_new_modules(self) -> None:
         modules = sys.modules.copy()
         for name, module in modules.items():
-            names = namespace_of(module)
-            if name in self._seen or getattr(names.get("__spec__"), "_initializing", False):
+            if name in self._seen:
                 continue
-            for obj, place in self._read(name, dict(names)) if _is_library(name, module) else ():
-                known = self._places.get(id(obj))
-                if known is None or known.read() is not obj:
-                    self._places[id(obj)] = place
+            names = namespace_of(module)
+            if getattr(names.get("__spec__"), "_initializing", False):
+                continue
+            for kind in self._kinds_in(name, module):
+                self._unread.setdefault(id(kind), []).append(name)
             self._seen.add(name)
         self._n_modules = len(modules)
+
+    def _read_modules_with(self, kind: type) -> None:
+        # A module comes after those that it imports, so the first place of a marker is its home.
+        for name in self._unread.get(id(kind), ()):
+            module = sys.modules.get(name)
+            found = self._read(name, dict(namespace_of(module))) if _is_library(name, module) else ()
+            for obj, place in found:
+                known = self._places.get(id(obj))
+                if type(obj) is kind and (known is None or known.read() is not obj):
+                    self._places[id(obj)] = place
+        self._unread.pop(id(kind), None)  # only now, because other threads check this without the lock
+
+
+def _kinds_of_globals(_: str, module: object) -> Iterable[type]:
+    kinds = list(map(type, list(namespace_of(module).values())))
+    try:
+        return set(kinds) - _NEVER_SOUGHT
+    except Exception:  # noqa: BLE001 - a metaclass may refuse to be hashed, in any way
+        return kinds
+
+
+def _kinds_of_parts(name: str, module: object) -> Iterable[type]:
+    """Return `object` if `parts_of_definitions` may find something, in half of its time."""
+    if not _is_library(name, module):
+        return ()
+    values = list(namespace_of(module).values())
+    for each in [each for each in values if issubclass(type(each), type)]:
+        if vars(each).get("__module__") == name:
+            values += vars(each).copy().values()
+    for each in [each for each in values if type(each) is FunctionType and each.__module__ == name]:
+        if defaults := each.__defaults__:
+            values += defaults
+        if keywords := each.__kwdefaults__:
+            values += keywords.values()
+    return [object] if any(map(operator.is_, map(type, values), repeat(object))) else ()
 
 
 def _is_library(name: str, module: object) -> bool:
@@ -181,7 +235,7 @@ def _modules_in(module: str, names: Mapping[str, Any]) -> Iterator[tuple[object,
 
 _MODULES: Final = _Index(_modules_in)
 _GLOBALS: Final = _Index(_globals_in)
-_PARTS: Final = _Index(parts_of_definitions)
+_PARTS: Final = _Index(parts_of_definitions, _kinds_of_parts)
 
 
 def place_of(obj: object) -> Place | None:
