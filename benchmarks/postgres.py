@@ -14,6 +14,7 @@ turns, and the medians are compared.
 from __future__ import annotations
 
 import argparse
+import itertools
 import os
 import platform
 import statistics
@@ -103,20 +104,18 @@ def draining(run: Run) -> None:
         mine = sides["postgres"][0]
         calls = statistics.median(float(mine.ask("exchange", n=JOBS["postgres"])) for _ in range(ROUNDS))
         run.add("claims and endings of 64 together, without the jobs", "/s", calls)
-        ours: dict[int, float] = {}
-        for workers in (1, 4):
-            rates: dict[str, list[float]] = {}
-            for _ in range(ROUNDS):
-                for name, four in sides.items():
-                    for label, options in ways(name):
-                        rate = together(four[:workers], JOBS[name], options)
-                        rates.setdefault(label, []).append(rate)
-            medians = {label: statistics.median(each) for label, each in rates.items()}
-            ours[workers] = medians["postgres"]
-            told_drain(run, workers, medians)
-            for label, each in rates.items():
+        rates: dict[int, dict[str, list[float]]] = {1: {}, 4: {}}
+        for _ in range(ROUNDS):
+            for name, four in sides.items():
+                for (label, options), workers in itertools.product(ways(name), rates):
+                    rate = together(four[:workers], JOBS[name], options)
+                    rates[workers].setdefault(label, []).append(rate)
+        for workers, by_label in rates.items():
+            told_drain(run, workers, {label: statistics.median(each) for label, each in by_label.items()})
+            for label, each in by_label.items():
                 print(f"    rounds of {label}, workers: {workers}, jobs/s: {spread(each, ',.0f')}")
-        run.add("drain, 4 workers over 1", "x", ours[4] / ours[1], goal=1.0)
+        by_one, by_four = (statistics.median(by_label["postgres"]) for by_label in rates.values())
+        run.add("drain, 4 workers over 1", "x", by_four / by_one, goal=1.0)
         rate = max(20_000 / float(mine.ask("submit_many", n=20_000)) for _ in range(3))
         run.add("submit_many: rows", "/s", rate, goal=20_000)
     finally:

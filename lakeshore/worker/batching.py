@@ -53,6 +53,7 @@ class Batching:
         self._longest_window = min(LONGEST_WINDOW, lease / 16)
         self._most = 1 if takes_turns else MOST_TOGETHER
         self._durations: list[float] = []
+        self._follows_short_job = False
 
     def note_commit(self, seconds: float) -> None:
         """Adapt the window to a commit that took `seconds`."""
@@ -68,7 +69,8 @@ class Batching:
         """Choose the size at which every job starts within the window, from the jobs since the last call.
 
         A busy machine delays a few jobs by much, so the median job counts, and the size at most halves. It at
-        most doubles, because little is known about the next jobs.
+        most doubles, because little is known about the next jobs. A single short job, such as one that fails
+        at once, starts no batch.
         """
         durations, self._durations = self._durations, []
         latest = durations[-1]
@@ -76,7 +78,8 @@ class Batching:
             self.size = 1
         elif latest >= self.window:
             self.size = max(1, self.size // 2)
-        else:
+        elif self.size > 1 or self._follows_short_job:
             median = sorted(durations)[len(durations) // 2]
             fitting = math.ceil(self.window / median) if median else self._most
             self.size = min(max(fitting, self.size // 2), 2 * self.size, self._most)
+        self._follows_short_job = latest < self.window

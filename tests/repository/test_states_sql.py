@@ -80,6 +80,7 @@ def test_every_change_of_state_is_in_the_table(file, name, assignments, where):
     assert sources(where) == ({State.QUEUED} if only_ready else rule.sources)
     guarded = re.search(r"\bworker_id\s*=\s*:worker\b", where) is not None
     fenced = re.search(r"\(\s*:fence\s+IS\s+NULL\s+OR\s+fence\s*=\s*:fence\s*\)", where, re.IGNORECASE)
+    fenced = fenced or re.search(r"AND fence = \(:fence_each\)\[array_position\(:id_each, id\)\]", where)
     assert guarded is rule.guarded
     assert (fenced is not None) is rule.guarded
 

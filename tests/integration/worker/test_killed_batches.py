@@ -41,7 +41,9 @@ def reached(request, home, tmp_path):
             yield plane, plane.variables()
     else:
         with Process(tmp_path / "served", "--no-auth") as server:
-            yield HttpDispatch(server.url), {"LAKESHORE_URL": server.url}
+            plane = HttpDispatch(server.url)
+            yield plane, {"LAKESHORE_URL": server.url}
+            plane.close()
 
 
 def test_a_job_that_kills_its_workers_fails_alone(reached, tmp_path):

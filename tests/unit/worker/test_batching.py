@@ -49,7 +49,7 @@ def test_every_job_of_a_batch_starts_within_the_window(commit, job, size):
 def test_a_batch_starts_with_one_job_and_at_most_doubles():
     batching = Batching(30.0)
     assert batching.size == 1
-    assert [run_batch(batching, commit=MS, job=0.01 * MS) for _ in range(7)] == [2, 4, 8, 16, 32, 64, 64]
+    assert [run_batch(batching, commit=MS, job=0.01 * MS) for _ in range(8)] == [1, 2, 4, 8, 16, 32, 64, 64]
 
 
 @pytest.mark.parametrize(

@@ -184,9 +184,9 @@ def test_a_long_job_in_a_child_process_holds_up_no_other(q, plane, tmp_path):
 def test_a_batch_that_turns_out_slow_returns_the_jobs_that_it_has_held_too_long(q, monkeypatch):
     """No job is long, but together they would keep the last ones from other workers."""
     monkeypatch.setattr(batching, "SHORTEST_WINDOW", 600.0)  # every job counts as short
-    jobs = [q.submit(thunk(time.sleep, batching.LONGEST_HOLD if n == 3 else 0)) for n in range(7)]
+    jobs = [q.submit(thunk(time.sleep, batching.LONGEST_HOLD if n == 4 else 0)) for n in range(8)]
     with WorkerThread(q):
-        assert [q.result(job, timeout=60) for job in jobs] == [None] * 7
+        assert [q.result(job, timeout=60) for job in jobs] == [None] * 8
     rows = [q.plane.get(job) for job in jobs]
-    assert rows[4]["fence"] > 1  # it was first claimed with the slow one
+    assert rows[5]["fence"] > 1  # it was first claimed with the slow one
     assert {row["attempt"] for row in rows} == {1}
