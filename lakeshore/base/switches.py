@@ -19,7 +19,10 @@ def quick_switches() -> Iterator[None]:
     https://github.com/python/cpython/issues/52194
     """
     before = sys.getswitchinterval()
-    sys.setswitchinterval(min(before, SWITCH_SECONDS))
+    if before <= SWITCH_SECONDS:  # another thread may be in such a block, and must find its own value there
+        yield
+        return
+    sys.setswitchinterval(SWITCH_SECONDS)
     ours = sys.getswitchinterval()
     try:
         yield

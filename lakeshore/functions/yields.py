@@ -9,6 +9,7 @@ from lakeshore.keys import strings
 
 MANIFEST_BYTES = 1 << 20
 """The maximum total size of the yielded keys that can become a generator's result."""
+_NUMBERS = frozenset({int, float, bool, type(None)})
 
 
 class Yields:
@@ -31,6 +32,9 @@ class Yields:
         if self._length > MANIFEST_BYTES:
             return
         kind = type(value)
+        if kind in _NUMBERS or (kind is dict and value and _NUMBERS.issuperset(map(type, value.values()))):
+            self._values = None  # a training loop yields such a value in each step, so save the search
+            return
         if kind is str:
             parts: Sequence[Any] = (value,)
         elif kind is list:

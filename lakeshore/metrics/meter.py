@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import time
 from pathlib import Path
@@ -127,7 +128,12 @@ def _processor_seconds(process: psutil.Process) -> float:
 def _may_have_children(pid: int) -> bool:
     """Return False if Linux lists no children, which saves psutil's scan of all processes."""
     try:
+        if pid == os.getpid() and psutil.LINUX:  # one call, instead of a file for each of a kernel's threads
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            return True
         return any((task / "children").read_bytes() for task in Path(f"/proc/{pid}/task").iterdir())
+    except ChildProcessError:
+        return False
     except OSError:
         return True
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import ipywidgets
 
-from lakeshore_widgets.view import View, html_part
+from lakeshore_widgets.view import View, classes, html_part
 
 _CSS = (
     ".lakeshore-choice{width:auto;max-width:100%;align-self:flex-start;height:24px;line-height:24px;"
@@ -37,10 +37,9 @@ class PlotView(View):
 
     def _make_plots(self) -> str:
         """Create the widgets, and return their stylesheet."""
-        self._plots = ipywidgets.HTML("")
-        self._plots.add_class("lakeshore-plots")
-        self._choice = ipywidgets.Dropdown(description="Metric", layout=ipywidgets.Layout(display="none"))
-        self._choice.add_class("lakeshore-choice")
+        self._plots = ipywidgets.HTML("", **classes("lakeshore-plots"))
+        hidden = ipywidgets.Layout(display="none")
+        self._choice = ipywidgets.Dropdown(description="Metric", layout=hidden, **classes("lakeshore-choice"))
         self._choices: tuple[Sequence[tuple[str, str]], str] = ([], "")
         self._updater: int | None = None
         """The thread that is setting `choices`. Changes in any other thread come from the user."""

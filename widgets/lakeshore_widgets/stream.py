@@ -8,13 +8,14 @@ newest line in view unless the user has scrolled.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import ipywidgets
 
 from lakeshore_widgets import slides
 from lakeshore_widgets.plots import PlotView
-from lakeshore_widgets.view import close_parts, html_part
+from lakeshore_widgets.view import classes, close_parts, html_part
 
 _LABELS = {
     "interrupt": (
@@ -120,26 +121,24 @@ class StreamView(PlotView):
     ) -> None:
         layout = ipywidgets.Layout
         self._content = ipywidgets.HTML(html, layout=layout(width="auto"))
-        self._figure = ipywidgets.HTML("")
-        self._figure.add_class("lakeshore-figure")
-        scroller = ipywidgets.Box([self._content])
-        scroller.add_class("lakeshore-scroll")
+        # A layout or a style is a widget too, and takes as long to open, so the parts share theirs.
+        plain = layout()
+        part = partial(ipywidgets.HTML, "", layout=plain, style=self._content.style)
+        self._figure = part(**classes("lakeshore-figure"))
+        scroller = ipywidgets.Box([self._content], layout=plain, **classes("lakeshore-scroll"))
         scroller.tabbable = True  # allows keyboard scrolling; ipywidgets 7 ignores it
         css = self._make_plots() + css
-        side = ipywidgets.VBox([self._choice, self._plots])
-        side.add_class("lakeshore-side")
-        body = ipywidgets.Box([scroller, side, self._figure], layout=layout(height=max_height))
-        body.add_class("lakeshore-content")
+        side = ipywidgets.VBox([self._choice, self._plots], layout=plain, **classes("lakeshore-side"))
+        tall = layout(height=max_height)
+        body = ipywidgets.Box([scroller, side, self._figure], layout=tall, **classes("lakeshore-content"))
         self._body = body
         self._series: Sequence[tuple[int, int, int, str]] = []
         self._slides: ipywidgets.Box | None = None  # few jobs have a series
         self._on_gesture: Callable[[str], Any] = str
         labels = {gesture: _LABELS[gesture] for gesture in _LABELS if gesture in gestures}
         super().__init__([body], css=_CSS + slides.CSS + css, labels=labels)
-        self._fold = ipywidgets.HTML("")
-        self._fold.add_class("lakeshore-fold")
-        self._details = ipywidgets.HTML("")
-        self._details.add_class("lakeshore-details")
+        self._fold = part(**classes("lakeshore-fold"))
+        self._details = part(**classes("lakeshore-details"))
         row = self.children[-1]
         row.children = (*row.children, self._fold, self._details)
 

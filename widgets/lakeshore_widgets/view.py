@@ -48,6 +48,11 @@ def html_part(widget: str, doc: str) -> Any:
     return property(lambda view: getattr(view, widget).value, put, doc=doc)
 
 
+def classes(*names: str) -> dict[str, tuple[str, ...]]:
+    """Return the keyword that gives a new widget its CSS classes. `add_class` would cost another message."""
+    return {"_dom_classes": names}
+
+
 class View(ipywidgets.VBox):  # type: ignore[misc]  # ipywidgets has no types
     """Content with a row of buttons below it.
 
@@ -72,13 +77,13 @@ class View(ipywidgets.VBox):  # type: ignore[misc]  # ipywidgets has no types
         for gesture, (label, hint) in labels.items():
             # Loading changes the notebook's variables, so it must wait for the running cell.
             kind = ipywidgets.Button if gesture == "load" else ImmediateButton
-            self._buttons[gesture] = kind(description=label, tooltip=hint, layout=shared, style=style)
-            self._buttons[gesture].add_class(f"lakeshore-{gesture}")
+            self._buttons[gesture] = kind(
+                description=label, tooltip=hint, layout=shared, style=style, **classes(f"lakeshore-{gesture}")
+            )
         wrapped = layout(margin="6px 0 0", flex_flow="row wrap")
-        row = ipywidgets.HBox(list(self._buttons.values()), layout=wrapped)
-        row.add_class("lakeshore-buttons")
-        super().__init__([style_sheet, *content, row], layout=layout(margin="2px 0"))
-        self.add_class("lakeshore-view")
+        row = ipywidgets.HBox(list(self._buttons.values()), layout=wrapped, **classes("lakeshore-buttons"))
+        margins = layout(margin="2px 0")
+        super().__init__([style_sheet, *content, row], layout=margins, **classes("lakeshore-view"))
         self._notice: Any = None
         self._report: ipywidgets.HTML | None = None
 

@@ -159,6 +159,10 @@ class JobFeed:
         self._tail = Tail(RECORD_ROWS)
         self._yielded = Yielded()
         self._reported = Reported()
+        self._metrics_version: object = None
+        """Changes whenever the panel's metrics may have changed."""
+        self._plots: tuple[object, str] | None = None
+        """The live plots, after everything that they were drawn from."""
         self._counts: deque[tuple[float, int]] = deque()
         self._claims = 0
         self._begun: int | None = None
@@ -290,6 +294,7 @@ class JobFeed:
         panel = self.panel
         reported = self._reported
         panel.metrics = reported.with_yielded(self._yielded.metrics)
+        self._metrics_version = self._values, self._values.seq, self._progress, self._progress.seq
         panel.usage = reported.usage
         panel.earlier_seconds = reported.earlier_seconds
         panel.progress = reported.progress_or(self._yielded.progress)
@@ -355,7 +360,7 @@ class JobFeed:
             "details": partial(job_panel.details_html, self.panel),
             "figure": self.figure,
             "series": self._slides,
-            "plot": partial(job_panel.plots_html, self.panel),
+            "plot": self._plots_html,
             "choices": partial(job_panel.plot_choices, self.panel, live=True),
         }
 
@@ -364,6 +369,14 @@ class JobFeed:
         choices = partial(job_panel.plot_choices, self.panel, live=False)
         record = partial(job_panel.record_html, self.panel, self._clock(), with_series=False)
         return {"html": record, "figure": str, "series": self._slides, "plot": str, "choices": choices}
+
+    def _plots_html(self) -> str:
+        """Return the live plots, which are the most expensive part and often change less than the log."""
+        panel = self.panel
+        inputs = self._metrics_version, panel.chosen, bool(panel.displays or panel.series)
+        if self._plots is None or self._plots[0] != inputs:
+            self._plots = inputs, job_panel.plots_html(panel)
+        return self._plots[1]
 
     def _slides(self) -> list[tuple[int, int, int, str]]:
         self.displays.show_choices()

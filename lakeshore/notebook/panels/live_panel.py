@@ -22,6 +22,7 @@ from lakeshore.base import hooks
 from lakeshore.base.locks import Lock
 from lakeshore.base.quiet import Quiet
 from lakeshore.base.short_ids import shorten_ids
+from lakeshore.base.switches import quick_switches
 from lakeshore.errors import Detached, DispatchError, PlaneUnavailable, WaitTimeout
 from lakeshore.notebook.panels.busy_kernel import answer_for_panels, clicks_wait
 from lakeshore.notebook.panels.cell_outputs import CellOutputs
@@ -224,6 +225,14 @@ class Panel:
 
     def show(self) -> Panel:
         """Display the live panel, or a finished job's record. Raise `UnknownInvocation` for a missing job."""
+        with quick_switches():  # the job may already be computing in a thread of this process
+            self._show()
+        if self._surface.live and not self._settled.is_set():
+            self._drawn_at = time.monotonic()
+            UI_THREAD.add(self)
+        return self
+
+    def _show(self) -> None:
         began = time.monotonic()
         while True:
             self._feed.poll()
@@ -240,15 +249,11 @@ class Panel:
             self._surface.open_ended(self._feed, self._on_gesture)
             self._show_below(last=True)
             self._settled.set()
-            return self
+            return
         self._surface.open(self._feed, self._on_gesture)
         self._show_below()
         if self._notify is not None:
             self._surface.notify("")
-        if self._surface.live:
-            self._drawn_at = time.monotonic()
-            UI_THREAD.add(self)
-        return self
 
     def _show_below(self, *, last: bool = False) -> int:
         """Update the job's displays below the panel, and return the number of messages sent."""

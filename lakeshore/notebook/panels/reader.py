@@ -38,6 +38,7 @@ from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import LOG_SUFFIX, Plane
 from lakeshore.planes.sqlite import Dispatch
+from lakeshore.wire.codecs import CONTENT_MARK
 from lakeshore.wire.content import Opener, size_of
 from lakeshore.worker.display import DISPLAY_LIMIT
 
@@ -135,7 +136,7 @@ class Cursor:
                     self._skipping = True
                     self._assembler = wire.Assembler()
                     return f"a value of {size(total)}, too large to show here"
-            return self._assembler.feed(data, self._small_content())
+            return self._assembler.feed(data, self._small_content() if CONTENT_MARK in data else None)
         except (WireError, DispatchError) as error:
             self._assembler = wire.Assembler()
             return f"a frame that cannot be read: {clip(str(error), 200)}"

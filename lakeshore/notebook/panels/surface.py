@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import atexit
 import contextvars
+import math
 import os
 import sys
 import threading
@@ -24,6 +25,7 @@ from lakeshore.base.locks import Lock
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.switches import quick_switches
 from lakeshore.notebook.panels import busy_kernel
+from lakeshore.notebook.panels.allowance import Allowance, Clocks
 from lakeshore.notebook.panels.cell_outputs import CellOutputs
 from lakeshore.notebook.panels.displays import Display as Display
 from lakeshore.notebook.panels.displays import publish as publish
@@ -39,6 +41,9 @@ BYTES_PER_SECOND = 80_000
 """Limit for one panel. A larger panel is updated less often."""
 PLOT_SECONDS = 0.5
 """Minimum interval between updates of the plots, and of the folded details."""
+SPARING_PLOT_SECONDS = 1.4
+SPARING_STAND_IN_SECONDS = 5.0
+"""Minimum intervals for the most expensive parts while the panels would slow down a job or a cell."""
 HTML_SECONDS = 0.9
 """Interval between updates of a display that is replaced as a whole. An idle panel redraws every second."""
 STAND_IN_SHARE = 0.1
@@ -103,6 +108,8 @@ class UiThread:
         self._stopping = False
         self._events: Any = None
         """The event manager of the shell that calls `catch_up`."""
+        self.is_sparing = False
+        """Whether the current update takes time from a thread that computes, beyond the `Allowance`."""
 
     @property
     def n_panels(self) -> int:
@@ -161,6 +168,7 @@ class UiThread:
             thread.join(timeout)
 
     def _run(self) -> None:
+        allowance = Allowance(_clocks())
         while True:
             began = time.monotonic()
             self._wake.clear()
@@ -184,7 +192,22 @@ class UiThread:
                     self._thread = None
                     return
             pause = max(TICK_SECONDS, n_messages / MESSAGES_PER_SECOND) - (time.monotonic() - began)
-            self._wake.wait(max(0.01, pause))
+            self._wait_for_turn(max(0.01, pause), allowance)
+
+    def _wait_for_turn(self, seconds: float, allowance: Allowance) -> None:
+        """Wait for `seconds`, and then for a tick that the allowance permits. `wake` ends both waits."""
+        while True:
+            if self._wake.wait(seconds):
+                allowance.renew()
+                break
+            if allowance.allows(_clocks()):
+                break
+            seconds = TICK_SECONDS
+        self.is_sparing = allowance.is_spent
+
+
+def _clocks() -> Clocks:
+    return Clocks(time.monotonic(), time.thread_time(), time.process_time())
 
 
 UI_THREAD = UiThread()
@@ -337,6 +360,7 @@ class WidgetSurface(Surface):
         self._due: dict[str, float] = {}
         """The earliest time at which each part may be sent again."""
         self._stand_in_at = 0.0
+        self._sent_stand_in_at = -math.inf
         self._opened_at = 0.0
 
     def open(self, feed: Drawn, on_gesture: Callable[[str], None]) -> None:
@@ -373,7 +397,9 @@ class WidgetSurface(Surface):
         n_messages = self._send(feed.parts())
         if feed.has_variables:
             self._view.offer_load()
-        if now >= max(self._stand_in_at, WidgetSurface._stand_ins_at):
+        is_spared = UI_THREAD.is_sparing and now < self._sent_stand_in_at + SPARING_STAND_IN_SECONDS
+        if now >= max(self._stand_in_at, WidgetSurface._stand_ins_at) and not is_spared:
+            self._sent_stand_in_at = now
             bundle = self._hidden_record(feed)
             self._stand_in.replace(bundle)
             turn = HTML_SECONDS * max(1, UI_THREAD.n_panels)  # the panels share one update per interval
@@ -386,6 +412,7 @@ class WidgetSurface(Surface):
     def _send(self, parts: dict[str, Callable[[], Any]]) -> int:
         """Send the parts that have changed and are due, and return how many were sent."""
         now = time.monotonic()
+        plot_seconds = SPARING_PLOT_SECONDS if UI_THREAD.is_sparing else PLOT_SECONDS
         n_sent = 0
         for name, make in parts.items():
             if now < self._due.get(name, 0.0):
@@ -396,7 +423,7 @@ class WidgetSurface(Surface):
             setattr(self._view, name, part)
             n_sent += 1
             if isinstance(part, str):
-                least = PLOT_SECONDS if name in ("plot", "details") else 0.0
+                least = plot_seconds if name in ("plot", "details") else 0.0
                 self._due[name] = now + max(least, len(part) / BYTES_PER_SECOND)
         return n_sent
 

@@ -11,7 +11,8 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from html import escape
-from itertools import groupby, islice
+from itertools import groupby, islice, repeat
+from operator import itemgetter
 from typing import Any, Final
 
 from lakeshore.base.text import visible
@@ -60,7 +61,7 @@ class Terminal:
     """The last `MAX_LINES` lines of a text stream. Lines longer than `MAX_COLUMNS` are truncated."""
 
     def __init__(self) -> None:
-        self._finished: deque[Line] = deque(maxlen=MAX_LINES)
+        self._finished: deque[_Row] = deque(maxlen=MAX_LINES)
         self._above: deque[_Row] = deque()
         self._below: list[_Row] = []
         self._cells: list[tuple[str, Pen]] = []
@@ -96,17 +97,17 @@ class Terminal:
             self._new_line()
         if self._cells:
             self._new_line()
-        self._finished.extend(_line(*row) for row in self._above)
+        self._finished.extend(self._above)
         self._above.clear()
-        self._finished.append(((f"\u2500\u2500 {label} \u2500\u2500", Pen(dim=True)),))
+        self._finished.append(([(f"\u2500\u2500 {label} \u2500\u2500", Pen(dim=True))], 0))
 
     def lines(self, n: int) -> list[Line]:
         """Return the last `n` lines, including the unfinished line."""
         rows = [*self._above, (self._cells, self._over), *reversed(self._below)]
         while len(rows) > len(self._above) and not rows[-1][0]:
             rows.pop()
-        rows = rows[-n:]
-        return [*list(self._finished)[-n:], *(_line(*row) for row in rows)][-n:] if n > 0 else []
+        # Only these rows are converted, because most lines of a fast loop scroll past between two updates.
+        return [_line(*row) for row in [*self._finished, *rows][-n:]] if n > 0 else []
 
     def _write(self, text: str) -> None:
         shown = text[: max(0, MAX_COLUMNS - self._column)]
@@ -115,7 +116,7 @@ class Terminal:
             return
         if self._column > len(self._cells):
             self._cells.extend([(" ", PLAIN)] * (self._column - len(self._cells)))
-        self._cells[self._column : self._column + len(shown)] = [(c, self._pen) for c in shown]
+        self._cells[self._column : self._column + len(shown)] = zip(shown, repeat(self._pen))
         self._column += len(shown)
 
     def _move(self, char: str) -> None:
@@ -144,16 +145,13 @@ class Terminal:
     def _new_line(self) -> None:
         self._above.append((self._cells, self._over))
         if len(self._above) > ROWS_ABOVE:
-            self._finished.append(_line(*self._above.popleft()))
+            self._finished.append(self._above.popleft())
         self._cells, self._over = self._below.pop() if self._below else ([], 0)
         self._column = 0
 
 
 def _line(cells: list[tuple[str, Pen]], over: int) -> Line:
-    runs = [
-        (visible("".join(c for c, _ in cells)), pen)
-        for pen, cells in groupby(cells, key=lambda cell: cell[1])
-    ]
+    runs = [(visible("".join(map(itemgetter(0), run))), pen) for pen, run in groupby(cells, itemgetter(1))]
     if over:
         runs.append((f"\u2026 +{over:,} characters", Pen(dim=True)))
     return tuple(runs)

@@ -48,7 +48,6 @@ class RankGroup:
         self.reason: Reason | None = None
         self._job = job
         self._journals = journals
-        journals.pause = _TICK_SECONDS  # a commit in each step would take a core from one rank, and delay all
         self._end_programs = end_programs
         self._log = MergedLog(journals)
         checkpoint = list(journals.stored_frames()) if job.claimed.fence > 1 else []

@@ -1,7 +1,7 @@
 """The journals of a running job (values, log, reports, checkpoint), and the thread that flushes them.
 
-If a job function yields slowly, its own thread commits each value immediately. A value that arrives within a
-millisecond of the last commit is buffered for at most that long, so a fast function gets group commits.
+If a job function yields slowly, its own thread commits each value immediately. Frequent values share a
+commit, as `gathering` decides. They are buffered as frames, so a later change to a value does not reach them.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from lakeshore import wire
 from lakeshore.base.locks import Lock
+from lakeshore.base.switches import quick_switches
 from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.metrics.numbers import Progress
 from lakeshore.operations.frames import frames_so_far
@@ -43,6 +44,7 @@ from lakeshore.worker.heartbeat import RunningJob, retry_while_unavailable
 from lakeshore.worker.output import COMMIT_BYTES
 from lakeshore.worker.reporting import checkpoints, positions, remembered
 from lakeshore.worker.reporting.beginnings import BEGINNING
+from lakeshore.worker.reporting.gathering import Gathering
 from lakeshore.worker.reporting.log_buffer import LogBuffer, note_item
 from lakeshore.worker.reporting.positions import Position
 
@@ -55,8 +57,6 @@ if TYPE_CHECKING:
     from lakeshore.worker.reporting.stack_probes import StackPipes
     from lakeshore.worker.reporting.stack_reports import StackReports
 
-GATHER: Final = 0.001
-"""The batching window for frames, in seconds after the last commit."""
 LOG_GATHER: Final = 0.01
 """The batching window for output, in seconds. A single print makes two writes."""
 SAVE_EVERY: Final = 0.1
@@ -158,15 +158,12 @@ class Journals:
         The id of the function's process and whether this is its first job, or None for this process.
     probed : sequence of tuple
         The id and the `StackPipes` of each of the function's processes, unless it runs in this one.
-    pause : float
-        The seconds after a commit for which `flush_soon` gathers values.
     has_own_checkpoints : bool
         Whether `snapshot` has found a checkpoint that is not a snapshot.
     """
 
     measured: tuple[int, bool] | None = None
     probed: Sequence[tuple[int, StackPipes]] = ()
-    pause = 0.0
     has_own_checkpoints = False
     _recorder: Recorder | None = None
     _meter: Meter | None = None
@@ -199,7 +196,8 @@ class Journals:
         self._takes_checkpoints, self._failure_logged = True, False
         self._saved_at = 0.0
         self._has_begun = False  # whether the values of earlier attempts have been either kept or discarded
-        self._flushed_at = 0.0
+        self._gathering = Gathering()
+        self._has_flushed = False
         self._error: DispatchError | None = None
         self._output: LogBuffer | None = None
         self._closed = self._has_lost_variables = False
@@ -232,20 +230,16 @@ class Journals:
         """
         with self._cancel or nullcontext():
             self.hold(frames)
-            now = time.monotonic()
-            if self.holds_back:
-                return  # the flusher will commit them
-            if now - self._flushed_at >= GATHER:
-                self.flush_values()
-            elif len(self._pending) == len(frames):
-                self._flusher.at(self, self._flushed_at + GATHER)
+            if not self.holds_back:  # otherwise the flusher commits them with the checkpoint
+                self.flush_soon()
 
     def hold(self, frames: list[bytes]) -> None:
-        """Buffer frames without committing them. The caller must call `flush_values` later."""
+        """Buffer frames without committing them. The caller must call `flush_soon` later."""
         if self._error is not None:
             raise self._error
         with self._lock:
             self._pending += frames
+            self._gathering.add(time.monotonic(), sum(map(len, frames)))
 
     @property
     def holds_back(self) -> bool:
@@ -254,37 +248,43 @@ class Journals:
         return is_early and len(self._pending) < MOST_HELD
 
     def flush_soon(self) -> None:
-        """Commit what `hold` has buffered, or leave that to the flusher until the `pause` has passed."""
-        due_at = self._flushed_at + self.pause
-        if time.monotonic() < due_at and 0 < len(self._pending) < MOST_HELD:
-            self._flusher.at(self, due_at)
+        """Commit what `hold` has buffered if that is due. Otherwise a later call or the flusher does so."""
+        if self._pending and time.monotonic() < self._gathering.due_at:
+            self._flusher.at(self, self._gathering.overdue_at)
         else:
             self.flush_values()
 
     def flush_values(self) -> None:
         """Commit the buffered values, and the buffered checkpoint at its position among them."""
         with self._order:
-            with self._lock:
-                if self._pending or self._checkpoint:
-                    self._flushed_at = time.monotonic()  # set first, so that `close` waits for this commit
-                frames, self._pending = self._pending, []
-                checkpoint, self._checkpoint = self._checkpoint, None
-            if frames or checkpoint:
-                try:
-                    self._begin()
-                    if checkpoint is not None:
-                        saved, n, mark = checkpoint
-                        self._append(frames[:n])
-                        if mark is not None:
-                            self._report(mark=mark)
-                        self._is_stored = self._save(saved)
-                        self._saved_at = time.monotonic()
-                        frames = frames[n:]
-                    self._append(frames)
-                except DispatchError as exc:
-                    self._error = exc
-                    raise
-                self._flushed_at = time.monotonic()
+            self._commit_values()
+
+    def _commit_values(self) -> None:
+        """Act like `flush_values`. The caller must hold `_order`."""
+        began_at = time.monotonic()
+        with self._lock:
+            if not (self._pending or self._checkpoint):
+                return
+            self._has_flushed = True  # set first, so that `close` waits for this commit
+            self._gathering.begin_commit(began_at)
+            frames, self._pending = self._pending, []
+            checkpoint, self._checkpoint = self._checkpoint, None
+        try:
+            self._begin()
+            if checkpoint is not None:
+                saved, n, mark = checkpoint
+                self._append(frames[:n])
+                if mark is not None:
+                    self._report(mark=mark)
+                self._is_stored = self._save(saved)
+                self._saved_at = time.monotonic()
+                frames = frames[n:]
+            self._append(frames)
+        except DispatchError as exc:
+            self._error = exc
+            raise
+        with self._lock:
+            self._gathering.end_commit(began_at, time.monotonic())
 
     def checkpoint(
         self, frames: list[bytes], *, more: bool = False, wait: bool = False, is_snapshot: bool = False
@@ -771,15 +771,25 @@ class Journals:
     def flush_due(self) -> None:
         """Commit whatever is due. The flusher calls this."""
         try:
-            if self.holds_back:
-                self._flusher.at(self, self._saved_at + SAVE_EVERY)
-            elif self._pending or self._checkpoint:
-                self.flush_values()
+            self._flush_overdue_values()
             self._flush_side(time.monotonic(), last=False)
             if self._is_watched and self._stacks is None:
                 self._begin_stacks()
         except DispatchError as exc:  # raised in the job function's thread at its next yield or at its end
             self._error = exc
+
+    def _flush_overdue_values(self) -> None:
+        if self.holds_back:
+            self._flusher.at(self, self._saved_at + SAVE_EVERY)
+        elif self._checkpoint:
+            self.flush_values()
+        elif self._pending and time.monotonic() < self._gathering.overdue_at:
+            self._flusher.at(self, self._gathering.overdue_at)
+        elif self._pending:
+            with self._lock:
+                self._gathering.start_over()
+            with quick_switches():  # the job may be computing, and each frame releases the GIL
+                self.flush_values()
 
     def _flush_side(self, now: float, *, last: bool) -> None:
         with self._order:
@@ -805,6 +815,9 @@ class Journals:
             items = output.take(now, last=last)
         if not items:
             return
+        if self._pending and not self.holds_back:  # a reader of this output also finds the earlier values
+            with suppress(DispatchError):  # `_error` keeps it
+                self._commit_values()
         frames = [frame for item in items for frame in wire.value_frames(item)]
         try:
             self._last_logged = self._append(frames, LOG_SUFFIX)
@@ -836,7 +849,7 @@ class Journals:
             with self._lock:
                 if self._stacks is not None:
                     self._stacks.close()
-        if self._pending or self._checkpoint or self._flushed_at:  # otherwise the job yielded nothing
+        if self._pending or self._checkpoint or self._has_flushed:  # otherwise the job yielded nothing
             self.flush_values()
         if has_result:
             self._begin()

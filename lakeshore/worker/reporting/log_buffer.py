@@ -10,6 +10,14 @@ from typing import Any, Final, TypedDict
 from lakeshore.worker.display import size_of
 
 LOG_FRAMES_A_SECOND: Final = 20
+SHORTEST_INTERVAL: Final = 0.02
+LONGEST_INTERVAL: Final = 0.2
+"""The limits for the seconds between two commits. The interval doubles for as long as output keeps coming.
+
+The longest is that at which ipykernel sends the output of a plain cell.
+"""
+_PAUSE: Final = 0.05
+"""If a commit comes this many seconds later than it could have, the output has paused."""
 LOG_LIMIT: Final = 4 * 1024 * 1024
 """The maximum bytes of output that are written to a job's log while the job runs."""
 LOG_TAIL: Final = 1024 * 1024
@@ -41,6 +49,7 @@ class LogBuffer:
         self._bytes = 0
         self._tokens = float(LOG_FRAMES_A_SECOND)
         self._shown_from = 0.0
+        self._interval = SHORTEST_INTERVAL
         self._clears_next = False
         self._last_updates: dict[str, dict[str, Any]] = {}  # displays over the limit, written at the end
         self._displays = 0
@@ -162,7 +171,9 @@ class LogBuffer:
             # All displays together count as one, so that a burst of them neither waits nor is dropped.
             n_texts = sum("stream" in item for item in items)
             self._tokens -= n_texts + (n_texts < len(items))
-        self.next_at = now + (0.02 if self._tokens >= 2 else (2 - self._tokens) / LOG_FRAMES_A_SECOND)
+        has_paused = now - self.next_at > _PAUSE
+        self._interval = SHORTEST_INTERVAL if has_paused else min(2 * self._interval, LONGEST_INTERVAL)
+        self.next_at = now + max(self._interval, (2 - self._tokens) / LOG_FRAMES_A_SECOND)
         taken = [
             {**item, "text": "".join(item["text"]).encode("utf-8", "replace").decode()}
             if "stream" in item

@@ -20,6 +20,7 @@ from lakeshore.worker import rich_values
 from lakeshore.worker.outcome import Document, Done
 from lakeshore.worker.output import COMMIT_BYTES
 from lakeshore.worker.reporting import checkpoints
+from lakeshore.worker.running.flat_values import flat_frame
 from lakeshore.worker.running.packing import Packer
 from lakeshore.worker.running.state import RunState
 from lakeshore.worker.running.uploads import Uploads
@@ -73,6 +74,10 @@ class Results:
             self.keys = [*self.keys, value] if is_kept else None
 
     def _frames_of(self, value: Any) -> list[bytes]:
+        frame = flat_frame(value, self.frames, self._state.rules.max_payload)
+        if frame is not None:
+            self._packer.has_pickled = False
+            return [frame]
         try:
             return self._packer.pack(wire.value_frames, value, self.frames)
         except PackError as exc:

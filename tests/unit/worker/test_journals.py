@@ -11,7 +11,8 @@ from lakeshore.queues.stream import Stream
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.reporting import log_buffer
-from lakeshore.worker.reporting.journals import MOST_HELD, Flusher, Journals
+from lakeshore.worker.reporting.gathering import PAUSE
+from lakeshore.worker.reporting.journals import Flusher, Journals
 from lakeshore.worker.reporting.log_buffer import LOG_FRAMES_A_SECOND, LOG_LIMIT, LOG_TAIL
 
 
@@ -81,7 +82,7 @@ def test_a_slow_value_is_committed_before_the_call_returns(plane, flusher):
     for n in range(3):
         journals.values(wire.value_frames(n))
         assert bodies(plane, "j") == list(range(n + 1))
-        time.sleep(0.003)
+        time.sleep(PAUSE)
 
 
 def test_fast_values_share_commits_and_keep_their_order(plane, flusher):
@@ -207,23 +208,3 @@ def test_without_a_log_output_goes_only_to_the_tee(plane, flusher):
     journals.close()
     assert bodies(plane, "j.log") == []
     assert printed == ["hi\n"]
-
-
-def test_values_within_a_pause_share_a_commit_unless_they_are_many(plane, flusher):
-    journals = journals_of(plane, flusher)
-
-    def send(values):
-        for value in values:
-            journals.hold(wire.value_frames(value))
-            journals.flush_soon()
-
-    send([0])
-    journals.pause = 600.0
-    before = plane.commits
-    send(range(1, MOST_HELD))
-    assert plane.commits == before
-    send([MOST_HELD])
-    assert bodies(plane, "j") == list(range(MOST_HELD + 1))
-    journals.pause = 0.05
-    send(["last"])
-    wait_until(lambda: bodies(plane, "j")[-1] == "last")
