@@ -13,7 +13,6 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 from typing import Any, Final
 
-from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.integrations.features import Feature
 from lakeshore.functions.markers import Deferred, Place
 
@@ -55,4 +54,6 @@ def replace_among(names: dict[str, Any]) -> None:
 
 def has_credentials() -> bool:
     """Return whether a copy of the environment may contain a credential."""
+    from lakeshore.base.credentials import is_possible_credential  # its patterns would delay each child
+
     return any(is_possible_credential(name, value) for name, value in os.environ.items())

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import enum
-import gc
-from types import FrameType, FunctionType, ModuleType
-from typing import Final, NamedTuple
+from types import FunctionType
+from typing import NamedTuple
 
 from lakeshore.analysis.bytecode import closure_variables
 from lakeshore.analysis.parts import attributes_of_class
+from lakeshore.analysis.search import DEFINITIONS, Search
 from lakeshore.worker.once.checksums import is_users, names_in_module
-
-_ENDS: Final = (type, ModuleType, FunctionType, FrameType)
-"""The objects that lead to the rest of the process."""
 
 
 class Contents(NamedTuple):
@@ -24,28 +21,15 @@ class Contents(NamedTuple):
 
 def contents_of(value: object) -> Contents:
     """Search a value. This calls none of its methods."""
-    instances = []
+    instances: list[object] = []
     obstacle = None
-    are_users: dict[type, bool] = {}
-    seen = set()
-    left = [value]
-    while left:
-        obj = left.pop()
-        kind = type(obj)
-        if id(obj) in seen:
-            continue
-        seen.add(id(obj))
-        if type(obj) is FunctionType:
-            obstacle = obstacle or _obstacle_in(obj)
-        if issubclass(kind, _ENDS):
-            continue
-        if kind not in are_users:
-            are_users[kind] = is_users(kind.__module__)
-        if are_users[kind]:
-            instances.append(obj)
+    for kind, objects in Search().by_class([value]):
+        if kind is FunctionType:
+            obstacle = obstacle or next(filter(None, map(_obstacle_in, objects)), None)
+        elif not issubclass(kind, DEFINITIONS) and is_users(kind.__module__):
+            instances += objects
             if issubclass(kind, enum.Enum):
                 obstacle = f"a member of your enum {kind.__qualname__}"
-        left += filter(gc.is_tracked, gc.get_referents(obj))
     return Contents(instances, obstacle)
 
 
