@@ -622,6 +622,7 @@ class ChildMain:
                 ):
                     os.chdir(folder)
                     self._last_directory = folder
+            self._collector.before_job()
             began = time.process_time()
             outcome = self._perform(job, claimed, reports, cancel)
         finally:

@@ -31,6 +31,11 @@ class Collector:
         self._job_seconds = 0.0  # since then
         self._least_bytes = 0
 
+    def before_job(self) -> None:
+        """Measure the memory before the first job, so that the growth of that job alone counts."""
+        if not self._least_bytes:
+            self._least_bytes = _resident_bytes()
+
     def after_job(self, seconds: float, *, has_copies: bool) -> None:
         """Collect after a job that has taken so long. The caller must hold none of the job's objects."""
         self._job_seconds += seconds

@@ -86,6 +86,7 @@ class InlineRunner:
         is_separated = (job.claimed.owner is not None or resumes(envelope.fn)) and self._can_separate
         if is_separated or (envelope.cfg and self._needs_child(envelope.cfg)):
             return self._run_in_child(job, envelope)
+        self._collector.before_job()
         began = time.monotonic()
         outcome = self._run_here(job, envelope)
         if asks_for_process(outcome):

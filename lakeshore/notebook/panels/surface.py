@@ -35,6 +35,8 @@ from lakeshore.states import State
 from lakeshore.worker import output
 
 TICK_SECONDS = 0.1
+FIRST_TICK_SECONDS = 0.025
+"""A new job's first value and the effect of a click come soon, so the ticks after those start this short."""
 MESSAGES_PER_SECOND = 50
 """Limit for all panels together. A browser needs 5 to 10 ms for each message, and queues the rest."""
 BYTES_PER_SECOND = 80_000
@@ -169,6 +171,7 @@ class UiThread:
 
     def _run(self) -> None:
         allowance = Allowance(_clocks())
+        tick = FIRST_TICK_SECONDS
         while True:
             began = time.monotonic()
             self._wake.clear()
@@ -191,8 +194,9 @@ class UiThread:
                 if not self._panels:
                     self._thread = None
                     return
-            pause = max(TICK_SECONDS, n_messages / MESSAGES_PER_SECOND) - (time.monotonic() - began)
+            pause = max(tick, n_messages / MESSAGES_PER_SECOND) - (time.monotonic() - began)
             self._wait_for_turn(max(0.01, pause), allowance)
+            tick = FIRST_TICK_SECONDS if self._wake.is_set() else min(2 * tick, TICK_SECONDS)
 
     def _wait_for_turn(self, seconds: float, allowance: Allowance) -> None:
         """Wait for `seconds`, and then for a tick that the allowance permits. `wake` ends both waits."""
