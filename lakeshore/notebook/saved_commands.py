@@ -18,7 +18,7 @@ _FIELD: Final = re.compile(rb'"\w+"\s*:\s*(%s|\[(?:\s*%s\s*,?)*+\s*\])' % (_STRI
 """A key with a text as its value. Within a text, JSON escapes the quotes, so no text looks like a key."""
 _END_BYTES: Final = 64
 _MAGIC: Final = re.compile(
-    r"^[ \t]*(?:[\w, ]+=[ \t]*(?=%))?(?P<signs>%{0,2})[ \t]*lakeshore(?:[ \t]+(?P<word>\S+)|[ \t\r]*$)",
+    r"^[ \t]*+(?:[\w, ]++=[ \t]*+(?=%))?(?P<signs>%{0,2})[ \t]*+lakeshore(?:[ \t]+(?P<word>\S+)|[ \t\r]*$)",
     re.MULTILINE,
 )
 _CALL: Final = re.compile(r"""run_(?:cell|line)_magic\(\s*["']lakeshore["']\s*,\s*(?:f?["'](\w+)[ "'])?""")

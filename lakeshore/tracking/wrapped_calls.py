@@ -1,8 +1,8 @@
 """Report audit events from wrappers, so that a kernel which only submits needs no audit hook.
 
 Python cannot remove an audit hook, and even an empty one slows down every call of `id`. A wrapper can be
-removed again, but it misses the calls of C code, and those through a name that the user's code has imported
-earlier. Code that could lose data by missing an event must therefore use `lakeshore.tracking.accesses`.
+removed again, but it misses the calls of C code, and those through a reference that is no global of a module.
+Code that could lose data by missing an event must therefore use `lakeshore.tracking.accesses`.
 
 `lakeshore.base.patching` does not apply these wrappers. It would also restore the patches below them.
 """
@@ -14,11 +14,12 @@ import functools
 import os
 import socket
 import sys
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import AbstractContextManager
+from types import FrameType, FunctionType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis.modules import is_users_module, namespace_of
+from lakeshore.analysis.modules import is_users_module, loaded_own_modules, namespace_of
 from lakeshore.base import posix
 from lakeshore.base.locks import RLock
 from lakeshore.base.patching import Patches, Wrapper
@@ -35,6 +36,8 @@ _FLAGS_OF_MODES: Final = {
 }
 _COMPILED: Final = (os.name, "_io", "_sqlite3")
 """The modules in which a pickle looks for the originals."""
+_OPEN: Final = sys.modules["_io"].open
+_MODULE_OF_OPEN: Final = _OPEN.__module__
 
 
 def _open(file: Any, mode: str = "r", *_: Any, **__: Any) -> _Event:
@@ -99,18 +102,48 @@ class _Reporting(Wrapper):
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True
-        if not accesses.has_hook():
-            try:  # noqa: SIM105 - `suppress` is too slow for every file
+        self._report(sys._getframe().f_back, args, kwargs)
+        try:
+            return self.__wrapped__(*args, **kwargs)
+        except BaseException as error:
+            # IPython shows the last frame of a traceback even if that frame is hidden.
+            error.__traceback__ = error.__traceback__ and error.__traceback__.tb_next
+            raise
+
+    def _report(self, caller: FrameType | None, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        try:
+            # A listener opens a file in order to hash it, and must not hear of that.
+            is_of_listener = caller is not None and accesses.is_tracking_itself(caller)
+            if not is_of_listener and not accesses.has_hook():
                 accesses.audit(*self._describe(*args, **kwargs))
-            except Exception:  # noqa: BLE001, S110 - the original reports an invalid argument
-                pass
-        return self.__wrapped__(*args, **kwargs)
+        except Exception:  # noqa: BLE001, S110 - the original reports an invalid argument
+            pass
+
+    def __repr__(self) -> str:
+        return repr(self.__wrapped__)
 
     def __eq__(self, other: object) -> bool:
         return other is self or other is self.__wrapped__
 
     def __hash__(self) -> int:
         return hash(self.__wrapped__)
+
+
+class _Connecting(_Reporting):
+    """Reports `sqlite3.connect`, whose own patch records only the connections of the user's modules."""
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
+        caller = sys._getframe().f_back
+        self._report(caller, args, kwargs)
+        module = None if caller is None else caller.f_globals.get("__name__")
+        relay = FunctionType(_call.__code__, {"__name__": module})
+        return relay(self.__wrapped__, args, kwargs)
+
+
+def _call(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    __tracebackhide__ = True
+    return function(*args, **kwargs)
 
 
 class _Place(NamedTuple):
@@ -147,13 +180,11 @@ class _Wrappers:
                     self._restore()
 
     def _wrap(self) -> None:
-        if self._n_modules != len(sys.modules):
-            self._find_aliases()
-        homes = (_Place(_globals_of(each.module), each.name, each) for each in self._functions)
-        for place in (*homes, *self._aliases):
+        for place in self._places():
             found = place.names.get(place.name)
-            if callable(found) and type(found) is not _Reporting:
-                wrapper = _Reporting(found, place.function)
+            if callable(found) and not issubclass(type(found), _Reporting):
+                kind = _Connecting if place.function.name == "connect" else _Reporting
+                wrapper = kind(found, place.function)
                 self._wrapped.append((place, wrapper))
                 place.names[place.name] = wrapper
 
@@ -163,30 +194,88 @@ class _Wrappers:
             if place.names.get(place.name) is wrapper:
                 place.names[place.name] = wrapper.__wrapped__
 
+    def _places(self) -> list[_Place]:
+        if self._n_modules != len(sys.modules):
+            self._find_aliases()
+        homes = [_Place(_globals_of(each.module), each.name, each) for each in self._functions]
+        return [*homes, *self._aliases]
+
     def _find_aliases(self) -> None:
         """Find the libraries that have their own names for the functions, as IPython has for `open`."""
         modules = sys.modules.copy()
         self._n_modules = len(modules)
-        originals = {id(each): function for function in self._functions for each in _originals_of(function)}
+        originals = _by_id(self._functions)
         for module in modules.keys() - self._searched:
             self._searched.add(module)
-            names = _globals_of(module)
-            if originals.keys().isdisjoint(map(id, list(names.values()))):
-                continue
+            found = _aliases_in(modules[module], originals)
             # A changed global in one of the user's modules would be sent to the jobs.
-            if module not in _COMPILED and not is_users_module(module):
-                found = ((name, originals.get(id(value))) for name, value in list(names.items()))
-                self._aliases += (_Place(names, name, each) for name, each in found if each is not None)
+            if found and module not in _COMPILED and not is_users_module(module):
+                self._aliases += found
+
+
+class _Openers(_Wrappers):
+    """Also lets `pickle` find the original of `open`, which Python 3.11 looks for in `io`."""
+
+    def _wrap(self) -> None:
+        _OPEN.__module__ = "_io"
+        super()._wrap()
+
+    def _restore(self) -> None:
+        super()._restore()
+        _OPEN.__module__ = _MODULE_OF_OPEN
+
+
+class _OfOwnModules(_Wrappers):
+    """The names that some of the user's modules have for the functions. A reload may change those names."""
+
+    def __init__(self, functions: Collection[_Function], modules: Callable[[], Iterable[object]]) -> None:
+        super().__init__(functions)
+        self._modules = modules
+
+    def _places(self) -> list[_Place]:
+        originals = _by_id(self._functions)
+        places = []
+        for module in self._modules():
+            names: Any = namespace_of(module)
+            places += _aliases_in(module, originals)
+            # A job has its own copy of IPython's `open`, which holds the original among its globals.
+            found = names.get("open")
+            if type(found) is FunctionType and vars(found).get("__wrapped__") is _OPEN:
+                places.append(_Place(names, "open", originals[id(_OPEN)]))
+        return places
+
+
+def _own_modules() -> Iterable[object]:
+    return map(sys.modules.get, loaded_own_modules())
+
+
+def _aliases_in(module: object, originals: dict[int, _Function]) -> list[_Place]:
+    names: Any = namespace_of(module)
+    if originals.keys().isdisjoint(map(id, list(names.values()))):
+        return []
+    found = ((name, originals.get(id(value))) for name, value in list(names.items()))
+    return [_Place(names, name, function) for name, function in found if function is not None]
 
 
 def _globals_of(module: str) -> Any:
     return namespace_of(sys.modules.get(module))
 
 
-def _originals_of(function: _Function) -> list[object]:
+def _by_id(functions: Collection[_Function]) -> dict[int, _Function]:
+    return {id(each): function for function in functions for each in _originals_of(function)}
+
+
+def _originals_of(function: _Function) -> Iterator[object]:
+    """Yield what a module may have imported: the compiled function, or a patch of it, such as a worker's."""
     home = {"os": os.name, "io": "_io", "sqlite3": "_sqlite3"}.get(function.module)
-    names = _globals_of(home) if home else {}
-    return [names[function.name]] if function.name in names else []
+    if home is None:
+        return
+    for module in home, function.module:
+        found = _globals_of(module).get(function.name)
+        if issubclass(type(found), _Reporting):
+            found = found.__wrapped__
+        if found is not None:
+            yield found
 
 
 def _renew_lock() -> None:
@@ -197,8 +286,9 @@ def _renew_lock() -> None:
 _lock = RLock()
 posix.after_fork(_renew_lock)
 _of_the_process: Final = _Wrappers(_OF_THE_PROCESS)
-_opening: Final = _Wrappers(_OPENING)
+_opening: Final = _Openers(_OPENING)
 _with_effects: Final = _Wrappers(_WITH_EFFECTS)
+_of_own_modules: Final = _OfOwnModules((*_OPENING, *_WITH_EFFECTS), _own_modules)
 _avoiding: Final[set[object]] = set()
 """The running `instead_of_hook` blocks."""
 
@@ -230,14 +320,18 @@ def watching_settings(listener: accesses.Listener) -> AbstractContextManager[Non
 
 
 @contextlib.contextmanager
-def watching_files(listener: accesses.EventListener) -> Iterator[None]:
-    """Call `listener` with the events ``open`` and ``os.rename``."""
+def watching_files(listener: accesses.EventListener, copies: Iterable[object] = ()) -> Iterator[None]:
+    """Call `listener` with the events ``open`` and ``os.rename``.
+
+    `copies` are a job's own versions of modules, which have got their globals before the block.
+    """
     events = ("open", "os.rename")
     if not avoids_hook():
         with accesses.watching_events(listener, events):
             yield
         return
-    with accesses.receiving_events(listener, events), _opening.applied():
+    of_copies = _OfOwnModules(_OPENING, lambda: copies)
+    with accesses.receiving_events(listener, events), of_copies.applied(), _opening.applied():
         yield
 
 
@@ -250,6 +344,7 @@ def watching_effects(listener: accesses.EventListener) -> Iterator[None]:
         return
     with (
         accesses.receiving_events(listener),
+        _of_own_modules.applied(),  # the set-up function may be that of an editable package
         _opening.applied(),
         _with_effects.applied(),
         Patches() as patches,

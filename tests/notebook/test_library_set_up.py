@@ -1,9 +1,13 @@
 """What a notebook sets up in libraries reaches its jobs and returns from them, or a note names it."""
 
+import contextlib
+
 import pytest
 from support.cells import RUN
+from support.observing import HAS_HOOK, OBSERVED
 from support.projects import project
 from support.resuming import ALWAYS, CRASH, RETRIED, times_run
+from support.submitting import Submitter
 
 pytestmark = pytest.mark.slow
 
@@ -29,12 +33,13 @@ def init():
 NOTE = "could not be copied"
 
 
-def test_set_up_is_copied_or_named_and_never_done_twice(tmp_path):
+@pytest.mark.parametrize("mode", OBSERVED)
+def test_set_up_is_copied_or_named_and_never_done_twice(tmp_path, mode):
     packages = tmp_path / "site-packages"
     packages.mkdir()
     (packages / "library.py").write_text(LIBRARY)
     with project(tmp_path) as start:
-        k = start(PYTHONPATH=str(packages))
+        k = start(PYTHONPATH=str(packages), LAKESHORE_OBSERVE=mode)
         k.ok("import csv, library\nlibrary.LEVEL = 1\nlibrary.set_mode('dark')\ncsv.field_size_limit(999)")
         state = "library.LEVEL, library.mode(), csv.field_size_limit()"
         seen = k.run(RUN + state)
@@ -55,6 +60,42 @@ def test_set_up_is_copied_or_named_and_never_done_twice(tmp_path):
         assert "`library.init`" in seen.text
         assert "`library.api_key`" in seen.text
         assert (k.folder / "started").read_text() == "x"
+
+
+EFFECTS = {
+    "open": ("", "open('count', 'a').write('x')"),
+    "pathlib": ("import pathlib", "pathlib.Path('count').open('a').write('x')"),
+    "imported": ("from os import system", "system('printf x >> count')"),
+    "subprocess": ("import subprocess", "subprocess.run('printf x >> count', shell=True)"),
+}
+"""The imports of a module, and a line that adds a character to a file."""
+
+
+@pytest.fixture(scope="module", params=OBSERVED)
+def nb(request, tmp_path_factory):
+    root = tmp_path_factory.mktemp("effects")
+    with contextlib.closing(Submitter(root, "process", LAKESHORE_OBSERVE=request.param)) as submitter:
+        submitter.ok("%lakeshore worker start other")  # its patches are in the names that a module imports
+        yield submitter
+        assert submitter.kernel.value(HAS_HOOK) == (request.param == "all")
+
+
+@pytest.mark.variants("submit-installed-imported", "submit-editable-imported", "submit-installed-pathlib")
+@pytest.mark.parametrize("effect", EFFECTS)
+@pytest.mark.parametrize("kind", ["installed", "editable"])
+def test_a_submitted_call_repeats_no_set_up_that_had_an_effect(nb, kind, effect):
+    imports, line = EFFECTS[effect]
+    name = f"with_{effect}"
+    source = f"{imports}\ndef init():\n    {line}\ndef ready():\n    return True\n"
+    if kind == "installed":
+        (packages,) = nb.root.glob("env/lib/python*/site-packages")
+        (packages / f"{name}.py").write_text(source)
+        nb.enter({}, f"import {name} as library")
+    else:
+        nb.enter({f"lab/{name}.py": source}, f"from lab import {name} as library")
+    nb.ok("library.init()", "def work():\n    return library.ready()")
+    assert nb.call("work()") is True
+    assert (nb.folder / "count").read_text() == "x"
 
 
 HIDDEN = """

@@ -1,6 +1,7 @@
 """A plain kernel, ``run`` and ``submit`` treat the inputs in `support.same_inputs` alike."""
 
 import pytest
+from support.observing import HAS_HOOK
 from support.same_inputs import (
     assert_no_key_is_stored,
     assert_same_everywhere,
@@ -19,6 +20,13 @@ def notebook(tmp_path_factory):
         yield started
 
 
+@pytest.fixture(scope="module")
+def submitting(tmp_path_factory):
+    """A notebook that is observed only for ``submit``. A ``run`` cell would end that."""
+    with notebook_with_workers(tmp_path_factory.mktemp("light"), LAKESHORE_OBSERVE="submit") as started:
+        yield started
+
+
 @pytest.mark.variants(*ordinary(PROJECTS))
 @pytest.mark.parametrize("name", PROJECTS)
 def test_an_input_is_treated_alike(notebook, name):
@@ -29,6 +37,13 @@ def test_an_input_is_treated_alike(notebook, name):
 @pytest.mark.parametrize("name", PROJECTS)
 def test_an_input_is_treated_alike_with_resume(notebook, name):
     assert_same_everywhere(notebook, PROJECTS[name], ["resume"])
+
+
+@pytest.mark.variants(*ordinary(PROJECTS)[::3])
+@pytest.mark.parametrize("name", PROJECTS)
+def test_an_input_is_treated_alike_in_a_notebook_that_only_submits(submitting, name):
+    assert_same_everywhere(submitting, PROJECTS[name], ["thread", "process"])
+    assert submitting.ok(HAS_HOOK) == "False"
 
 
 def test_no_key_was_stored(notebook):

@@ -8,23 +8,28 @@ from support.call_situations import MODES, NET, ONCE, ROUND_TRIP, SITUATIONS, TR
 from support.editable import AUTORELOAD, write
 from support.far_plane import FarPlane
 from support.long_form import LONG
+from support.observing import OBSERVED, in_modes
 from support.submitting import Submitter
 
-WORKERS = ["thread", "detached", *(["process"] if LONG else [])]
+WORKERS = in_modes(thread="submit", detached="all") + (in_modes(process="submit") if LONG else [])
 
 
 @pytest.fixture(scope="module", params=WORKERS)
 def nb(request, tmp_path_factory):
-    with contextlib.closing(Submitter(tmp_path_factory.mktemp("calls"), request.param)) as submitter:
+    worker, mode = request.param
+    root = tmp_path_factory.mktemp("calls")
+    with contextlib.closing(Submitter(root, worker, LAKESHORE_OBSERVE=mode)) as submitter:
         yield submitter
 
 
-@pytest.fixture(scope="module")
-def far(tmp_path_factory):
+@pytest.fixture(scope="module", params=in_modes(server="submit"))
+def far(request, tmp_path_factory):
     """A notebook whose worker belongs to a server, and does not have the editable package."""
+    worker, mode = request.param
     root = tmp_path_factory.mktemp("far")
     with contextlib.closing(FarPlane(root / "server")) as plane:
-        with contextlib.closing(Submitter(root, "server", LAKESHORE_URL=plane.direct_url)) as submitter:
+        env = {"LAKESHORE_URL": plane.direct_url, "LAKESHORE_OBSERVE": mode}
+        with contextlib.closing(Submitter(root, worker, **env)) as submitter:
             submitter.url = plane.direct_url
             yield submitter
 
@@ -56,13 +61,15 @@ def test_a_worker_without_the_files_gives_it_too(far, name):
         hidden.rename(repository)
 
 
-def test_the_automatic_worker_gives_it_too(tmp_path):
+@pytest.mark.variants("submit")
+@pytest.mark.parametrize("mode", OBSERVED)
+def test_the_automatic_worker_gives_it_too(tmp_path, mode):
     names = [
         "a notebook's class is pickled",
         "a neighbor is imported in the function",
         "the call sets an editable global",
     ]
-    with contextlib.closing(Submitter(tmp_path, "automatic")) as nb:
+    with contextlib.closing(Submitter(tmp_path, "automatic", LAKESHORE_OBSERVE=mode)) as nb:
         for files, cell, call, result, _ in map(SITUATIONS.get, names):
             nb.enter(files, cell)
             assert nb.call(call) == result

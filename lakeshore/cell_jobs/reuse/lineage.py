@@ -141,6 +141,10 @@ class Lineage:
             if started is not None:
                 record = self.history.enter(started.result, started.code, started.statement)
                 self._running = _Running(None, record, None, time.monotonic())
+            if missed.has_plain_code:
+                from lakeshore.cell_jobs.reuse.late_effects import add_unseen_effects  # few kernels need it
+
+                add_unseen_effects(self._shell, self.history, cells)
         missed.cells.clear()
         self._job = None
         self._has_loaded = False

@@ -15,6 +15,7 @@ from typing import Any, Final
 from lakeshore import wire
 from lakeshore.base.file_version import FileVersion
 from lakeshore.errors import ClaimLost, JobCancelled
+from lakeshore.functions.project import running
 from lakeshore.shipping.hidden import is_hidden
 from lakeshore.tracking import accesses, native, wrapped_calls
 from lakeshore.worker import output
@@ -41,8 +42,10 @@ class PlainWrites:
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
         """Report the writes of the block, both while it runs and at its end."""
+        job = running.current()
+        copies = [] if job is None else list(job.modules.values())
         try:
-            with native.reporting(), wrapped_calls.watching_files(self._on_event):
+            with native.reporting(), wrapped_calls.watching_files(self._on_event, copies):
                 accesses.skip_reads(self._on_event)
                 yield
         finally:

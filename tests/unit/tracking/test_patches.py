@@ -13,7 +13,7 @@ from IPython.core.interactiveshell import InteractiveShell
 
 import lakeshore.joblib  # noqa: F401 - it registers the backend
 from lakeshore import Dispatch, SyncQueue
-from lakeshore.cell_jobs.reuse.lineage import Lineage
+from lakeshore.cell_jobs.reuse.light_record import LightRecord
 from lakeshore.tracking.accesses import watching
 from lakeshore.tracking.patches import reporting_looks
 
@@ -86,7 +86,7 @@ def test_a_study_sees_a_check_through_an_imported_name_and_leaves_no_patch(tmp_p
 
 
 class Shell:
-    """What `Lineage` needs of a shell. A real one cannot exist twice in a process."""
+    """What `LightRecord` needs of a shell. A real one cannot exist twice in a process."""
 
     run_code = InteractiveShell.run_code
 
@@ -97,13 +97,13 @@ class Shell:
 def test_each_shell_is_restored_by_itself_and_urandom_by_the_last():
     before = os.urandom, random._urandom
     first, second = Shell(), Shell()
-    lineages = [Lineage(first), Lineage(second)]
-    for lineage in lineages:
-        lineage.start()
-    lineages[0].stop()
+    records = [LightRecord(first), LightRecord(second)]
+    for record in records:
+        record.start()
+    records[0].stop()
     assert ("run_code" in vars(first), "run_code" in vars(second)) == (False, True)
     assert type(os.urandom) is not type(len)
-    lineages[1].stop()
+    records[1].stop()
     assert "run_code" not in vars(second)
     assert (os.urandom, random._urandom) == before
 
@@ -113,7 +113,7 @@ def test_a_read_only_method_of_the_shell_is_left_alone():
         run_code = property(lambda self: print)
 
     shell = Frozen()
-    lineage = Lineage(shell)
-    lineage.start()
+    record = LightRecord(shell)
+    record.start()
     assert shell.run_code is print
-    lineage.stop()
+    record.stop()
