@@ -89,7 +89,7 @@ def _sets_variables(code: CodeType) -> bool:
 def _is_harmless(use: Instruction, following: Sequence[Instruction]) -> bool:
     """Return whether a use of the environment only reads it, or assigns a variable in `_READ_LATER`."""
     if use.opname == "IMPORT_FROM":
-        return following[0].argval == use.argval  # the uses of another name would go unnoticed
+        return bool(following[0].argval == use.argval)  # the uses of another name would go unnoticed
     if use.opname in ("STORE_NAME", "STORE_GLOBAL", "STORE_FAST"):
         return True
     if len(following) < 2 or not use.opname.startswith("LOAD_") or use.opname == "LOAD_CONST":

@@ -153,6 +153,14 @@ def test_a_late_sweep_that_depends_on_changed_files_asks_for_a_restart(start, ca
     assert start().value(HAS_HOOK) is True
 
 
+def test_a_late_sweep_names_the_calls_whose_effects_it_cannot_know(start):
+    k = start()
+    k.ok("import sys\nn = 5000", "nothing = sys.setrecursionlimit(n)", "other = len('unrelated')")
+    seen = k.run("%%lakeshore run --grid n=[3000]\nresult = n")
+    assert "do not repeat `nothing = sys.setrecursionlimit(n)` (cell" in seen.text
+    assert "unrelated" not in seen.text
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [4, 5, 7])  # most others change files, and must restart
 def test_a_late_sweep_of_a_generated_notebook_equals_run_all(start, plain, seed):

@@ -19,10 +19,8 @@ from lakeshore.cell_jobs.reuse.history.recorder import History
 from lakeshore.cell_jobs.reuse.history.records import ANY_FILE, Executed, Execution
 from lakeshore.cell_jobs.reuse.reach import Reach
 
-_OBSTACLE: Final = (
-    "may have changed files while the kernel was observed only for submit. "
-    "Restart the kernel and run all cells"
-)
+UNSEEN_FILES: Final = "may have changed files while the kernel was observed only for submit"
+"""The obstacle of such a statement."""
 _CHANGES_FILES: Final = re.compile(
     r"(save(?!fig)|write)\w*|dump|to_?(csv|json|parquet|pickle|feather|hdf|file|netcdf|zarr|excel)"
     r"|mkdir|makedirs|touch|unlink|rmdir|rmtree|copy(file|tree|2)|extractall|unpack_archive|urlretrieve"
@@ -53,7 +51,7 @@ def _add_effects(record: Executed, code: _Code, values: dict[str, Any]) -> bool:
     if record.obstacle is not None or record.effect is not None or not code.may_change_files(record):
         return bool(growing)
     record.changes.add(ANY_FILE)
-    record.obstacle = _OBSTACLE
+    record.obstacle = UNSEEN_FILES
     return True
 
 

@@ -103,6 +103,8 @@ class Lineage:
         For the files that plain statements have most recently overwritten or removed, when they did.
     late_since : float or None
         When it began to follow, if plain statements had run by then. See `late_start`.
+    missed_counts : set of int
+        The numbers of the cells that had run by then.
     """
 
     def __init__(self, shell: Any, light: LightRecord) -> None:
@@ -112,6 +114,7 @@ class Lineage:
         self.set_by_imports = light.set_by_imports
         self.replaced: dict[str, float] = {}
         self.late_since: float | None = None
+        self.missed_counts: set[int] = set()
         self._shell = shell
         self._light = light
         self._modules = ModuleStates()
@@ -134,6 +137,7 @@ class Lineage:
         started = self._light.running
         if missed.has_plain_code:
             self.late_since = time.time()
+            self.missed_counts = {cell.count for cell in missed.cells}
         with self._never_failing():
             current = None if started is None else missed.cell_of(started)
             cells = [execution_of(cell, self._shell.user_ns) for cell in missed.cells if cell is not current]

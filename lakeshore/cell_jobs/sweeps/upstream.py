@@ -82,7 +82,9 @@ class Upstream:
         self.repeats_effects = repeats_effects
         self._shares_files = shares_files
         self._namespace = shell.user_ns
-        history = session_of(shell).lineage.history
+        lineage = session_of(shell).lineage
+        history = lineage.history
+        self._missed_counts = lineage.missed_counts
         self._history = Completed(shell, history)
         self._states = packed_states(labelled(generators.states()))
         self._unsent = {name for name, value in self._namespace.items() if _is_only_in_worker(value)}
@@ -337,12 +339,17 @@ class Upstream:
         created_and_changed = record.assigns & Intent(record.tree().body, ()).targets
         return not (self._own - self._reads).isdisjoint(record.changes | created_and_changed)
 
+    def _may_act_unseen(self, record: Executed) -> bool:
+        """Return whether a statement discards a call's result, or has made a call that was not observed."""
+        is_missed = record.count in self._missed_counts
+        return record.calls_for_effect or (is_missed and bool(Intent(record.tree().body, ()).calls))
+
     def _unverified(self) -> list[str]:
         """Return the sentences that name the dependent statements whose effects may have gone unseen."""
         notes = []
         dependent = [node.record for node in self._flow.nodes if node.causes]
         repeated = set(self.repeated())
-        calls = [each for each in dependent if each.calls_for_effect and not each.effect]
+        calls = [each for each in dependent if self._may_act_unseen(each) and not each.effect]
         omitted = [each for each in calls if each not in repeated and not self._is_superseded(each)]
         if omitted:
             notes.append(

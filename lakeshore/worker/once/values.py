@@ -22,6 +22,7 @@ from lakeshore.base.locks import RLock
 from lakeshore.base.once_hooks import Borrower
 from lakeshore.base.warning import warn_user
 from lakeshore.errors import CaptureError
+from lakeshore.functions.project.fingerprints import Fingerprint
 from lakeshore.functions.project.import_path import stamp_of
 from lakeshore.planes.place import working_folder
 from lakeshore.worker import os_process
@@ -170,7 +171,7 @@ def _kept_for(call: _Call, loader: _Loader, job: Borrower | None) -> _Kept:
     return kept
 
 
-def _checksum(call: _Call, value: object) -> checksums.Fingerprint:
+def _checksum(call: _Call, value: object) -> Fingerprint:
     try:
         return checksums.checksum(value)
     except Exception as error:

@@ -39,7 +39,7 @@ def give_up() -> NoReturn:
 
 def _guard(entries: Iterable[str], patches: Patches, _: ModuleType) -> None:
     for entry in entries:
-        module, _, name = entry.partition(":")
+        module, name = entry.split(":")
         patches.add(functools.partial(sys.modules.get, module), name, _refusing)
 
 
