@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from support.long_form import LONG
 
-from lakeshore.notebook.panels.surface import BYTES_PER_SECOND
+from lakeshore.notebook.panels.surface import BYTES_PER_SECOND, STAND_IN_BYTES
 
 BENCHMARKS = Path(__file__).parents[2] / "benchmarks"
 
@@ -19,4 +19,5 @@ def test_the_panel_of_many_busy_jobs_costs_little(monkeypatch: pytest.MonkeyPatc
 
     cost = sweep_panel.measure(300, 10, 8 if LONG else 3)
     # Below its limit, the rate depends on how many jobs end between two updates, which varies.
-    assert cost.n_bytes < 300_000 + BYTES_PER_SECOND * cost.seconds, cost
+    rate = 2 * BYTES_PER_SECOND + STAND_IN_BYTES  # the table, the plot and the stand-in have their own limits
+    assert cost.n_bytes < 300_000 + rate * cost.seconds, cost

@@ -40,7 +40,7 @@ FIRST_TICK_SECONDS = 0.025
 MESSAGES_PER_SECOND = 50
 """Limit for all panels together. A browser needs 5 to 10 ms for each message, and queues the rest."""
 BYTES_PER_SECOND = 80_000
-"""Limit for one panel. A larger panel is updated less often."""
+"""Limit for each part of a panel, such as its table. A larger part is updated less often."""
 PLOT_SECONDS = 0.5
 """Minimum interval between updates of the plots, and of the folded details."""
 SPARING_PLOT_SECONDS = 1.4
