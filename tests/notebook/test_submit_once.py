@@ -78,6 +78,17 @@ def test_an_edit_of_a_module_that_the_loader_uses_loads_again(nb, file, imports,
     assert loads(nb) == ["a", "a"]
 
 
+@pytest.mark.long
+def test_an_edit_of_a_module_that_a_library_imports_by_name_loads_again(nb):
+    cell = "import pkgutil, zoo\nfrom lakeshore import run\n"
+    cell += "def get(): return run.once(pkgutil.resolve_name, 'zoo:N')"
+    nb.enter({"zoo.py": "N = 1"}, cell)
+    assert nb.call("get()") == 1
+    nb.write({"zoo.py": "N = 22"})
+    nb.ok("importlib.reload(zoo)")
+    assert nb.call("get()") == 22
+
+
 def test_a_changed_setting_in_a_module_loads_again(nb):
     cell = "import settings_file\nfrom lakeshore import run\ndef get(): return run.once(load, 'a')"
     nb.enter({"settings_file.py": "N = 1"}, LOADER.format(value="settings_file.N"), cell)
@@ -95,6 +106,60 @@ def test_a_value_that_cannot_get_the_classes_of_the_job_is_loaded_again_with_a_w
     nb.enter({}, LOADER.format(value="{'mode': Mode.FAST}"), cell)
     assert [nb.call("get()"), nb.call("get()")] == [True, True]
     assert "its value holds a member of your enum Mode" in nb.log()
+
+
+@pytest.mark.variants(first=2)
+@pytest.mark.parametrize(
+    "value, change",
+    [
+        ("getattr(zoo, name)()", None),
+        ("int(os.environ['SIZE'])", "os.environ['SIZE'] = '2'"),
+        ("importlib.import_module('z' + 'o' * len(name * 2)).a()", None),
+        ("getattr(zoo, name.upper())", "zoo.A = 2"),
+        ("globals()[name]()", "def a(): return 2"),
+        ("int(os.getenv(VARIABLE))", "os.environ['SIZE'] = '2'"),
+    ],
+)
+def test_a_change_of_what_the_loader_looks_up_by_name_loads_again(nb, value, change):
+    cell = (
+        "import zoo\nfrom lakeshore import run\nVARIABLE = 'SIZE'\nos.environ['SIZE'] = '1'\n"
+        "def a(): return 1\ndef get(): return run.once(load, 'a')"
+    )
+    nb.enter({"zoo.py": "A = 1\ndef a(): return 1"}, LOADER.format(value=value), cell)
+    assert nb.call("[get(), get()]") == [1, 1]
+    if change is None:
+        nb.write({"zoo.py": "A = 1\ndef a(): return 2"})
+    nb.ok(change or "importlib.reload(zoo)")
+    assert nb.call("[get(), get()]") == [2, 2]
+    assert loads(nb) == ["a", "a"]
+
+
+@pytest.mark.variants(first=2)
+@pytest.mark.parametrize(
+    "value, n_loads",
+    [
+        ("[lambda: seen[0]]", 3),
+        ("[lambda: os.path.basename(f'/{len(name)}') and None]", 1),
+        ("[lambda: scales.N]", 3),
+        ("[(lambda module: lambda: module.N)(scales)]", 3),
+    ],
+    ids=["a global", "only libraries", "a module", "a closure"],
+)
+def test_a_function_in_the_value_never_uses_the_globals_of_an_earlier_job(nb, value, n_loads):
+    cell = """
+import scales
+from lakeshore import run
+seen = []
+def get(n):
+    [hook] = run.once(load, "a")
+    seen.append(n)
+    scales.N = n
+    return hook() or n
+"""
+    nb.enter({"scales.py": "N = 0"}, LOADER.format(value=value), cell)
+    assert [nb.call(f"get({n})") for n in (1, 2, 3)] == [1, 2, 3]
+    assert len(loads(nb)) == n_loads
+    assert ("run.once calls __main__.load again" in nb.log()) is (n_loads > 1)
 
 
 def test_a_function_that_resumes_keeps_it_too(nb):

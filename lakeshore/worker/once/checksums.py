@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Collection, Iterable
 from types import CodeType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, Final
 
-from lakeshore.analysis import bytecode, parts
+from lakeshore.analysis import bytecode, dynamic, parts
 from lakeshore.analysis.code_objects import function_content
 from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.modules import (
     is_own,
     is_standard_or_ours,
     is_users_module,
+    loaded_own_modules,
     names_installed_module,
     namespace_of,
 )
@@ -22,6 +24,11 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
 from lakeshore.functions.project import running, sources
 from lakeshore.functions.project.fingerprints import Fingerprint, Hash, Reader
+from lakeshore.functions.project.mentions import IMPORTS_BY_NAME
+
+_TAKES_ANY_ATTRIBUTE: Final = frozenset({"getattr", "vars", "__dict__", "attrgetter", "methodcaller", "eval"})
+_OF_IPYTHON: Final = frozenset({"In", "Out", "exit", "quit", "get_ipython", "open"})
+_LONGEST_NAME: Final = 200
 
 
 def checksum(value: object) -> Fingerprint:
@@ -52,7 +59,7 @@ class _ContentReader(Reader):
         """Make equal strings and sets alike, whichever of them are the same object."""
         kind = type(obj)
         if kind is str:
-            return bytearray(obj.encode("utf-8", "surrogatepass"))  # type: ignore[attr-defined]
+            return _of_text(obj)  # type: ignore[arg-type]
         if (kind is set or kind is frozenset) and ATOMS.issuperset(map(type, obj)):  # type: ignore[call-overload]
             return kind.__name__, sorted(map(repr, obj))  # type: ignore[call-overload]
         return None
@@ -74,6 +81,14 @@ class _ContentReader(Reader):
         return super()._way_for(obj)
 
 
+def _of_text(text: str) -> object:
+    """Return a string, with the value of the environment variable that it may name."""
+    encoded = bytearray(text.encode("utf-8", "surrogatepass"))
+    if len(text) <= _LONGEST_NAME and text.isidentifier() and text in os.environ:
+        encoded += b"=" + os.fsencode(os.environ.get(text, ""))
+    return encoded
+
+
 def _of_class(cls: type) -> object:
     if not is_users(cls.__module__):
         return cls.__module__, cls.__qualname__
@@ -93,13 +108,30 @@ def _of_function(function: FunctionType) -> object:
     if not is_users(names.get("__name__")):
         wrapped = vars(function).get("__wrapped__")
         held = parts.closure_of(function) if wrapped is None else wrapped
-        return function.__module__, function.__qualname__, code, held
-    read = {name: names[name] for name in sorted(bytecode.globals_read(code)) if name in names}
+        importable = _own_sources(_own_modules()) if function.__name__ in IMPORTS_BY_NAME else {}
+        return function.__module__, function.__qualname__, code, held, importable
+    words = bytecode.identifiers(code)
+    wanted = _public_names(names) if dynamic.reads_any_global(code) else bytecode.globals_read(code)
+    read = {name: names[name] for name in sorted(wanted) if name in names}
     held = [function.__defaults__, function.__kwdefaults__, parts.closure_of(function)]
-    imported = _own_sources(modules_imported(code, names.get("__package__") or ""))
+    imports = [*modules_imported(code, names.get("__package__") or "")]
+    imported = _own_sources(imports if words.isdisjoint(IMPORTS_BY_NAME) else [*imports, *_own_modules()])
     modules = [*read.values(), *parts.closure_of(function).values()]
     namespaces = [*map(_names_if_users, modules), *map(names_in_module, imported)]
-    return code, read, held, imported, _attributes(namespaces, bytecode.identifiers(code))
+    attributes = _attributes(namespaces, words if words.isdisjoint(_TAKES_ANY_ATTRIBUTE) else None)
+    variables = [] if words.isdisjoint(("environ", "getenv")) else sorted(bytecode.string_literals(code))
+    return code, read, held, imported, attributes, variables
+
+
+def _public_names(names: Any) -> list[str]:
+    return [name for name in list(names) if type(name) is str and name[:1] != "_" and name not in _OF_IPYTHON]
+
+
+def _own_modules() -> Iterable[str]:
+    """Return the user's modules that the calling code may import by a name which it computes."""
+    job = running.current()
+    names = loaded_own_modules() if job is None else [*job.bundle.modules, *job.copies]
+    return (name for name in names if name != "__main__")
 
 
 def _names_if_users(value: object) -> Any:
@@ -109,15 +141,16 @@ def _names_if_users(value: object) -> Any:
     return names_in_module(str(name)) if is_own(value) or is_users(name) else {}
 
 
-def _attributes(namespaces: list[Any], used: Collection[str]) -> list[object]:
-    """Return the globals of the user's modules that code may use, such as ``config.MODEL``."""
+def _attributes(namespaces: list[Any], used: Collection[str] | None) -> list[object]:
+    """Return the globals of the user's modules that code may use, such as ``config.MODEL``, or else all."""
     found: list[object] = []
     seen = set()
     for names in namespaces:  # the list grows in this loop
         if id(names) in seen:
             continue
         seen.add(id(names))
-        values = {name: names[name] for name in sorted(used) if name in names and name[:2] != "__"}
+        wanted = sorted(map(str, list(names)) if used is None else used)
+        values = {name: names[name] for name in wanted if name in names and name[:2] != "__"}
         namespaces += filter(None, map(_names_if_users, values.values()))
         found += values.items()
     return found

@@ -28,6 +28,7 @@ from lakeshore.planes.place import working_folder
 from lakeshore.worker import os_process
 from lakeshore.worker.children import gpu_use, process
 from lakeshore.worker.once import checksums, classes
+from lakeshore.worker.once.classes import Tie
 
 _WAIT_SECONDS: Final = 0.05
 """A thread that waits for another one's load can be cancelled this often."""
@@ -55,6 +56,8 @@ class _Kept:
     ----------
     classes : set of type
         The user's classes of which it has instances.
+    ties : list of Tie
+        The globals that the user's functions within it use.
     files : dict
         The version of each file that an argument names.
     opaque : object
@@ -66,6 +69,7 @@ class _Kept:
     arguments: Hashable
     value: object
     classes: set[type]
+    ties: list[Tie]
     files: dict[str, FileVersion | None]
     opaque: object
     borrowers: list[Borrower] = field(default_factory=list)
@@ -162,9 +166,10 @@ def _kept_for(call: _Call, loader: _Loader, job: Borrower | None) -> _Kept:
     if kept is None:
         value = _load(call)
         version.checksums.add(_checksum(call, call.loader).number)
-        own_classes = set(map(type, classes.contents_of(value).instances))
+        contents = classes.contents_of(value)
+        own_classes = set(map(type, contents.instances))
         opaque = None if all(each.is_complete for each in given) else call
-        kept = _Kept(arguments, value, own_classes, _files_named(call), opaque)
+        kept = _Kept(arguments, value, own_classes, contents.ties, _files_named(call), opaque)
         version.values.append(kept)
     if job is not None and job not in kept.borrowers:
         kept.borrowers = [job, *(each for each in kept.borrowers if each.ended_at == math.inf)]
@@ -223,17 +228,20 @@ def _suits(kept: _Kept, call: _Call, version: _Version, arguments: Hashable, job
     """Return whether a value is that of a call, after giving it the caller's classes if necessary."""
     if kept.arguments != arguments:
         return False
-    if all(classes.successor_of(each) is each for each in kept.classes):
+    is_new_job = job is not None and job not in kept.borrowers
+    outdated = next((each.description for each in kept.ties if is_new_job and not each.is_current), None)
+    if outdated is None and all(classes.successor_of(each) is each for each in kept.classes):
         return True
     if any(each.ended_at == math.inf and each is not job for each in kept.borrowers):
         return False  # a job on another thread needs the present classes
     contents = classes.contents_of(kept.value)
-    obstacle = classes.renew(contents)
+    obstacle = outdated or classes.renew(contents)
     if obstacle is not None:
         version.values.remove(kept)
         warn_user(
             f"run.once calls {call.name} again, because its value holds {obstacle}. Each job has its own "
-            "copies of the classes in a notebook. To keep the value, move them into an editable package"
+            "copies of a notebook's classes and globals. To keep the value, move that code into an editable "
+            "package"
         )
         return False
     kept.classes = set(map(type, contents.instances))
