@@ -1,12 +1,14 @@
 """Finds code whose effect may depend on whether a library has already been imported.
 
-Libraries read environment variables while they are imported, and some modules must come before a library. A
-false alarm only costs time, so whatever is not recognized as harmless counts.
+Libraries read environment variables while they are imported, and some modules must come before a library. An
+import may also draw random numbers or add warning filters. A false alarm only costs time, so a use of the
+environment counts unless it is recognized as harmless.
 """
 
 from __future__ import annotations
 
 import functools
+import itertools
 import re
 from collections.abc import Collection, Sequence
 from dis import Instruction
@@ -14,13 +16,19 @@ from types import CodeType
 from typing import Final
 
 from lakeshore.analysis import bytecode
+from lakeshore.analysis.modules import is_standard_or_ours
 from lakeshore.analysis.parsing import compile_source
 
 _ENVIRONMENTS: Final = frozenset({"environ", "environb", "os.environ"})
 _READERS: Final = frozenset({"get", "copy", "items", "keys", "values"})
 _WRITERS: Final = frozenset({"putenv", "unsetenv", "load_dotenv", "setup_root", "setdlopenflags"})
-_RUNNERS: Final = frozenset({"run_path", "run_module", "run_line_magic", "run_cell_magic", "exec"})
+_RUNNERS: Final = frozenset(
+    {"run_path", "run_module", "run_line_magic", "run_cell_magic", "exec", "exec_module", "load_module"}
+)
 """Functions that run code which cannot be examined."""
+_PREPARES: Final = re.compile(r"[Ss]eed|simplefilter|setLevel|sched_setaffinity|cpu_affinity|addsitedir")
+"""Names of functions whose effect an import that follows them may use or undo."""
+_PREPARING_SIGNS: Final = re.compile(rf"{_PREPARES.pattern}|filterwarnings|sys\.path".encode())
 _READ_LATER: Final = re.compile(
     r"PATH|PYTHON(PATH|HASHSEED)|(DY)?LD_LIBRARY_PATH"  # only new processes read these
     r"|CUBLAS_WORKSPACE_CONFIG|CUDA_(VISIBLE_DEVICES|DEVICE_ORDER|LAUNCH_BLOCKING)"  # at a GPU's first use
@@ -35,13 +43,16 @@ _CACHED: Final = 4096
 def code_steers(code: CodeType) -> bool:
     """Return whether the user's code, or the code within it, may change how a library is imported."""
     codes = bytecode.all_codes(code)
-    return any(_sets_variables(each) or not _RUNNERS.isdisjoint(each.co_names) for each in codes)
+    has_runner = any(not _RUNNERS.isdisjoint(each.co_names) for each in codes)
+    return has_runner or any(map(_sets_variables, codes)) or any(map(_prepares_import, codes))
 
 
 @functools.lru_cache(maxsize=_CACHED)
 def source_steers(source: bytes) -> bool:
     """Like `code_steers`, for the source of one of the user's modules."""
-    code = compile_source(source) if _SIGNS.search(source) else None
+    sign = _PREPARING_SIGNS.search(source)
+    may_prepare = sign is not None and source.rfind(b"import ") > sign.start()
+    code = compile_source(source) if may_prepare or _SIGNS.search(source) else None
     return code is not None and code_steers(code)
 
 
@@ -73,6 +84,19 @@ def _run_by_import(module: CodeType) -> list[CodeType]:
 def _names_any(code: CodeType, libraries: Collection[str]) -> bool:
     groups = (each if type(each) in (tuple, frozenset) else (each,) for each in code.co_consts)
     return any(type(text) is str and text in libraries for group in groups for text in group)
+
+
+def _prepares_import(code: CodeType) -> bool:
+    """Return whether `code` itself imports a library after it has set a seed, the import path or the like."""
+    steps = bytecode.instructions(code)
+    imports = (n for n, step in enumerate(steps) if step.opname == "IMPORT_NAME")
+    last = max((n for n in imports if not is_standard_or_ours(steps[n].argval)), default=0)
+    used = [step.argval for step in steps[:last] if step.opname.startswith("LOAD_")]
+    words = [each for each in used if type(each) is str]
+    # The top level of a module has already changed the notebook's path, which the job gets.
+    changes_path = bytecode.is_function(code) and ("sys", "path") in itertools.pairwise(words)
+    raises_warnings = {"filterwarnings", "error"}.issubset(words)
+    return changes_path or raises_warnings or any(map(_PREPARES.search, words))
 
 
 def _sets_variables(code: CodeType) -> bool:

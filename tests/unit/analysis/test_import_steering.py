@@ -24,6 +24,14 @@ STEERING = [
     "from os import environ\nenviron['MODE'] = '1'",
     "os.putenv('MODE', '1')",
     "dotenv.load_dotenv()",
+    "spec.loader.exec_module(module)",
+    "random.seed(0)\nimport lightning",
+    "set_seed(0)\nfrom lab import models",
+    "set_seed(0)\nfrom . import models",
+    "warnings.simplefilter('error')\nimport numpy",
+    "warnings.filterwarnings('error')\nimport numpy",
+    "logging.getLogger('transformers').setLevel(10)\nimport transformers",
+    "os.sched_setaffinity(0, {0})\nimport polars",
 ]
 HARMLESS = [
     "rank = os.environ.get('RANK', 0)",
@@ -36,11 +44,21 @@ HARMLESS = [
     "os.environ['PYTHONHASHSEED'] = str(seed)",
     "os.environ.setdefault('CUBLAS_WORKSPACE_CONFIG', ':4096:8')",
     "environment = make('an environ of agents')",
+    "import torch\ntorch.manual_seed(0)",
+    "random.seed(0)\nimport json",
+    "from lab import set_seed\nimport torch",
+    "warnings.filterwarnings('ignore')\nimport torch",
 ]
 
 
 def in_function(statement):
     return "def f(name, value):\n" + "".join(f"    {line}\n" for line in statement.splitlines())
+
+
+def test_a_change_of_the_import_path_counts_only_in_a_function():
+    statement = "sys.path.insert(0, 'vendor')\nimport networkx"
+    assert source_steers(in_function(statement).encode())
+    assert not source_steers(statement.encode())
 
 
 @pytest.mark.parametrize("statement", STEERING)
