@@ -136,13 +136,16 @@ WITH_FILES = {
     ),
     "a module": ("import preparing", "size = preparing.prepare(n)", "result = len(glob.glob('*.part'))"),
     "a cache": ("if not os.path.exists('c'): Path('c').write_text(str(n))", "result = int(open('c').read())"),
+    "exec": ("exec('m = 2 * n')", "result = n, m"),
+    "an output": ("2 * n", "m = _", "result = n, m"),
+    "a script": ("Path('s.py').write_text('m = 2 * n')", "%run -i s.py", "result = n, m"),
     "a move": ("Path('a').touch()", "os.rename('a', f'{n}.part')", "result = int(glob.glob('*.part')[0][0])"),
 }
 
 
-@pytest.mark.variants("a module")
+@pytest.mark.variants("a module", "exec")
 @pytest.mark.parametrize("case", WITH_FILES)
-def test_a_late_sweep_that_depends_on_changed_files_asks_for_a_restart(start, case):
+def test_a_late_sweep_that_depends_on_unseen_effects_asks_for_a_restart(start, case):
     *earlier, last = WITH_FILES[case]
     k = start()
     (k.folder / "preparing.py").write_text(WITH_FILES["a function"][0])

@@ -1,7 +1,8 @@
 """Keep a sweep from relying on the cells that have run before the kernel began to observe them for `run`.
 
 A job of a sweep must not find the files that the notebook has made from its own value. Only an observation
-shows which files those are, so no job may repeat an unobserved statement whose code seems to change any.
+shows which files those are, so no job may repeat an unobserved statement whose code seems to change any. The
+same holds for a statement that uses variables which its code does not name.
 """
 
 from __future__ import annotations
@@ -13,14 +14,19 @@ from collections.abc import Collection
 from types import ModuleType
 from typing import Any, Final
 
+from lakeshore.analysis.cell_names import CellNames
+from lakeshore.analysis.parsing import parse_source
 from lakeshore.analysis.scopes import DEFINITIONS
 from lakeshore.cell_jobs.reuse.history.inferred import Completed
 from lakeshore.cell_jobs.reuse.history.recorder import History
 from lakeshore.cell_jobs.reuse.history.records import ANY_FILE, Executed, Execution
 from lakeshore.cell_jobs.reuse.reach import Reach
+from lakeshore.cell_jobs.reuse.survey import CODE
 
-UNSEEN_FILES: Final = "may have changed files while the kernel was observed only for submit"
+UNSEEN: Final = "may have changed files or variables while the kernel was observed only for submit"
 """The obstacle of such a statement."""
+_OUTPUT: Final = re.compile(r"_{1,3}|_\d+|Out|_oh")
+_ASSIGNS_ANY: Final = re.compile(r"""\b(exec|globals|locals)\(|run_line_magic\(['"]run['"]""")
 _CHANGES_FILES: Final = re.compile(
     r"(save(?!fig)|write)\w*|dump|to_?(csv|json|parquet|pickle|feather|hdf|file|netcdf|zarr|excel)"
     r"|mkdir|makedirs|touch|unlink|rmdir|rmtree|copy(file|tree|2)|extractall|unpack_archive|urlretrieve"
@@ -48,10 +54,30 @@ def _add_effects(record: Executed, code: _Code, values: dict[str, Any]) -> bool:
     """Add what a statement may have done unnoticed, and return whether there is any such thing."""
     growing = {name for name in record.may_change if issubclass(type(values.get(name)), defaultdict)}
     record.changes |= growing  # a lookup may have added a key
-    if record.obstacle is not None or record.effect is not None or not code.may_change_files(record):
-        return bool(growing)
-    record.changes.add(ANY_FILE)
-    record.obstacle = UNSEEN_FILES
+    has_unnamed = _add_unnamed(record, values)
+    has_files = record.obstacle is None and record.effect is None and code.may_change_files(record)
+    if has_files:
+        record.changes.add(ANY_FILE)
+    if has_files or has_unnamed:
+        record.obstacle = record.obstacle or UNSEEN
+    return bool(growing) or has_files or has_unnamed
+
+
+def _add_unnamed(record: Executed, values: dict[str, Any]) -> bool:
+    """Add the variables that a statement may use without naming them, and return whether there are any."""
+    tree = record.tree()
+    if all(isinstance(each, DEFINITIONS) for each in tree.body):
+        return False
+    reads_output = any(map(_OUTPUT.fullmatch, record.reads - record.writes))
+    reads_any = reads_output or CellNames(tree, parse_source, 0).reads_any
+    assigns_any = _ASSIGNS_ANY.search(record.source) is not None
+    if not reads_any and not assigns_any:
+        return False
+    data = {name for name, value in values.items() if name[:1] != "_" and not issubclass(type(value), CODE)}
+    if reads_any:
+        record.reads |= data
+    if assigns_any:
+        record.changes |= data
     return True
 
 

@@ -12,7 +12,7 @@ from lakeshore.analysis.syntax import last_name
 from lakeshore.base.credentials import is_certain_credential, is_possible_credential
 from lakeshore.cell_jobs.client.code import refusal_of
 from lakeshore.cell_jobs.reuse.history.records import FILE, Executed
-from lakeshore.cell_jobs.reuse.late_effects import UNSEEN_FILES
+from lakeshore.cell_jobs.reuse.late_effects import UNSEEN
 from lakeshore.cell_jobs.reuse.survey import survey
 
 RUN_ALL: Final = "Restart the kernel, run the cells above this one, and start the sweep again."
@@ -33,7 +33,7 @@ def refusal(record: Executed, inputs: dict[str, Any], *, repeats_effects: bool) 
     magics = (magic_of(node) for node in ast.walk(record.tree()) if isinstance(node, ast.Call))
     is_for_kernel = any(map(refusal_of, filter(None, magics)))
     obstacle = record.obstacle or ("only works in the kernel" if is_for_kernel else None)
-    if obstacle == UNSEEN_FILES:
+    if obstacle == UNSEEN:
         return f"{start} {obstacle}. {RUN_ALL}"
     if obstacle is not None:
         return f"{start} {obstacle}. Create the variables that it affects anew, here or in a cell above."

@@ -37,6 +37,7 @@ from lakeshore.cell_jobs.reuse.history.records import (
     packed_states,
 )
 from lakeshore.cell_jobs.reuse.history.written import READS_FILES
+from lakeshore.cell_jobs.reuse.late_effects import UNSEEN
 from lakeshore.cell_jobs.reuse.reach import Reach
 from lakeshore.cell_jobs.reuse.survey import CODE, survey
 from lakeshore.cell_jobs.sweeps import places
@@ -109,6 +110,8 @@ class Upstream:
         roots = {str(path[0]) for path in values}
         self._notebook = notebook_above(cell, self._history.executions, roots, _saved_cells(shell))
         self.statements = self._notebook.statements
+        for unseen in (each for each in self.statements if each.obstacle == UNSEEN):
+            unseen.changes -= roots  # a guess must not move the swept value behind the statement that uses it
         sites = Sites(self.statements, self._namespace, history.outlines)
         self.sites = {path: sites.find(path) for path in values}
         self._added = {site.record for site in self.sites.values() if site.is_added}
@@ -182,9 +185,10 @@ class Upstream:
             plan = Plan(self._flow, wanted, self._states, self._unsent)
         except Lost as error:
             record, name = error.args
+            lost = f"`{name}` has changed since, and no cell above creates it"
+            why = f"it {UNSEEN}" if record.obstacle == UNSEEN else lost  # its inputs are only a guess
             raise UsageError(
-                f"--grid: each job would have to repeat {title_of(record)}, but `{name}` has changed "
-                f"since, and no cell above creates it. {RUN_ALL}"
+                f"--grid: each job would have to repeat {title_of(record)}, but {why}. {RUN_ALL}"
             ) from None
         for node in (each for each in plan.nodes if each not in checked):
             own = (node.record.reads - self._reads) & self._namespace.keys()
