@@ -5,12 +5,23 @@ import os
 import subprocess
 import sys
 
+import nbformat
 import pytest
+from nbformat.v4 import new_code_cell, new_notebook
 from support.generated_notebooks import generate
 from support.long_form import LONG, new_seeds
 from support.projects import project
 from support.resuming import ALWAYS
-from support.sweeping import TRAINING, WithIds, check_jobs, run_all, start_sweep, typed, write_inputs
+from support.sweeping import (
+    TRAINING,
+    WithIds,
+    check_jobs,
+    run_all,
+    same_as_run_all,
+    start_sweep,
+    typed,
+    write_inputs,
+)
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -44,6 +55,29 @@ def test_a_generated_notebook(start, plain, seed):
     kernel.ok(*typed(history, 2))
     ids = start_sweep(kernel, cells[-1], name, values)
     check_jobs(kernel, kernel.folder, ids, expected)
+
+
+UNNAMED_READS = {
+    "a script": ["%run -i double.py"],
+    "a script without its suffix": ["%run -i double"],
+    "a script that changes a list": ["m = []", "%run -i append.py"],
+    "a script with magics": ["%run double.ipy"],
+    "a notebook": ["%run 'a copy.ipynb'"],
+    "exec": ["exec(open('double.py').read())"],
+    "all globals": ["m = {k: v for k, v in globals().items() if type(v) is int and len(k) == 1}"],
+}
+
+
+@pytest.mark.variants("a script")
+@pytest.mark.parametrize("case", UNNAMED_READS)
+def test_a_statement_that_reads_the_value_without_naming_it_is_repeated(start, plain, case):
+    kernel = start()
+    (kernel.folder / "double.py").write_text("m = 2 * n")
+    (kernel.folder / "double.ipy").write_text("%pwd\nm = 2 * n")
+    (kernel.folder / "append.py").write_text("m.append(n)")
+    nbformat.write(new_notebook(cells=[new_code_cell("m = 2 * n")]), kernel.folder / "a copy.ipynb")
+    cells = ["n = VALUE", *UNNAMED_READS[case], "result = n, m"]
+    same_as_run_all(kernel, plain, kernel.folder, cells, "n", [2, 3])
 
 
 @pytest.mark.long

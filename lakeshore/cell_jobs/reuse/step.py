@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from types import ModuleType
 from typing import Any, Final
 
-from lakeshore.analysis import clock, modules
+from lakeshore.analysis import clock, modules, unnamed_reads
 from lakeshore.analysis.read_only import changed_by, only_reads
 from lakeshore.analysis.set_order import Reading, Use, readings_in
 from lakeshore.cell_jobs.reuse.callees import Callees
@@ -103,6 +103,10 @@ class Step:
         reach.literals |= statement.texts
         reach.add(statement.reads, statement.words, statement.imports)
         reach.add_evaluated()
+        if not reach.words.isdisjoint(("exec", "get_ipython")):
+            reach.add(unnamed_reads.by_scripts(reach.texts(), reach.words))
+        if "globals" in reach.words and not statement.is_definition:
+            reach.add(unnamed_reads.by_listing([*statement.trees, *reach.trees()], self._values))
         # The survey of a large object may end before it gets to all of its classes.
         large = [name for name, found in reach.variables.items() if not found.is_small]
         for entry in self._variables.entries_of(large).values():
