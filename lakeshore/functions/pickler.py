@@ -33,6 +33,7 @@ from lakeshore.functions import (
     capture,
     copies,
     deferred,
+    made_classes,
     markers,
     named_types,
     outlines,
@@ -654,7 +655,7 @@ class Unpickler(windows.Unpickler):
         self._makers: dict[str, Callable[..., Any]] = {
             "_make_skeleton_class": self._make_class,
             "_class_setstate": self._fill_class,
-            "_make_skeleton_enum": lambda *args: engine._make_skeleton_enum(*args[:5], None, *args[6:]),
+            "_make_skeleton_enum": self._make_enum,
             "_make_typevar": lambda *args: engine._make_typevar(*args[:5], None),
             "subimport": _import_listed,
             "dynamic_subimport": engine.dynamic_subimport if trial else _make_module,
@@ -704,13 +705,21 @@ class Unpickler(windows.Unpickler):
         """Return whether a class was loaded by value, which includes the effects of its hooks."""
         return cls in self._classes
 
+    def _remember(self, id: object, cls: type) -> type:
+        if not self._trial:
+            made_classes.by_id[id] = cls
+        return cls
+
+    def _make_enum(self, *args: Any) -> type:
+        return self._remember(args[5], engine._make_skeleton_enum(*args[:5], None, *args[6:]))
+
     def _make_class(
         self,
         meta: Any,
         name: str,
         bases: tuple[Any, ...],
         kwargs: dict[str, Any],
-        _id: object,
+        id: object,
         outline: outlines.Outline | None,
     ) -> Any:
         """Create a by-value class. Its attributes are set later in the pickle.
@@ -741,7 +750,7 @@ class Unpickler(windows.Unpickler):
                 error = error or raised
             else:
                 self._classes.add(cls)
-                return cls
+                return self._remember(id, cls)
         raise TransportError(f"cannot rebuild the class {name!r}: {type(error).__name__}: {error}") from error
 
     def _fill_class(self, cls: type, state: tuple[dict[str, Any], dict[str, registries.Entry]]) -> None:

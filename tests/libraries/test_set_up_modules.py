@@ -4,7 +4,7 @@ import contextlib
 import importlib.util
 
 import pytest
-from support.configured_modules import GIN, WITH_LIBRARIES, check
+from support.configured_modules import GIN, WITH_LIBRARIES, WITH_OWN_CLASSES, check
 from support.submitting import Submitter
 
 KEY = "sk-proj-4f9aB7c1D2e3F4a5B6c7D8e9F0a1B2c3"
@@ -28,6 +28,32 @@ def nb(request, tmp_path_factory):
 @pytest.mark.parametrize("name", WITH_LIBRARIES)
 def test_jobs_give_the_result_of_a_direct_call(nb, name):
     check(nb, WITH_LIBRARIES[name])
+
+
+@pytest.mark.parametrize("name", WITH_OWN_CLASSES)
+def test_a_configuration_has_the_classes_of_the_call_or_the_job_says_so(nb, tmp_path, name):
+    situation = WITH_OWN_CLASSES[name]
+    with contextlib.closing(Submitter(tmp_path, nb.worker)) as own:
+        if own.worker == "thread" and not situation.files:
+            own.enter({}, situation.cell)
+            own.call(situation.call)
+            assert "--process" in own.log()
+        else:
+            check(own, situation)
+
+
+def test_a_job_does_not_get_the_gin_constants_of_an_earlier_job(nb):
+    define = "gin.clear_config(clear_constants=True)\ngin.constant('ROWS', {})"
+    nb.enter({}, "import gin\ndef size():\n    return len(gin.query_parameter('ROWS'))", define.format("[1]"))
+    assert nb.call("size()") == 1
+    nb.ok(define.format("list(range(100_000))"))
+    nb.submit("size()")
+    if nb.worker == "thread":
+        assert nb.result() == 100_000
+    else:
+        assert nb.kernel.run("%lakeshore result job --timeout 60").error == "InvocationFailed"
+    nb.ok("gin.clear_config(clear_constants=True)\ndef own():\n    return gin.constant('ROWS', 3)")
+    assert nb.call("own()") is None
 
 
 def test_the_missing_value_of_omegaconf_stays_itself(nb):

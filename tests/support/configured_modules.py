@@ -173,6 +173,13 @@ WITHOUT_LIBRARIES = {
 
 GIN = "import gin\n@gin.configurable\ndef {0}(rate=0.1, act=None):\n    return rate, act\n"
 FLAGS = "from absl import flags\nFLAGS = flags.FLAGS\nRATE = flags.DEFINE_float('{0}', 0.1, '')\n"
+MODE = "import enum\n{0}class {1}(enum.Enum):\n    SLOW = 1\n    FAST = 2\n"
+GIN_MODE = MODE.format("@gin.constants_from_enum\n", "{0}")
+FLAG_MODE = (
+    "from absl import flags\n"
+    + MODE.format("", "Mode")
+    + "flags.DEFINE_enum_class('{0}', 'SLOW', Mode, '')\n"
+)
 
 WITH_LIBRARIES = {
     "cuDNN and clipping": Situation(
@@ -243,6 +250,20 @@ WITH_LIBRARIES = {
     "gin, in the notebook": Situation(
         {}, GIN.format("own") + "gin.bind_parameter('own.rate', 0.5)", "own()", (0.5, None)
     ),
+    "gin, with the enum of a module": Situation(
+        {"modes.py": GIN.format("pick") + GIN_MODE.format("Pace")},
+        "import gin, modes\ngin.parse_config('pick.act = %Pace.FAST')\n"
+        "def f():\n    return modes.pick()[1] is modes.Pace.FAST",
+        "f()",
+        True,
+    ),
+    "gin, with the enum of a module that the function imports": Situation(
+        {"gaits.py": GIN.format("walk") + GIN_MODE.format("Gait")},
+        "import gin, gaits\ngin.parse_config('walk.act = %Gait.FAST')\n"
+        "def f():\n    import gaits\n    return gaits.walk()[1] is gaits.Gait.FAST",
+        "f()",
+        True,
+    ),
     "the flags of Abseil": Situation(
         {"work.py": FLAGS.format("rate") + "def fit():\n    return FLAGS.rate, RATE.value"},
         "import work\nwork.FLAGS(['train', '--rate=0.5'])",
@@ -257,6 +278,30 @@ WITH_LIBRARIES = {
         (0.5, 0.5),
     ),
 }
+
+WITH_OWN_CLASSES = {
+    "a flag with the enum of a module": Situation(
+        {"work.py": FLAG_MODE.format("pace") + "def fit():\n    return flags.FLAGS.pace is Mode.FAST"},
+        "import work\nwork.flags.FLAGS(['train', '--pace=FAST'])",
+        "work.fit()",
+        True,
+    ),
+    "gin, with an instance of the notebook's class": Situation(
+        {},
+        GIN.format("build") + "class Layer: pass\ngin.bind_parameter('build.act', Layer())\n"
+        "def f(kind):\n    return isinstance(build()[1], kind)",
+        "f(Layer)",
+        True,
+    ),
+    "a flag with the enum of the notebook": Situation(
+        {},
+        FLAG_MODE.format("gait") + "flags.FLAGS(['train', '--gait=FAST'])\n"
+        "def fit():\n    return flags.FLAGS.gait is Mode.FAST",
+        "fit()",
+        True,
+    ),
+}
+"""Each needs a new kernel, since a flag would outlive the module of its class."""
 
 
 def check(nb, situation):

@@ -23,6 +23,7 @@ from lakeshore.cells.settings import environment, process_settings
 from lakeshore.cells.settings.configurations import CONFIGURATIONS
 from lakeshore.cells.settings.process_settings import is_equal
 from lakeshore.errors import ClaimLost, JobCancelled, RuntimeMismatch, TransportError
+from lakeshore.functions import made_classes
 from lakeshore.functions.pickler import loads
 from lakeshore.functions.project import running
 from lakeshore.functions.project.surroundings import Contents, Note
@@ -204,6 +205,7 @@ class _InChild(_Job):
     def before_loading(self, *, is_automatic: bool) -> None:
         contents = self._contents
         settings = self._settings
+        made_classes.by_id.clear()  # the methods of an earlier job's classes have that job's globals
         with self._trying("the environment variables"):
             changes, notes = variables.for_child(contents.variables, contents.file, is_automatic=is_automatic)
             for text in (*notes, *settings.notes):

@@ -69,10 +69,10 @@ def unpacked(data: bytes) -> Settings:
     return Settings(python, values, steps, loggers, filters, notes)
 
 
-def small_pickle(value: object) -> bytes:
+def small_pickle(value: object, kind: type[Pickler] = Pickler) -> bytes:
     """Pickle a value with the user's code that it has. This may raise any error."""
     file = BoundedFile(_LARGEST_BYTES, lambda: ValueError("it is too large"))
-    Pickler(file, "").dump(value)
+    kind(file, "").dump(value)
     return file.getvalue()
 
 

@@ -18,11 +18,14 @@ from weakref import WeakKeyDictionary
 from lakeshore.base.integrations import libraries
 from lakeshore.base.processes.identity import this_process
 from lakeshore.cells.call_settings import log_handlers, steps, values, variables, warning_filters
+from lakeshore.cells.call_settings.own_classes import ConfigurationPickler
 from lakeshore.cells.call_settings.private_file import PrivateFiles
 from lakeshore.cells.call_settings.records import Settings, Value, has_code, small_pickle
 from lakeshore.cells.settings import environment, of_notebook, unread
+from lakeshore.cells.settings.configurations import CONFIGURATIONS
 from lakeshore.cells.settings.environment import Changes
 from lakeshore.errors import LakeshoreError
+from lakeshore.functions.pickler import Pickler
 from lakeshore.functions.project.surroundings import Contents
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
@@ -97,10 +100,10 @@ class _Notebook:
                 continue
             for name, setting in values.of_module(home).items():
                 with unread.reading(name):
-                    found.append(Value(name, home, self._pickled(name, setting.get(module))))
+                    found.append(Value(name, home, self._pickled(name, home, setting.get(module))))
         return found
 
-    def _pickled(self, name: str, value: object) -> bytes:
+    def _pickled(self, name: str, home: str, value: object) -> bytes:
         """Pickle a value, unless Python's much faster pickler shows that it is unchanged."""
         try:
             quick = pickle.dumps(value)
@@ -108,7 +111,8 @@ class _Notebook:
             quick = b""
         before, pickled = self._pickles.get(name, (b"", b""))
         if not quick or quick != before or has_code(pickled):
-            pickled = small_pickle(value)
+            is_configuration = name in CONFIGURATIONS.for_module(home)
+            pickled = small_pickle(value, ConfigurationPickler if is_configuration else Pickler)
             self._pickles[name] = quick, pickled
         return pickled
 

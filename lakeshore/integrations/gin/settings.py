@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.settings.base import SETTINGS, Setting
-from lakeshore.cells.settings.configurations import CONFIGURATIONS, WITHHELD, refusal, stored
+from lakeshore.cells.settings.configurations import CONFIGURATIONS, WITHHELD, Stored, refusal, stored
 from lakeshore.cells.settings.process_settings import is_equal
 
 _NAME: Final = "gin configuration"
@@ -16,6 +16,9 @@ _SEQUENCES: Final = {"list": list, "tuple": tuple}
 
 Node = tuple[str, Any]
 """The kind of a part of a value, and its content."""
+
+_received: Final[dict[str, Any]] = {}
+"""The constants that came from another process."""
 
 
 class _Withheld(NamedTuple):
@@ -92,10 +95,20 @@ def _put(config: Any, setting: dict[str, Any]) -> None:
         table.setdefault((scope, selector), {})[parameter] = value
     config._CONFIG.clear()
     config._CONFIG.update(table)
-    for name, constant in setting["constants"].items():
-        if constant and not is_equal(present["constants"].get(name), constant):
-            config._CONSTANTS[name] = constant[0]
+    _put_constants(config._CONSTANTS, setting["constants"], present["constants"])
     config._CONFIG_IS_LOCKED = setting["is_locked"]
+
+
+def _put_constants(table: Any, constants: dict[str, Stored], present: dict[str, Stored]) -> None:
+    """Set the constants, and remove those of earlier jobs. The constants of this process's imports stay."""
+    for name in present | constants:
+        constant = constants.get(name)
+        if is_equal(present.get(name), constant):  # it may be the original of a withheld value
+            continue
+        if constant:
+            table[name] = _received[name] = constant[0]
+        elif name in present and name in _received and _received.pop(name) is table[name]:
+            table.pop(name)
 
 
 _PRIVATE: Final = ("_CONFIG", "_CONSTANTS", "_CONFIG_IS_LOCKED")
