@@ -1,7 +1,7 @@
 """Finds code whose effect may depend on whether a library has already been imported.
 
 Libraries read environment variables while they are imported, and some modules must come before a library. An
-import may also draw random numbers or add warning filters. A false alarm only costs time, so a use of the
+import may also reset a logger's level or warning filters. A false alarm only costs time, so a use of the
 environment counts unless it is recognized as harmless.
 """
 
@@ -26,7 +26,7 @@ _RUNNERS: Final = frozenset(
     {"run_path", "run_module", "run_line_magic", "run_cell_magic", "exec", "exec_module", "load_module"}
 )
 """Functions that run code which cannot be examined."""
-_PREPARES: Final = re.compile(r"[Ss]eed|simplefilter|setLevel|sched_setaffinity|cpu_affinity|addsitedir")
+_PREPARES: Final = re.compile(r"simplefilter|setLevel|sched_setaffinity|cpu_affinity|addsitedir")
 """Names of functions whose effect an import that follows them may use or undo."""
 _PREPARING_SIGNS: Final = re.compile(rf"{_PREPARES.pattern}|filterwarnings|sys\.path".encode())
 _READ_LATER: Final = re.compile(
@@ -87,7 +87,7 @@ def _names_any(code: CodeType, libraries: Collection[str]) -> bool:
 
 
 def _prepares_import(code: CodeType) -> bool:
-    """Return whether `code` itself imports a library after it has set a seed, the import path or the like."""
+    """Return whether `code` itself imports a library after it has set the import path or the like."""
     steps = bytecode.instructions(code)
     imports = (n for n, step in enumerate(steps) if step.opname == "IMPORT_NAME")
     last = max((n for n in imports if not is_standard_or_ours(steps[n].argval)), default=0)

@@ -36,6 +36,11 @@ def libraries() -> Mapping[str, Collection[str]]:
     return _LIBRARIES
 
 
+def draws_numbers(package: str) -> bool:
+    """Return whether the import of a library advances the global generator of `random` or of NumPy."""
+    return package in ("jax", "lightning", "pytorch_lightning")
+
+
 def comes_first(package: str) -> bool:
     """Return whether a library only notices those that are imported after it, through an import hook."""
     return package == "comet_ml"

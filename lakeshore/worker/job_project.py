@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import importlib
 import os
 import sys
 from collections.abc import Callable
@@ -87,6 +88,11 @@ class JobProject:
         self._ending.callback(self.settings.close)
         self._finish_settings = self.settings.enter_context(applied)
         os.environ.update(set_by_imports)
+        for library in project.get("required_preloads", ()):
+            with contextlib.suppress(
+                Exception
+            ):  # the job may not need it, and otherwise gets the error itself
+                importlib.import_module(library)
         if self.modules is not None and "changes" in project:
             self._load_changes(project)
 

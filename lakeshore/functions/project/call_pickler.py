@@ -525,6 +525,7 @@ class CallPickler(ImportingPickler):
             )
         self.needs.imports = self._mentions.imports
         self.needs.steers_imports = self._mentions.steers_imports
+        self.needs.may_seed = self._mentions.may_seed
         fields = self.needs.fields
         imported = list(filter(self.is_imported, sorted(self.needs.bundle.needed)))
         if configuring := libraries_configuring(imported, self._mentions.names):

@@ -26,6 +26,8 @@ READS_PACKAGE_DATA: Final = frozenset(
     {"resources", "importlib.resources", "importlib_resources", "pkg_resources", "pkgutil", "__file__"}
 )
 INSPECTS_MODULES: Final = frozenset({"getmodule", "getsource", "reload", "get_type_hints"})
+SEEDS: Final = re.compile(r"[Ss]eed|set_?state")
+"""A part of the name of a function that may set the state of a random generator."""
 _CHANGES_CONTAINERS: Final = frozenset({"setattr", "update", "append", "extend", "pop", "clear"})
 _HARMLESS_BUILTINS: Final = frozenset((
     "abs", "all", "any", "bool", "bytes", "dict", "divmod", "enumerate", "float", "int", "isinstance", "len",
@@ -47,6 +49,7 @@ class _OfCode(NamedTuple):
     changes_containers: bool
     reads_any_global: bool
     may_unpickle: bool
+    may_seed: bool
 
 
 @functools.lru_cache(maxsize=8192)
@@ -60,6 +63,7 @@ def _of_code(code: CodeType) -> _OfCode:
         changes_containers=stores.assigns_items(code) or not _CHANGES_CONTAINERS.isdisjoint(names),
         reads_any_global=may_reach and (dynamic.reads_any_global(code) or dynamic.reaches_own_module(code)),
         may_unpickle=dynamic.may_unpickle(code),
+        may_seed=any(map(SEEDS.search, names)),
     )
 
 
@@ -84,6 +88,7 @@ class Mentions:
     open_modules: set[str] = field(default_factory=set)
     changes_containers: bool = False
     may_unpickle: bool = False
+    may_seed: bool = False
     steers_imports: bool = False
 
     def add(self, function: FunctionType) -> None:
@@ -95,6 +100,7 @@ class Mentions:
         self.assigned |= found.assigned
         self.changes_containers |= found.changes_containers
         self.may_unpickle |= found.may_unpickle
+        self.may_seed |= found.may_seed
         self.steers_imports |= import_steering.code_steers(code)
         if found.reads_any_global:
             self.open_modules.add(str(function.__globals__.get("__name__")))

@@ -25,6 +25,8 @@ class Needs:
         What the import statements in the pickled code may import.
     steers_imports : bool
         Whether that code may change how a library is imported.
+    may_seed : bool
+        Whether it may give a random generator a seed or a state.
     """
 
     fields: Project = field(default_factory=Project)
@@ -35,3 +37,4 @@ class Needs:
     has_path: bool = True
     imports: set[str] = field(default_factory=set)
     steers_imports: bool = False
+    may_seed: bool = False

@@ -24,6 +24,7 @@ from lakeshore.analysis.modules import (
 from lakeshore.base import preload_hooks
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.functions.project.import_path import read_file
+from lakeshore.functions.project.mentions import SEEDS
 from lakeshore.functions.project.needs import Needs
 from lakeshore.functions.project.record import Bundle
 
@@ -41,6 +42,24 @@ def of_call(needs: Needs | None) -> tuple[str, ...]:
     if needs.steers_imports or _has_new_library(needs.imports) or _bundle_steers(needs.bundle, libraries):
         return ()
     return libraries
+
+
+def required_by(needs: Needs | None, libraries: Iterable[str]) -> list[str]:
+    """Return those of a call's `libraries` that even a new process must import before the call.
+
+    Their import draws random numbers. If it came after the call's seed, the call would get other numbers than
+    in the notebook, in a prepared process, or as the second job of a process.
+    """
+    drawing = list(filter(preload_hooks.draws_numbers, libraries))
+    if needs is None or not drawing:
+        return []
+    sources = (module.source for module in needs.bundle.modules.values())
+    return drawing if needs.may_seed or any(map(_source_seeds, sources)) else []
+
+
+@functools.lru_cache(maxsize=4096)
+def _source_seeds(source: bytes) -> bool:
+    return SEEDS.search(source.decode("latin-1")) is not None
 
 
 def _has_new_library(imports: Iterable[str]) -> bool:

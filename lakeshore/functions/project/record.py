@@ -71,8 +71,9 @@ class Project(TypedDict, total=False):
     configuring : dict
         The packages that fill in the arguments of functions in the imported modules, each with those of its
         functions that the job's own functions may call.
-    preloads : list of str
-        The libraries that a process may have imported before the call. See `preloads`.
+    preloads, required_preloads : list of str
+        The libraries that a process may have imported before the call, and those that it must have imported.
+        See `preloads`.
     surroundings : dict
         See `lakeshore.functions.project.surroundings`. Only the jobs of a notebook have them.
     """
@@ -97,6 +98,7 @@ class Project(TypedDict, total=False):
     written: list[str]
     configuring: dict[str, list[str]]
     preloads: list[str]
+    required_preloads: list[str]
     surroundings: Any
 
 

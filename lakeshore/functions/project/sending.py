@@ -126,6 +126,8 @@ def with_project(
         project["surroundings"] = found
         if libraries := preloads.of_call(call.needs):
             project["preloads"] = list(libraries)
+        if required := preloads.required_by(call.needs, libraries):
+            project["required_preloads"] = required
     fn = {name: value for name, value in described.items() if name != "needs"}
     return fn | {"project": project} if project else fn
 
