@@ -64,3 +64,14 @@ def test_a_job_that_needs_the_main_thread_works_after_the_advised_commands(nb):
     commands = dict.fromkeys(each for each in error.split("`") if each.startswith("%lakeshore worker"))
     nb.ok(*commands)
     assert [nb.call(call) for call in calls] == [1] * len(calls)
+
+
+def test_both_attempts_to_sweep_a_script_are_told_how(nb):
+    script = "import sys\nrate = sys.argv[1]"
+    nb.enter({"train.py": script}, "def train(rate):\n    %run train.py {rate}")
+    for cell in ("--grid rate=[1,2]\n%run train.py {rate}", "\njobs = [train(rate) for rate in (1, 2)]"):
+        seen = nb.kernel.run(f"%%lakeshore submit q {cell}")
+        assert seen.error and "%%lakeshore run" in seen.text and "--grid" in seen.text, seen.text
+    nb.ok("rate = 0", "%%lakeshore run q --grid rate=[1,2]\n%run train.py {rate}", "jobs = list(_lakeshore)")
+    nb.ok("%lakeshore wait _lakeshore", "%lakeshore load {jobs[1]}")
+    assert nb.kernel.value("rate") == "2"

@@ -135,10 +135,11 @@ def submit(
     )
     if (options.arg or options.grid) and plan.shape != "def":
         flag = "-a/--arg" if options.arg else "--grid"
+        for_cell = " To sweep a whole cell or a script, use %%lakeshore run --grid." if options.grid else ""
         raise UsageError(
             f"{flag} passes arguments to a function, so the cell must end with a function definition (def), "
             "and otherwise contain only definitions, imports and assignments. You can also name the function "
-            f"with --fn. Instead of a function, this cell would submit: {plan.label}"
+            f"with --fn.{for_cell} Instead of a function, this cell would submit: {plan.label}"
         )
     if plan.shape == "ipython":
         hooks.submit_ipython_cell(shell, plan, options, header, body, plane=plane, number=number)

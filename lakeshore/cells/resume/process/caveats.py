@@ -83,8 +83,8 @@ class Caveats(Aspect):
         calls = list(dict.fromkeys(self._skipped_calls(code)))
         if calls:
             notes.append(
-                f"the resumed cell did not call {some(calls)} again, so any state that a library keeps for "
-                "such a call is missing"
+                f"the resumed cell did not call {some(calls)} again. If the cell had made such a call, any "
+                "state that a library keeps for it is missing"
             )
         if self._has_booster and not code.identifiers.isdisjoint({"update", "boost"}):
             notes.append("a booster was restored without its random state, so its further rounds may differ")
