@@ -92,7 +92,7 @@ def test_the_interrupt_buttons_keep_the_results_of_a_job_and_of_one_row(front):
     front.execute(f"%load_ext lakeshore\nimport PIL.Image\n{TRAINING}")
     job = front.cell("%%lakeshore submit fits\njob = fit(0)")
     waiting = job.locator(".lakeshore-view:has(.lk-unstarted)")
-    assert waiting.bounding_box()["height"] < 150, "a queued job reserves an empty box"
+    assert wait_until(waiting.bounding_box)["height"] < 150, "a queued job reserves an empty box"
     front.execute("%lakeshore worker start fits --threads 2")
     try:
         expect(job.locator(".lakeshore-slides")).to_contain_text("100 of 100")

@@ -63,3 +63,22 @@ def test_the_cause_of_an_error_has_none_of_our_frames(notebook):
     text = "".join(error["traceback"])
     assert "FileNotFoundError" in text
     assert "lakeshore/cells" not in text
+
+
+@pytest.mark.long
+def test_pyro_keeps_its_parameters(notebook):
+    pytest.importorskip("pyro")
+    nb = notebook()
+    nb.ok("import pyro, torch\nlayer = torch.nn.Linear(1, 1)\npyro.module('layer', layer)")
+    nb.ok("pyro.param('loc', torch.tensor(1.0))\npyro.get_param_store().save('store.pt')")
+    nb.ok("pyro.clear_param_store()", "pyro.get_param_store().load('store.pt')")
+    nb.ok("del pyro.get_param_store()['layer$$$bias']\npyro.module('layer', layer)")
+    nb.ok("pyro.get_param_store()['loc'] = torch.tensor(2.0)")
+    nb.ok("guide = pyro.infer.autoguide.AutoNormal(print)")
+    nb.wait_until_saved()
+    assert nb.ok("callable(guide.model)") == "True"
+    nb.kill()
+    seen = nb.run("pyro.param('loc').item(), pyro.param('layer$$$bias') is layer.bias")
+    assert seen.value == "(2.0, True)"
+    assert not named_in(seen), seen.text
+    assert nb.ok("callable(guide.model)") == "True"

@@ -70,3 +70,10 @@ def test_clients_credentials_and_hidden_models_are_summarized():
         booster=xgboost.Booster(),
     )
     assert [type(each) for each in copies.values()] == [NotRecorded] * 4
+
+
+def test_a_guide_of_pyro_keeps_its_model():
+    guide = pytest.importorskip("pyro.infer.autoguide").AutoDelta(print)
+    copies = copies_of(guide=guide)
+    assert callable(guide.model)
+    assert callable(copies["guide"].model)

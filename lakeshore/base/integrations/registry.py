@@ -28,7 +28,7 @@ _LIBRARIES: Final = (
     "boto3", "httpx", "openai", "requests", "sqlalchemy", "truststore", "networkx",
     "astropy", "bokeh", "cvxpy", "gymnasium", "pyscf", "rdkit", "shapely",
     "absl", "gin", "omegaconf", "pydantic", "wrapt",
-    "click", "fire", "hydra", "typer",
+    "click", "fire", "hydra", "typer", "pyro",
 )  # fmt: skip
 _OTHER_PACKAGES: Final = {
     "Cython": "cython",

@@ -37,12 +37,15 @@ from lakeshore.analysis.parts import (
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.referents import referents_of
 from lakeshore.base import panics
-from lakeshore.base.integrations.features import HEAP_TYPE
+from lakeshore.base.integrations.features import HEAP_TYPE, Feature
 from lakeshore.base.patching import Assigned
 from lakeshore.functions.layouts import LAYOUTS
 from lakeshore.functions.project.mentions import is_long, parts_of
 
 _PROTOCOL: Final = 5
+CHANGED_BY_PICKLING: Final = Feature[bool]("functions")
+"""The classes whose own pickles change the original object, so that only its attributes may be read."""
+
 _HOOKS: Final = frozenset({
     "__reduce_ex__", "__reduce__", "__getstate__", "__getnewargs__", "__getnewargs_ex__", "__iter__", "items",
     "__getattribute__",
@@ -171,7 +174,8 @@ class Reader(pickle.Pickler):
             return Reader._stored if has_slots else Reader._attributes
         if issubclass(kind, enum.Enum):
             return Reader._member
-        if any(_HOOKS & attributes_of_class(base).keys() for base in users):
+        has_users_hooks = any(_HOOKS & attributes_of_class(base).keys() for base in users)
+        if has_users_hooks or CHANGED_BY_PICKLING.for_class(kind):
             return Reader._stored
         if self._looks_for_clients and not users and _is_client(obj):
             return Reader._settings

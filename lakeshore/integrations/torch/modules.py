@@ -12,6 +12,7 @@ from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, Call, by_attributes, state_of, with_state
 from lakeshore.cells.trained.left_behind import stand_ins
+from lakeshore.functions.completions import COMPLETIONS
 from lakeshore.integrations.torch import compiled
 from lakeshore.integrations.torch.devices import companions
 
@@ -36,7 +37,7 @@ def reduce_module(module: Any, pickler: Pickler) -> Any:
     companions.align_module(module)
     if libraries.is_instance(module, "torch.jit._script", "ScriptModule"):
         return compiled.reduce_script(module)
-    reduced = _whole(module)
+    reduced = _whole(module, pickler)
     state = state_of(reduced)
     if not state or reduced[0] is not NEW_OBJECT:  # the class has its own format
         return reduced
@@ -53,14 +54,16 @@ def reduce_module(module: Any, pickler: Pickler) -> Any:
     return with_state(reduced, changed | stand_ins(module, state, pickler.can_send, _WEIGHTS))
 
 
-def _whole(module: Any) -> Any:
+def _whole(module: Any, pickler: Pickler) -> Any:
     """Return the reduction of a module before any attribute is left behind."""
     if libraries.is_instance(module, "torch._dynamo.eval_frame", "OptimizedModule"):
         return compiled.reduce_optimized(module)
     if _is_parametrized(type(module)):
         # PyTorch refuses because it generates a class for each such module. That class is pickled by value.
         return by_attributes(module)
-    return module.__reduce_ex__(5)
+    complete = COMPLETIONS.for_class(type(module))
+    completed = None if complete is None else complete(module, pickler)
+    return completed or module.__reduce_ex__(5)
 
 
 @stored_as("cells.trained.modules")
