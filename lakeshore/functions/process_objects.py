@@ -2,7 +2,8 @@
 
 A copy of such an object would have no effect on the job, and that of the environment would store credentials.
 Only a notebook's job gets the submitter's variables and settings in another way, so other calls keep their
-copies. The pickle names nothing of ours, so all releases load it.
+copies. A global random generator is never copied, since a seed would not reach the copy. The pickle names
+nothing of ours, so all releases load it.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ from lakeshore.functions.markers import Deferred, Place
 
 PROCESS_OBJECTS: Final = Feature[Place]("functions")
 """The places of the objects in which libraries keep the settings of a process, by the object's class."""
+GENERATORS: Final = Feature[Place]("functions")
+"""The places of global random generators, by class. Functions such as `random.shuffle` are their methods."""
 
+_GENERATORS_OF_PYTHON: Final = (Place("random", ("_inst",)), Place("secrets", ("_sysrand",)))
 _OF_PYTHON: Final = (
     *(Place("os", (name,)) for name in ("environ", "environb")),
     *(Place("sys", (name,)) for name in ("modules", "path", "meta_path", "path_hooks")),
@@ -36,13 +40,23 @@ def places_for(arguments: Iterable[object]) -> dict[int, Place | None]:
 
 def reduce(obj: object) -> tuple[Any, ...] | None:
     """Return the reduction of an object to its name if the job must use its own, and otherwise None."""
-    places = of_call.get()
-    if places is None:
-        return None
-    place = places[id(obj)] if id(obj) in places else PROCESS_OBJECTS.for_class(type(obj))
+    place = _place_of_generator(obj) or _place_in_call(obj)
     if place is None or place.read() is not obj:
         return None
     return getattr, (sys.modules[place.module], *place.steps)
+
+
+def _place_of_generator(obj: object) -> Place | None:
+    if type(obj).__module__ == "random":
+        return next((place for place in _GENERATORS_OF_PYTHON if place.read() is obj), None)
+    return GENERATORS.for_class(type(obj))
+
+
+def _place_in_call(obj: object) -> Place | None:
+    places = of_call.get()
+    if places is None:
+        return None
+    return places[id(obj)] if id(obj) in places else PROCESS_OBJECTS.for_class(type(obj))
 
 
 def replace_among(names: dict[str, Any]) -> None:

@@ -41,3 +41,10 @@ def test_the_environment_as_an_argument_is_a_copy(tmp_path):
         shown = shown_by(notebook, "process", "check(os.environ)")
         assert notebook.kernel.value("value") == (False, True)
         assert "stores a copy of `os.environ`" in shown
+
+
+def test_the_jobs_of_a_sweep_draw_different_numbers(notebook):
+    notebook.enter({}, "from random import random\ndef draw(index): return random()")
+    notebook.ok("%%lakeshore submit p --wait 60\njobs = [draw(index) for index in range(3)]")
+    notebook.ok("values = %lakeshore result jobs")
+    assert len(set(notebook.kernel.value("list(values)"))) == 3

@@ -80,6 +80,18 @@ VALUES = {
     "thread-local data": Value("import threading\nx = threading.local()\nx.rate = 3", "x.rate"),
     "weak reference": Value("import weakref\nrows = {1}\nx = rows, weakref.ref(rows)", "x[1]() is x[0]"),
     "TLS context": Value("import ssl\nx = ssl.create_default_context()", "x.check_hostname"),
+    "function of random": Value("import random\nfrom random import gauss as x", "random.seed(1), x(0, 1)"),
+    "seed of random": Value("import random\nfrom random import seed as x", "x(1), random.random()"),
+    "function of secrets": Value("from secrets import choice as x", "x('a')"),
+    "own random generator": Value("import random\nx = random.Random(2).random", "random.seed(1), x()"),
+    "function of numpy.random": Value(
+        "import numpy\nfrom numpy.random import normal as x", "numpy.random.seed(1), x()", ("numpy",)
+    ),
+    "distribution of SciPy": Value(
+        "import numpy\nfrom scipy.stats import norm\nx = norm, norm(1, 2)",
+        "numpy.random.seed(1), [each.rvs().item() for each in x]",
+        ("scipy",),
+    ),
     "generator": Value("x = (n for n in range(3))", "next(x)", refusal="generator"),
     "HTTPX": Value(
         f"import httpx\nx = httpx.Client(base_url={URL}, headers={{'Authorization': 'Bearer ' + {TYPED}}})\n"

@@ -1,4 +1,7 @@
-"""Pickle large NumPy arrays without copying their data, and subclasses with their attributes."""
+"""Pickle large NumPy arrays without copying their data, and subclasses with their attributes.
+
+The global random generator is pickled by name.
+"""
 
 import sys
 from collections.abc import Callable
@@ -10,6 +13,8 @@ from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.functions.attributes import assigned, picklable
 from lakeshore.functions.completions import COMPLETIONS, Sender
 from lakeshore.functions.layouts import LAYOUTS, Layout
+from lakeshore.functions.markers import Place
+from lakeshore.functions.process_objects import GENERATORS
 
 _HOOKS: Final = frozenset({"__reduce_ex__", "__reduce__", "__getstate__", "__setstate__"})
 _OF_NUMPY: Final = ("_mask", "_sharedmask", "_fill_value", "_mmap")
@@ -61,4 +66,5 @@ def _is_numpys(kind: type) -> bool:
 
 
 COMPLETIONS.add("numpy:ndarray", _reduce_subclass)
+GENERATORS.add("numpy.random:RandomState", Place("numpy.random.mtrand", ("_rand",)))
 LAYOUTS.add("numpy:ndarray", _Arrays())
