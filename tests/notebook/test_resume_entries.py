@@ -132,6 +132,14 @@ def test_a_script_does_not_find_the_results_that_it_has_stored_after_its_snapsho
     assert "set aside" in same_as_direct(notebook, "evaluate()", set_up=start)
 
 
+def test_no_note_says_that_the_running_script_was_skipped(notebook):
+    notebook.write({"script.py": SCRIPT})
+    start = "import runpy\ndef train():\n    runpy.run_path('script.py')"
+    notes = same_as_direct(notebook, "train()", set_up=start)
+    assert "resumed from its snapshot" in notes
+    assert "runpy" not in notes
+
+
 def test_a_decorator_that_writes_a_file_starts_again_and_says_so(notebook):
     definition = """
 import contextlib

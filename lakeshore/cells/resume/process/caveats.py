@@ -183,6 +183,8 @@ def _may_set_up_library(call: BareCall, code: Code) -> bool:
         name = _library_function(call, code)
         if name is None or name.startswith(_WITHOUT_LOST_STATE):
             return False
+        if name.startswith("runpy.") and scripts.running:  # the resumed cell enters that script again
+            return False
         facts = facts_of(registry.package_of(name))
         if re.match(facts.carried_calls, name) or re.match(facts.resumable_calls, name):
             return False
