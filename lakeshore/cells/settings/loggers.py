@@ -61,7 +61,20 @@ def _form_of(handler: Any) -> _Handler | None:
         formatter = logging.Formatter()
     styles = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}
     style = styles.get(type(formatter._style), "%")
-    return _Handler(target, handler.level, formatter._fmt, formatter.datefmt, style)
+    form = _Handler(target, handler.level, formatter._fmt, formatter.datefmt, style)
+    if type(formatter) is logging.Formatter or _suits_plain_formatter(form):
+        return form
+    return form._replace(format=logging.BASIC_FORMAT, style="%")
+
+
+def _suits_plain_formatter(form: _Handler) -> bool:
+    """Return whether a format needs no field that only a subclass provides, such as ``%(log_color)s``."""
+    record = logging.LogRecord("", logging.INFO, "", 0, "", (), None)
+    try:
+        logging.Formatter(form.format, form.date_format, form.style).format(record)
+    except (TypeError, ValueError):
+        return False
+    return True
 
 
 def write(loggers: _Loggers) -> None:
