@@ -118,7 +118,7 @@ class Mentions:
         elif issubclass(kind, type):
             self._add_class(value, "".join(f".{name}" for name in attributes))
             for base in value.__mro__:
-                for name in () if _is_library(base.__module__) else _ON_CREATION:
+                for name in () if _is_library(getattr(base, "__module__", "")) else _ON_CREATION:
                     self._follow(attributes_of_class(base).get(name))
         elif _is_routine(kind):
             self._add_routine(value)
@@ -134,12 +134,12 @@ class Mentions:
                     self._add_routine(each)
             elif not issubclass(kind, DEFINITIONS):
                 self._add_class(kind, "()")
-                if not _is_library(kind.__module__):
+                if not _is_library(getattr(kind, "__module__", "")):
                     self.words.update(_ON_USE)
 
     def _add_class(self, kind: type, suffix: str) -> None:
         for base in kind.__mro__[:-1]:
-            if _is_library(base.__module__):
+            if _is_library(getattr(base, "__module__", "")):
                 self.names.add(f"{base.__module__}.{base.__name__}{suffix}")
                 continue
             for name, member in dict(attributes_of_class(base)).items():
@@ -153,7 +153,7 @@ class Mentions:
         owner = getattr(routine, "__self__", None)
         name = getattr(routine, "__name__", "")
         if owner is not None and not issubclass(type(owner), ModuleType):
-            home = type(owner).__module__
+            home = getattr(type(owner), "__module__", "")
             if namespace_of(sys.modules.get(home)).get(name) is routine:  # as `random.seed` is
                 self.names.add(f"{home}.{name}")
             else:

@@ -331,7 +331,7 @@ def is_own_source(module: object) -> bool:
 
 def is_users_definition(definition: Any) -> bool:
     """Return whether a function or class was defined in the notebook or script, or in an own module."""
-    return is_users_module(definition.__module__)
+    return is_users_module(getattr(definition, "__module__", ""))
 
 
 def is_users_module(name: object) -> bool:

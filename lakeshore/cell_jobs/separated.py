@@ -106,7 +106,9 @@ def _has_state(value: object) -> bool:
 def _is_model_part(value: object) -> bool:
     """Return whether sharing an unnamed object matters. Libraries share indexes and caches unasked."""
     kind = type(value)
-    return has_role(kind, Role.TENSOR) or (is_users_module(kind.__module__) and _has_state(value))
+    return has_role(kind, Role.TENSOR) or (
+        is_users_module(getattr(kind, "__module__", "")) and _has_state(value)
+    )
 
 
 def _paths(replaced: Mapping[str, Any], loaded: Mapping[str, Any], wanted: set[int]) -> dict[int, str]:
@@ -140,7 +142,7 @@ def _steps(value: object) -> Iterator[tuple[str, Any]]:
             elif type(key) in (str, int, float):
                 yield f"[{key!r}]", item
     attributes = parts.instance_dict(value) | parts.slots_of(value)
-    for package in {package_of(base.__module__) for base in kind.__mro__}:
+    for package in {package_of(getattr(base, "__module__", "")) for base in kind.__mro__}:
         for table in facts_of(package).attribute_tables:
             if issubclass(type(attributes.get(table)), dict):
                 attributes |= attributes[table]

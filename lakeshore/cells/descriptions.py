@@ -51,7 +51,7 @@ def describe(value: Any) -> str:
     with contextlib.suppress(Exception), panics.AsErrors():
         if value is None or kind in (bool, int, float):
             return str(value)
-        if registry.has_trait(kind.__module__, Trait.HAS_SHAPES):
+        if registry.has_trait(getattr(kind, "__module__", ""), Trait.HAS_SHAPES):
             if is_number(value):
                 return str(value)
             return f"{kind.__name__}, shape {tuple(value.shape)}"

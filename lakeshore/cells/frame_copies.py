@@ -47,7 +47,7 @@ _NOT_INSTANTIABLE: Final = 1 << 7
 def facts_of(value: Any) -> dict[str, Any]:
     """Return the ``shape``, ``ndim``, ``dtype`` and ``device`` of an array or a table, if it has them."""
     facts: dict[str, Any] = {}
-    if registry.has_trait(type(value).__module__, Trait.HAS_SHAPES):
+    if registry.has_trait(getattr(type(value), "__module__", ""), Trait.HAS_SHAPES):
         with contextlib.suppress(Exception):  # most objects lack some of these attributes
             facts["shape"] = tuple(map(int, value.shape))
             facts["ndim"] = len(facts["shape"])
@@ -128,14 +128,14 @@ def _items_in(obj: object) -> int:
 
 def _is_known(kind: type) -> bool:
     """Return whether the pickling code of a class is known to be cheap, once its shape is small."""
-    package = registry.package_of(kind.__module__)
+    package = registry.package_of(getattr(kind, "__module__", ""))
     traits = registry.facts_of(package).traits
     return package in sys.stdlib_module_names or Trait.HAS_SHAPES in traits or Trait.PICKLES_CHEAPLY in traits
 
 
 def _is_of_service(kind: type) -> bool:
     """Return whether a class is of a library that calls a service. Even its responses have credentials."""
-    package = registry.package_of(kind.__module__)
+    package = registry.package_of(getattr(kind, "__module__", ""))
     return bool(CLIENTS.modules(package)) or registry.has_trait(package, Trait.TRACKS_RUNS)
 
 
@@ -156,7 +156,7 @@ def _hides_state(kind: type) -> bool:
     if issubclass(kind, socket.socket) or CLIENTS.for_class(kind) is not None:
         return True
     for base in kind.__mro__[:-1]:
-        package = registry.package_of(base.__module__)
+        package = registry.package_of(getattr(base, "__module__", ""))
         has_own_new = type(vars(base).get("__new__")) is BuiltinFunctionType
         is_compiled = has_own_new or base.__flags__ & _NOT_INSTANTIABLE
         # An extension class that declares no module claims to be built in.

@@ -483,4 +483,4 @@ def _is_data(value: object) -> bool:
     kind = type(value)
     if kind in ATOMS:
         return kind not in (str, bytes)
-    return registry.has_trait(kind.__module__, Trait.HAS_SHAPES) or is_users_definition(kind)
+    return registry.has_trait(getattr(kind, "__module__", ""), Trait.HAS_SHAPES) or is_users_definition(kind)

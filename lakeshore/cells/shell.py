@@ -319,7 +319,7 @@ def _configure(shell: Any, settings: _ShellSettings) -> None:
             shell.extension_manager.load_extension(name)
     kinds = {kind for printers in settings["printers"].values() for kind in printers}
     for kind in kinds:
-        for plotting in display.PLOTTING.for_module(kind.__module__):
+        for plotting in display.PLOTTING.for_module(getattr(kind, "__module__", "")):
             plotting.add_printers()  # later, they would replace the kernel's
     for mime, formatter in formatters.items():
         printers = _printers_of(formatter)

@@ -405,7 +405,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     def _is_local(self, obj: Any) -> bool:
         """Return whether a function or class belongs to a module that only this process can import."""
-        name = obj.__module__
+        name = getattr(obj, "__module__", "")
         is_local = self._local_modules.get(name)
         if is_local is None:
             module = sys.modules.get(name)
@@ -513,7 +513,7 @@ _MEMBER_OWN = ("_value_", "_name_", "__objclass__", "_sort_order_")
 
 def _precedes_its_module(cls: type) -> bool:
     """Return whether a class of Python itself is in use before its module, as those of t-strings can be."""
-    if cls.__flags__ & HEAP_TYPE or cls.__module__ in sys.modules:
+    if cls.__flags__ & HEAP_TYPE or getattr(cls, "__module__", "") in sys.modules:
         return False
     return registry.package_of(cls.__module__) in sys.stdlib_module_names
 

@@ -69,3 +69,39 @@ def test_a_cell_runs_and_is_reused_beside_objects_that_raise(tmp_path):
         k.ok("%unload_ext lakeshore", "import os, posix, random")
         assert k.ok("os.urandom is random._urandom is posix.urandom") == "True"
         assert k.ok("'run_code' in vars(get_ipython())") == "False"
+
+
+@pytest.mark.slow
+def test_a_job_logs_although_the_format_needs_a_subclass_of_formatter(tmp_path):
+    colored = """
+import logging
+class Colored(logging.Formatter):
+    def format(self, record):
+        record.color = "<red>"
+        return super().format(record)
+handler = logging.StreamHandler()
+handler.setFormatter(Colored("%(color)s%(message)s"))
+logging.getLogger("mine").addHandler(handler)
+"""
+    with project(tmp_path) as start:
+        k = start()
+        k.ok(colored)
+        shown = k.run(RUN + "logging.getLogger('mine').warning('in the job')").text
+        assert "WARNING:mine:in the job" in shown
+        assert "Logging error" not in shown
+        assert "<red>here" in k.run("logging.getLogger('mine').warning('here')").text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("magic", ["run", "submit --wait 60 -r found", "submit --resume --wait 60 -r found"])
+def test_a_class_may_have_no_module(tmp_path, magic):
+    make = "def make(): return eval(\"type('Pointer', (), {'size': 8})\", {})()\nbeside = [make()]"
+    fit = "def fit(divisor):\n    pointer = make()\n    for _ in range(2): pass\n"
+    fit += "    return pointer.size / divisor"
+    with project(tmp_path) as start:
+        k = start(LAKESHORE_SNAPSHOT_EVERY="0")
+        k.ok(make, fit, f"%%lakeshore {magic}\n{'found' if magic == 'run' else 'job'} = fit(2)")
+        assert k.ok("found") == "4.0"
+        failed = k.run(f"%%lakeshore {magic} --retries 0\njob = fit(0)")
+        assert "ZeroDivisionError" in failed.text
+        assert "__module__" not in failed.text

@@ -178,7 +178,24 @@ def placed(value, place):
     return Project(files, set_up, call, value.libraries, value.refusal)
 
 
+# A compiled class may have no `__module__`, like the result of `jax.pmap` in 0.4. This one has no copy.
+WITHOUT_MODULE = """
+import threading
+kind = eval("type('Mapped', (), {'__call__': lambda self, n: 2 * n})", {})
+double = kind()
+double.lock = threading.Lock().acquire
+class Sampler:
+    generate = double
+def fit(): return Sampler().generate(2)
+"""
 MODULES = {
+    "class without a module": Project({"work.py": WITHOUT_MODULE}, "import work", "work.fit()"),
+    "class without a module in a package": Project(
+        {"lab/mapped.py": WITHOUT_MODULE},
+        "from lab import mapped\nfrom lab.mapped import Sampler, double\n"
+        "def fit(): return mapped.fit(), Sampler().generate(3)",
+        "fit()",
+    ),
     "TorchScript in a module": Project(
         {"work.py": "import torch\n@torch.jit.script\ndef double(x):\n    return 2 * x"},
         "import torch\nfrom work import double\ndef fit(): return double(torch.ones(1)).item()",

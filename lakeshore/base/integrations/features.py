@@ -34,7 +34,7 @@ class _Entry(NamedTuple, Generic[T]):
         if self.class_name != kind.__name__:
             return False
         exported = libraries.attributes_of(sys.modules.get(self.module)).get(self.class_name)
-        return exported is kind or f"{kind.__module__}.".startswith(f"{self.module}.")
+        return exported is kind or f"{getattr(kind, '__module__', '')}.".startswith(f"{self.module}.")
 
     def check_spelling(self, kind: type) -> None:
         """Show a note if the entry names no class, and was probably meant for this one."""

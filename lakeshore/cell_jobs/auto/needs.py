@@ -233,7 +233,7 @@ class _Uses:
             self._full_names += _full_names(value)
         if kind is FunctionType and value.__globals__ is self._namespace:
             self._enter_function(value.__code__)
-        elif kind.__module__ == "__main__":
+        elif getattr(kind, "__module__", "") == "__main__":
             self._values.append(kind)
 
     def _enter_function(self, function: CodeType) -> None:

@@ -77,7 +77,7 @@ def _is_standard(value: object) -> bool:
     elif type(value) in (FunctionType, BuiltinFunctionType, MethodType) or issubclass(type(value), type):
         module = value.__module__
     else:
-        module = type(value).__module__
+        module = getattr(type(value), "__module__", "")
     return str(module).partition(".")[0] in sys.stdlib_module_names
 
 

@@ -77,7 +77,7 @@ def home_of(value: Any) -> str:
         return str(value.__globals__.get("__name__"))
     if issubclass(kind, ModuleType):
         return str(modules.namespace_of(value).get("__name__"))
-    return str(value.__module__ if issubclass(kind, CODE) else getattr(kind, "__module__", ""))
+    return str(getattr(value if issubclass(kind, CODE) else kind, "__module__", ""))
 
 
 def is_users(definition: Any) -> bool:
@@ -253,7 +253,7 @@ def shape_of(value: Any) -> str:
     kind = type(value)
     if kind in parts.CONTAINERS:
         return str(len(value))
-    if has_trait(kind.__module__, Trait.HAS_SHAPES):
+    if has_trait(getattr(kind, "__module__", ""), Trait.HAS_SHAPES):
         with contextlib.suppress(Exception):  # it has none, or is lazy, and each library has its own error
             # The length of the strings in a NumPy array, as in "<U7", depends on the sample.
             return f"{value.shape} {getattr(value, 'dtype', '')}".partition("<U")[0]

@@ -31,5 +31,5 @@ def _is_data(value: Any) -> bool:
     if type(value) in PLAIN_TYPES or arrays.is_array(value):
         return True
     # An instance without attributes may be a sentinel, which must remain the module's own.
-    is_users = is_own(sys.modules.get(type(value).__module__))
+    is_users = is_own(sys.modules.get(getattr(type(value), "__module__", "")))
     return is_users and not isinstance(value, type) and bool(getattr(value, "__dict__", None))

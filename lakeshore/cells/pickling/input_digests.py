@@ -108,7 +108,7 @@ def _in_order(items: set[Any] | frozenset[Any]) -> tuple[Any, ...] | None:
             return repr(sorted(map(key_of, item)))
         if kind is tuple:
             return repr(tuple(map(key_of, item)))
-        if not names_installed_module(kind.__module__):
+        if not names_installed_module(getattr(kind, "__module__", "")):
             own_classes.add(kind)
         if issubclass(kind, tuple) and not kind.__dictoffset__:
             return kind.__name__ + key_of(tuple(item))

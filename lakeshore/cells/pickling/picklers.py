@@ -302,7 +302,7 @@ class VariablePickler(Pickler):
 
     def _is_local(self, obj: Any) -> bool:
         """Record the user's module that defines a function or class, which is then pickled by name."""
-        name = obj.__module__
+        name = getattr(obj, "__module__", "")
         if any(script.name == name for script in scripts.running) and name not in MAIN_MODULES:
             return True  # no other process can import a script
         if isinstance(name, str) and is_own(sys.modules.get(name)):
@@ -731,7 +731,7 @@ class Probe(VariablePickler):
         return kind in self.table.ordinary
 
     def _classify(self, obj: object) -> None:
-        if not names_installed_module(type(obj).__module__):
+        if not names_installed_module(getattr(type(obj), "__module__", "")):
             self.reducer_override(obj)  # it finds out
             self.last = None  # a further reference would make it look shared
 

@@ -100,7 +100,7 @@ class CopyingPickler(Pickler):
 
     def _add_definition(self, obj: Any) -> None:
         """Put a definition where pickle will look for it."""
-        names = self.original(obj.__module__)
+        names = self.original(getattr(obj, "__module__", None))  # a compiled class may have none
         if names is None:
             return
         outer, _, inner = obj.__qualname__.partition(".")

@@ -166,7 +166,9 @@ class ImportingPickler(CopyingPickler):
         if issubclass(kind, ModuleType):
             name = namespace_of(obj).get("__name__")
             return self._reduce_imported_module(str(name)) if self.is_imported(name) else None
-        if (kind is FunctionType or issubclass(kind, type)) and self.is_imported(obj.__module__):
+        if (kind is FunctionType or issubclass(kind, type)) and self.is_imported(
+            getattr(obj, "__module__", "")
+        ):
             if _is_defined_by_import(obj):
                 return operator.attrgetter(obj.__qualname__), (sys.modules[obj.__module__],)
             self._reduce_imported_module(obj.__module__)  # its copy may need what that import sets up
@@ -195,7 +197,7 @@ class ImportingPickler(CopyingPickler):
     def _has_no_copy(self, obj: Any) -> bool:
         """Return whether a global of an imported module must be that module's own object."""
         if type(obj) is FunctionType or issubclass(type(obj), type):
-            return self.is_imported(obj.__module__) or not self._can_copy(obj)
+            return self.is_imported(getattr(obj, "__module__", "")) or not self._can_copy(obj)
         if "__wrapped__" in attributes_of(obj) or (is_token(obj) and not callable(obj)):
             return True
         return not self._can_copy(obj)

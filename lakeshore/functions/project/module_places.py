@@ -154,7 +154,7 @@ def is_data(value: object) -> bool:
         return False
     if kind.__name__ == "code" or any("__get__" in vars(base) for base in kind.__mro__):
         return False
-    return str(kind.__module__).partition(".")[0] not in _OF_THE_PROCESS
+    return str(getattr(kind, "__module__", "")).partition(".")[0] not in _OF_THE_PROCESS
 
 
 def survives_copying(owner: object, value: object) -> bool:
@@ -207,6 +207,6 @@ def _parts_of(value: Any) -> Iterable[Any]:
         return chain([len(value)], value)
     if kind is GeneratorType and value.gi_frame is not None:
         return [value.gi_frame.f_lasti, *value.gi_frame.f_locals.values()]
-    if kind is SimpleNamespace or kind.__module__ == "argparse" or is_users_definition(kind):
+    if kind is SimpleNamespace or getattr(kind, "__module__", "") == "argparse" or is_users_definition(kind):
         return chain.from_iterable(attributes_of(value).items())
     return ()

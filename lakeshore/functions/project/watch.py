@@ -109,7 +109,7 @@ class Watch:
             return gc.get_referents(part)
         if (
             kind is SimpleNamespace
-            or kind.__module__ in ("argparse", self._name)
+            or getattr(kind, "__module__", None) in ("argparse", self._name)
             or is_users_definition(kind)
         ):
             if not _has_only_attributes(kind):
@@ -237,7 +237,9 @@ def _functions_in(wrapper: Any) -> list[Any]:
 def _has_only_attributes(kind: type) -> bool:
     """Return whether all state of a class's instances is in their ``__dict__``."""
     bases = [each for each in kind.__mro__[:-1] if each is not SimpleNamespace]
-    is_plain = all(each.__module__ == "argparse" or is_users_definition(each) for each in bases)
+    is_plain = all(
+        getattr(each, "__module__", "") == "argparse" or is_users_definition(each) for each in bases
+    )
     return is_plain and not any("__slots__" in vars(each) for each in bases)
 
 

@@ -63,7 +63,7 @@ def may_change(value: Any) -> bool:
     """Return whether a job can modify this object in place. Modules, functions and classes do not count."""
     if isinstance(value, tuple):
         return any(not isinstance(item, (tuple, *_UNCHANGING)) for item in value[:_ITEMS_CHECKED])
-    is_ours = type(value).__module__.partition(".")[0] in ("lakeshore", "functools")
+    is_ours = getattr(type(value), "__module__", "").partition(".")[0] in ("lakeshore", "functools")
     return not (is_ours or isinstance(value, _UNCHANGING))
 
 

@@ -472,4 +472,4 @@ def _calls_below(nodes: Iterable[ast.AST]) -> Iterable[ast.Call]:
 
 def _is_exit(value: object) -> bool:
     """Return whether this is IPython's `exit` or `quit`, which holds the shell. A worker uses Python's."""
-    return type(value).__module__ == "IPython.core.autocall"
+    return getattr(type(value), "__module__", "") == "IPython.core.autocall"

@@ -48,7 +48,7 @@ def contents_of(value: object) -> Contents:
         elif kind is FunctionType:
             ties += filter(None, map(_tie_of_function, objects))
             obstacle = obstacle or next(filter(None, map(_obstacle_in, objects)), None)
-        elif not issubclass(kind, DEFINITIONS) and is_users(kind.__module__):
+        elif not issubclass(kind, DEFINITIONS) and is_users(getattr(kind, "__module__", "")):
             instances += objects
             if issubclass(kind, enum.Enum):
                 obstacle = f"a member of your enum {kind.__qualname__}"

@@ -117,9 +117,9 @@ def _hint(value: Any) -> str:
     parts = [value, *value[:_ITEMS_CHECKED]] if isinstance(value, (list, tuple)) else [value]
     if isinstance(value, dict):
         parts += list(value.values())[:_ITEMS_CHECKED]
-    plotting = display.PLOTTING.declared(package_of(type(part).__module__) for part in parts)
+    plotting = display.PLOTTING.declared(package_of(getattr(type(part), "__module__", "")) for part in parts)
     if plotting:
         return f". {plotting[0].advice}"
-    if type(value).__module__ in ("builtins", "collections"):
+    if getattr(type(value), "__module__", "") in ("builtins", "collections"):
         return ""
     return ". To save the object, pickle it to run.write('it.pkl') and return 'it.pkl'"

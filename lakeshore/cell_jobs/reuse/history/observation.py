@@ -130,7 +130,9 @@ class Observation:
         if 0 < len(activity.written) <= _MOST_FILES and not self._intent.calls_in_branch:
             record.may_change.discard(ANY_FILE)  # its files are known
         kinds = (kind for found in self._step.reach.surveys for kind in found.kinds.values())
-        if self._intent.calls & _REQUESTS and any(kind.__module__ in ("socket", "ssl") for kind in kinds):
+        if self._intent.calls & _REQUESTS and any(
+            getattr(kind, "__module__", "") in ("socket", "ssl") for kind in kinds
+        ):
             self._note_effect(SENDS)
         if self._intent.calls & {"input", "getpass"}:
             record.obstacle = "asks for input"

@@ -75,7 +75,7 @@ class Trackers(Aspect):
 
     def reduce(self, obj: Any) -> Rebuild | None:
         """Refer to the active runs, which are continued before the variables are loaded."""
-        package = registry.package_of(type(obj).__module__)
+        package = registry.package_of(getattr(type(obj), "__module__", ""))
         tracker = self._trackers.get(package)
         return None if tracker is None else tracker.reduce(sys.modules[package], obj)
 
