@@ -106,9 +106,8 @@ def _has_state(value: object) -> bool:
 def _is_model_part(value: object) -> bool:
     """Return whether sharing an unnamed object matters. Libraries share indexes and caches unasked."""
     kind = type(value)
-    return has_role(kind, Role.TENSOR) or (
-        is_users_module(getattr(kind, "__module__", "")) and _has_state(value)
-    )
+    home = getattr(kind, "__module__", "")
+    return has_role(kind, Role.TENSOR) or (is_users_module(home) and _has_state(value))
 
 
 def _paths(replaced: Mapping[str, Any], loaded: Mapping[str, Any], wanted: set[int]) -> dict[int, str]:

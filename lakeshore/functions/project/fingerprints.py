@@ -249,15 +249,14 @@ class Reader(pickle.Pickler):
         with contextlib.suppress(TypeError, ValueError, BufferError), memoryview(obj) as view:
             self._file.write(view if view.contiguous else view.tobytes())
             return parts
-        sign = _SIGNS.get(f"{getattr(kind, '__module__', '')}.{kind.__name__}")
+        home = getattr(kind, "__module__", "")
+        sign = _SIGNS.get(f"{home}.{kind.__name__}")
         if sign is not None:
             with contextlib.suppress(Exception):  # it is closed, or belongs to another thread
                 parts.append(sign(obj))
-        if (
-            getattr(kind, "__module__", "") == "builtins" and not kind.__flags__ & HEAP_TYPE
-        ):  # such as a view of a dict
+        if home == "builtins" and not kind.__flags__ & HEAP_TYPE:  # such as a view of a dict
             return parts, referents_of(kind, obj)
-        if sign is None and not callable(obj) and getattr(kind, "__module__", "") != "_io":
+        if sign is None and not callable(obj) and home != "_io":
             self._file.is_complete = False
         return parts
 
@@ -337,14 +336,8 @@ def _belongs_to_process(kind: type) -> bool:
 
 def _is_client(obj: object) -> bool:
     kind = type(obj)
-    is_data = getattr(kind, "__module__", "") in (
-        "builtins",
-        "collections",
-        "queue",
-        "types",
-        "argparse",
-        "functools",
-    )
+    home = getattr(kind, "__module__", "")
+    is_data = home in ("builtins", "collections", "queue", "types", "argparse", "functools")
     if is_data or container_base(kind) is not None or hasattr(kind, "__array__"):
         return False
     return any(_is_connection(type(part)) for part in parts_of([obj]))

@@ -72,9 +72,8 @@ def may_expose_credential(origin: Origin, place: Place) -> bool:
 def _is_librarys_object(value: object) -> bool:
     kind = type(value)
     is_table = container_base(kind) is not None or hasattr(kind, "__array__")
-    is_plain = (
-        is_table or getattr(kind, "__module__", "") in ("types", "argparse") or is_users_definition(kind)
-    )
+    home = getattr(kind, "__module__", "")
+    is_plain = is_table or home in ("types", "argparse") or is_users_definition(kind)
     return not is_plain and can_change(value)
 
 

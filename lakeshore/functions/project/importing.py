@@ -166,9 +166,8 @@ class ImportingPickler(CopyingPickler):
         if issubclass(kind, ModuleType):
             name = namespace_of(obj).get("__name__")
             return self._reduce_imported_module(str(name)) if self.is_imported(name) else None
-        if (kind is FunctionType or issubclass(kind, type)) and self.is_imported(
-            getattr(obj, "__module__", "")
-        ):
+        is_definition = kind is FunctionType or issubclass(kind, type)
+        if is_definition and self.is_imported(getattr(obj, "__module__", "")):
             if _is_defined_by_import(obj):
                 return operator.attrgetter(obj.__qualname__), (sys.modules[obj.__module__],)
             self._reduce_imported_module(obj.__module__)  # its copy may need what that import sets up

@@ -237,9 +237,8 @@ def _functions_in(wrapper: Any) -> list[Any]:
 def _has_only_attributes(kind: type) -> bool:
     """Return whether all state of a class's instances is in their ``__dict__``."""
     bases = [each for each in kind.__mro__[:-1] if each is not SimpleNamespace]
-    is_plain = all(
-        getattr(each, "__module__", "") == "argparse" or is_users_definition(each) for each in bases
-    )
+    of_libraries = (each for each in bases if not is_users_definition(each))
+    is_plain = all(getattr(each, "__module__", "") == "argparse" for each in of_libraries)
     return is_plain and not any("__slots__" in vars(each) for each in bases)
 
 

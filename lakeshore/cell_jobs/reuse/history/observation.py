@@ -130,9 +130,8 @@ class Observation:
         if 0 < len(activity.written) <= _MOST_FILES and not self._intent.calls_in_branch:
             record.may_change.discard(ANY_FILE)  # its files are known
         kinds = (kind for found in self._step.reach.surveys for kind in found.kinds.values())
-        if self._intent.calls & _REQUESTS and any(
-            getattr(kind, "__module__", "") in ("socket", "ssl") for kind in kinds
-        ):
+        homes = (getattr(kind, "__module__", "") for kind in kinds)
+        if self._intent.calls & _REQUESTS and any(home in ("socket", "ssl") for home in homes):
             self._note_effect(SENDS)
         if self._intent.calls & {"input", "getpass"}:
             record.obstacle = "asks for input"
