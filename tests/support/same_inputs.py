@@ -92,6 +92,11 @@ VALUES = {
         "numpy.random.seed(1), [each.rvs().item() for each in x]",
         ("scipy",),
     ),
+    "context of mpmath": Value(
+        "import mpmath\nfrom mpmath import mp, pi, sqrt\nmp.dps = 30\nx = mp, sqrt, pi",
+        "x[0] is mpmath.mp, str(x[1](x[2])), mpmath.workdps(40)(lambda: str(x[1](3)))()",
+        ("mpmath",),
+    ),
     "generator": Value("x = (n for n in range(3))", "next(x)", refusal="generator"),
     "HTTPX": Value(
         f"import httpx\nx = httpx.Client(base_url={URL}, headers={{'Authorization': 'Bearer ' + {TYPED}}})\n"
