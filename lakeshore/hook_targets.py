@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from lakeshore.cells.load import variables
     from lakeshore.cells.resume.calls.running import ResumingCall
     from lakeshore.functions.pickler import loads
-    from lakeshore.integrations.preloadable import comes_first, libraries
+    from lakeshore.integrations.preloadable import comes_first, draws_numbers, libraries
     from lakeshore.joblib import Backend
     from lakeshore.kernel.client.magic import run_in_shell
     from lakeshore.notebook.kernel_workers import ensure_thread, show_worker
@@ -78,5 +78,6 @@ if TYPE_CHECKING:
     hooks.submit_ipython_cell = submit_cell
     once_hooks.value_of = value_of
     preload_hooks.comes_first = comes_first
+    preload_hooks.draws_numbers = draws_numbers
     preload_hooks.libraries = libraries
     preload_hooks.variables_for = changes_for

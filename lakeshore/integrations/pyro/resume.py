@@ -7,7 +7,7 @@ from typing import Any
 
 from lakeshore.base.integrations import libraries
 from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Aspect, Rebuild
-from lakeshore.integrations.pyro import PRIMITIVES
+from lakeshore.integrations.pyro.settings import PRIMITIVES
 
 
 def _store() -> Any:

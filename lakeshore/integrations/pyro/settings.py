@@ -10,7 +10,9 @@ from lakeshore.base.processes.identity import this_process
 from lakeshore.cells.call_settings.features import IN_CALLS
 from lakeshore.cells.settings.base import SETTINGS, Setting
 from lakeshore.errors import NotSupported
-from lakeshore.integrations.pyro import PRIMITIVES
+
+PRIMITIVES: Final = "pyro.primitives"
+"""The module with ``get_param_store``. A library for hydrodynamics is also imported as ``pyro``."""
 
 _NAME: Final = "parameter store of Pyro"
 _ADVICE: Final = "lakeshore does not copy it; use `save` and `load` of `pyro.get_param_store()`"
