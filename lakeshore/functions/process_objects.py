@@ -2,8 +2,7 @@
 
 A copy of such an object would have no effect on the job, and that of the environment would store credentials.
 Only a notebook's job gets the submitter's variables and settings in another way, so other calls keep their
-copies. A global random generator is never copied, since a seed would not reach the copy. The pickle names
-nothing of ours, so all releases load it.
+copies. The pickle names nothing of ours, so all releases load it.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ PROCESS_OBJECTS: Final = Feature[Place]("functions")
 GENERATORS: Final = Feature[Place]("functions")
 """The places of global random generators, by class. Functions such as `random.shuffle` are their methods."""
 
-_GENERATORS_OF_PYTHON: Final = (Place("random", ("_inst",)), Place("secrets", ("_sysrand",)))
+_GENERATOR_OF_PYTHON: Final = Place("random", ("_inst",))
 _OF_PYTHON: Final = (
     *(Place("os", (name,)) for name in ("environ", "environb")),
     *(Place("sys", (name,)) for name in ("modules", "path", "meta_path", "path_hooks")),
@@ -40,23 +39,27 @@ def places_for(arguments: Iterable[object]) -> dict[int, Place | None]:
 
 def reduce(obj: object) -> tuple[Any, ...] | None:
     """Return the reduction of an object to its name if the job must use its own, and otherwise None."""
-    place = _place_of_generator(obj) or _place_in_call(obj)
-    if place is None or place.read() is not obj:
-        return None
-    return getattr, (sys.modules[place.module], *place.steps)
-
-
-def _place_of_generator(obj: object) -> Place | None:
-    if type(obj).__module__ == "random":
-        return next((place for place in _GENERATORS_OF_PYTHON if place.read() is obj), None)
-    return GENERATORS.for_class(type(obj))
-
-
-def _place_in_call(obj: object) -> Place | None:
     places = of_call.get()
     if places is None:
         return None
-    return places[id(obj)] if id(obj) in places else PROCESS_OBJECTS.for_class(type(obj))
+    place = places[id(obj)] if id(obj) in places else PROCESS_OBJECTS.for_class(type(obj))
+    return _by_name(obj, place) or reduce_generator(obj)
+
+
+def reduce_generator(obj: object) -> tuple[Any, ...] | None:
+    """Return the reduction of a global random generator to its name, or None for any other object."""
+    return _by_name(obj, generator_of(type(obj)))
+
+
+def generator_of(kind: type) -> Place | None:
+    """Return the place of the global random generator that may have a class."""
+    return _GENERATOR_OF_PYTHON if getattr(kind, "__module__", "") == "random" else GENERATORS.for_class(kind)
+
+
+def _by_name(obj: object, place: Place | None) -> tuple[Any, ...] | None:
+    if place is None or place.read() is not obj:
+        return None
+    return getattr, (sys.modules[place.module], *place.steps)
 
 
 def replace_among(names: dict[str, Any]) -> None:

@@ -82,7 +82,6 @@ VALUES = {
     "TLS context": Value("import ssl\nx = ssl.create_default_context()", "x.check_hostname"),
     "function of random": Value("import random\nfrom random import gauss as x", "random.seed(1), x(0, 1)"),
     "seed of random": Value("import random\nfrom random import seed as x", "x(1), random.random()"),
-    "function of secrets": Value("from secrets import choice as x", "x('a')"),
     "own random generator": Value("import random\nx = random.Random(2).random", "random.seed(1), x()"),
     "function of numpy.random": Value(
         "import numpy\nfrom numpy.random import normal as x", "numpy.random.seed(1), x()", ("numpy",)

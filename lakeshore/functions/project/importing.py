@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from cloudpickle import cloudpickle as engine
 
-from lakeshore.analysis.bytecode import globals_assigned
+from lakeshore.analysis.bytecode import globals_assigned, identifiers
 from lakeshore.analysis.import_effects import unrepeatable_line
 from lakeshore.analysis.imports import direct_imports
 from lakeshore.analysis.modules import is_installed, is_own_source, loaded_own_modules, namespace_of
@@ -25,7 +25,7 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.text import some
-from lakeshore.functions import marker_texts, markers
+from lakeshore.functions import marker_texts, markers, process_objects
 from lakeshore.functions.pickler import BoundedFile, Pickler, SmallFile, try_load
 from lakeshore.functions.project import running
 from lakeshore.functions.project.configuring import libraries_set_up_by
@@ -47,11 +47,14 @@ class _Global(NamedTuple):
 
 
 class _StartAgain(Exception):
-    """Ends a pickle that has copied a module which sets a library up, or markers that are strings."""
+    """Ends a pickle that has copied a module which sets a library up, markers, or a random generator."""
 
-    def __init__(self, *, modules: Sequence[str] = (), texts: Sequence[markers.Place] = ()) -> None:
+    def __init__(
+        self, *, modules: Sequence[str] = (), texts: Sequence[markers.Place] = (), may_seed: bool = False
+    ) -> None:
         self.modules = modules
         self.texts = texts
+        self.may_seed = may_seed
 
 
 def neighbors() -> list[str]:
@@ -102,6 +105,7 @@ class ImportingPickler(CopyingPickler):
         self.imported = imported
         self._may_start_again = False
         self._texts: list[markers.Place] = []
+        self._may_seed = False
 
     def fresh(self, *args: Any, **kwargs: Any) -> Self:
         """Return a new pickler with the same rules."""
@@ -109,6 +113,7 @@ class ImportingPickler(CopyingPickler):
         other.imported = self.imported
         other._may_start_again = self._may_start_again
         other._texts = self._texts
+        other._may_seed = self._may_seed
         return other
 
     def is_imported(self, name: object) -> bool:
@@ -125,12 +130,13 @@ class ImportingPickler(CopyingPickler):
         try:
             return super().apart(value, file, memo)
         except _StartAgain as signal:
-            modules, texts = signal.modules, signal.texts
+            modules, texts, may_seed = signal.modules, signal.texts, signal.may_seed
         file.seek(0)
         file.truncate()
         other = self.fresh(file, self._label, splits=self._splits, least_bytes=self._least_bytes)
         other.imported |= packages_imported_with(modules)
         other._texts = [*self._texts, *texts]
+        other._may_seed |= may_seed
         try:
             return other.apart(value, file, memo)
         finally:
@@ -141,6 +147,17 @@ class ImportingPickler(CopyingPickler):
         super()._dump_framed(value, dumper, file)
         if texts := [each for each in marker_texts.found_in(dumper, file) if each not in self._texts]:
             raise _StartAgain(texts=texts)
+        if not self._may_seed and self._may_seed_beside_copy():
+            raise _StartAgain(may_seed=True)
+
+    def _may_seed_beside_copy(self) -> bool:
+        """Return whether the code may set a seed, which would not reach a copy of a global generator.
+
+        Other code outside a notebook's job keeps its copy, which has the seed of the submitting program.
+        """
+        if not any(process_objects.generator_of(rules.kind) for rules in self._accepted.values()):
+            return False
+        return any("seed" in name.lower() for each in self.functions for name in identifiers(each.__code__))
 
     def original(self, name: Any) -> dict[str, Any] | None:
         """Return the globals of a module if a job gets a copy of it, and otherwise None."""
@@ -156,6 +173,9 @@ class ImportingPickler(CopyingPickler):
     def reducer_override(self, obj: Any) -> Any:
         """Return the reduction of `obj`. The pickler calls this for each object."""
         if self.imported and (reduced := self._reduce_imported(obj)) is not None:
+            self.by_name_only = False
+            return reduced
+        if self._may_seed and (reduced := process_objects.reduce_generator(obj)) is not None:
             self.by_name_only = False
             return reduced
         return super().reducer_override(obj)

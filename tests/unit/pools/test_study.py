@@ -112,6 +112,12 @@ def test_the_state_of_a_global_generator_counts(q: SyncQueue) -> None:
     assert draws[0] == draws[2] != draws[1]
 
 
+@pytest.mark.parametrize("module", ["random", "numpy.random"])
+def test_a_task_that_sets_a_seed_draws_from_the_global_generator(q: SyncQueue, module: str) -> None:
+    task = cell(f"import {module} as r\nfrom {module} import random\nf = lambda: (r.seed(1), random())[1]")
+    assert study(q, (task,)) == [task()]
+
+
 def test_an_array_may_change_between_two_tasks(q: SyncQueue) -> None:
     array = np.zeros(300_000)
     for values in ((0, 1), (0, 2)):
