@@ -65,7 +65,6 @@ def test_the_cause_of_an_error_has_none_of_our_frames(notebook):
     assert "lakeshore/cells" not in text
 
 
-@pytest.mark.long
 def test_pyro_keeps_its_parameters(notebook):
     pytest.importorskip("pyro")
     nb = notebook()
