@@ -89,9 +89,8 @@ class JobProject:
         self._finish_settings = self.settings.enter_context(applied)
         os.environ.update(set_by_imports)
         for library in project.get("required_preloads", ()):
-            with contextlib.suppress(
-                Exception
-            ):  # the job may not need it, and otherwise gets the error itself
+            # The job may not need the library, and otherwise its own import raises the error.
+            with contextlib.suppress(Exception):
                 importlib.import_module(library)
         if self.modules is not None and "changes" in project:
             self._load_changes(project)
