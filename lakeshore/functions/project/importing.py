@@ -31,6 +31,7 @@ from lakeshore.functions.project import running
 from lakeshore.functions.project.configuring import libraries_set_up_by
 from lakeshore.functions.project.copying import CopyingPickler, Step
 from lakeshore.functions.project.guesses import is_token
+from lakeshore.functions.project.mentions import SEEDS
 from lakeshore.functions.project.module_origins import origin_of
 from lakeshore.functions.reference import goes_by_value
 from lakeshore.functions.uses import installed
@@ -151,13 +152,14 @@ class ImportingPickler(CopyingPickler):
             raise _StartAgain(may_seed=True)
 
     def _may_seed_beside_copy(self) -> bool:
-        """Return whether the code may set a seed, which would not reach a copy of a global generator.
+        """Return whether the pickle has copied a generator, and its code may set a seed.
 
-        Other code outside a notebook's job keeps its copy, which has the seed of the submitting program.
+        That seed would not reach a copy of a global generator. Code that sets none keeps the copy, so that
+        it continues from the seed of the submitting program.
         """
         if not any(process_objects.generator_of(rules.kind) for rules in self._accepted.values()):
             return False
-        return any("seed" in name.lower() for each in self.functions for name in identifiers(each.__code__))
+        return any(SEEDS.search(name) for each in self.functions for name in identifiers(each.__code__))
 
     def original(self, name: Any) -> dict[str, Any] | None:
         """Return the globals of a module if a job gets a copy of it, and otherwise None."""

@@ -114,7 +114,14 @@ def test_the_state_of_a_global_generator_counts(q: SyncQueue) -> None:
 
 @pytest.mark.parametrize("module", ["random", "numpy.random"])
 def test_a_task_that_sets_a_seed_draws_from_the_global_generator(q: SyncQueue, module: str) -> None:
-    task = cell(f"import {module} as r\nfrom {module} import random\nf = lambda: (r.seed(1), random())[1]")
+    set_up = f"import {module} as r\nfrom {module} import random\nr.seed(2)\n"
+    task = cell(set_up + "f = lambda: (r.seed(1), random())[1]")
+    assert study(q, (task,)) == [task()]
+
+
+def test_a_task_that_sets_a_state_draws_from_the_global_generator(q: SyncQueue) -> None:
+    set_up = "import random as r\nfrom random import random\nstate = r.Random(1).getstate()\nr.seed(2)\n"
+    task = cell(set_up + "f = lambda: (r.setstate(state), random())[1]")
     assert study(q, (task,)) == [task()]
 
 
