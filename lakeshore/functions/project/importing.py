@@ -22,6 +22,7 @@ from lakeshore.analysis.import_effects import unrepeatable_line
 from lakeshore.analysis.imports import direct_imports
 from lakeshore.analysis.modules import is_installed, is_own_source, loaded_own_modules, namespace_of
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.seed_names import SEEDS
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.text import some
@@ -31,7 +32,6 @@ from lakeshore.functions.project import running
 from lakeshore.functions.project.configuring import libraries_set_up_by
 from lakeshore.functions.project.copying import CopyingPickler, Step
 from lakeshore.functions.project.guesses import is_token
-from lakeshore.functions.project.mentions import SEEDS
 from lakeshore.functions.project.module_origins import origin_of
 from lakeshore.functions.reference import goes_by_value
 from lakeshore.functions.uses import installed

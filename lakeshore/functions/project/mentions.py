@@ -17,6 +17,7 @@ from lakeshore.analysis.imports import all_imports
 from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.referents import referents_of
+from lakeshore.analysis.seed_names import SEEDS
 
 IMPORTS_BY_NAME: Final = frozenset(
     {"import_module", "__import__", "resolve_name", "instantiate", "get_class", "get_method", "run_module"}
@@ -26,8 +27,6 @@ READS_PACKAGE_DATA: Final = frozenset(
     {"resources", "importlib.resources", "importlib_resources", "pkg_resources", "pkgutil", "__file__"}
 )
 INSPECTS_MODULES: Final = frozenset({"getmodule", "getsource", "reload", "get_type_hints"})
-SEEDS: Final = re.compile(r"[Ss]eed|set_?state")
-"""A part of the name of a function that may set the state of a random generator."""
 _CHANGES_CONTAINERS: Final = frozenset({"setattr", "update", "append", "extend", "pop", "clear"})
 _HARMLESS_BUILTINS: Final = frozenset((
     "abs", "all", "any", "bool", "bytes", "dict", "divmod", "enumerate", "float", "int", "isinstance", "len",

@@ -21,10 +21,10 @@ from lakeshore.analysis.modules import (
     location_of,
     namespace_of,
 )
+from lakeshore.analysis.seed_names import SEEDS
 from lakeshore.base import preload_hooks
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.functions.project.import_path import read_file
-from lakeshore.functions.project.mentions import SEEDS
 from lakeshore.functions.project.needs import Needs
 from lakeshore.functions.project.record import Bundle
 
