@@ -53,7 +53,8 @@ SELECT seq FROM invocation WHERE seq = ANY (:seqs::bigint[]) ORDER BY seq FOR UP
 WITH gone AS (
     DELETE FROM invocation
     WHERE seq = ANY (:seqs::bigint[]) AND state IN ('succeeded', 'failed', 'cancelled') AND finished_at <= :cut
-        AND NOT EXISTS (SELECT 1 FROM tag t WHERE t.ns = invocation.ns AND t.name = 'keep' AND t.seq = invocation.seq)
+        AND NOT EXISTS (
+            SELECT 1 FROM tag t WHERE t.ns = invocation.ns AND t.name IN ('keep', 'unfetched') AND t.seq = invocation.seq)
         AND NOT EXISTS (
             SELECT 1 FROM dependency d JOIN invocation w ON w.ns = d.ns AND w.id = d.id
             WHERE d.ns = invocation.ns AND d.needs = invocation.id AND w.state IN ('queued', 'running'))

@@ -58,7 +58,8 @@ SELECT DISTINCT u.owner AS id FROM used CROSS JOIN content_use u WHERE used.is_o
 
 -- name: listed_obstacles
 -- include: listed_jobs
-SELECT seq, id, state, EXISTS (SELECT 1 FROM tag WHERE tag.seq = chosen.seq AND name = 'keep') AS is_kept, (
+SELECT seq, id, state, EXISTS (SELECT 1 FROM tag WHERE tag.seq = chosen.seq AND name = 'keep') AS is_kept,
+    EXISTS (SELECT 1 FROM tag WHERE tag.seq = chosen.seq AND name = 'unfetched') AS is_unfetched, (
     SELECT w.id FROM dependency d JOIN invocation w ON w.ns = d.ns AND w.id = d.id
     WHERE d.ns = :ns AND d.needs = chosen.id AND w.state IN ('queued', 'running') LIMIT 1) AS waiter
 FROM chosen;

@@ -377,11 +377,12 @@ DELETE FROM frame WHERE jid = :jid AND seq < :seq;
 UPDATE journal SET trimmed_to = max(trimmed_to, :seq) WHERE jid = :jid;
 
 -- name: expired
--- The jobs that finished before :cut, except those with the tag keep and those that an unfinished job depends on.
+-- The jobs that finished before :cut, except those with the tag keep or unfetched, and those that an unfinished job
+-- depends on.
 SELECT seq, id FROM invocation
 WHERE ns = :ns AND state IN ('succeeded', 'failed', 'cancelled') AND finished_at <= :cut
     AND (:owner IS NULL OR owned_by = :owner)
-    AND NOT EXISTS (SELECT 1 FROM tag t WHERE t.ns = :ns AND t.name = 'keep' AND t.seq = invocation.seq)
+    AND NOT EXISTS (SELECT 1 FROM tag t WHERE t.ns = :ns AND t.name IN ('keep', 'unfetched') AND t.seq = invocation.seq)
     AND NOT EXISTS (
         SELECT 1 FROM dependency d JOIN invocation w ON w.ns = d.ns AND w.id = d.id
         WHERE d.ns = :ns AND d.needs = invocation.id AND w.state IN ('queued', 'running'))
@@ -399,7 +400,7 @@ ON CONFLICT (ns, id) DO UPDATE SET next_seq = excluded.next_seq, posted_at = exc
 -- name: prune_row
 DELETE FROM invocation
 WHERE seq = :seq AND state IN ('succeeded', 'failed', 'cancelled') AND finished_at <= :cut
-    AND NOT EXISTS (SELECT 1 FROM tag t WHERE t.seq = :seq AND t.name = 'keep')
+    AND NOT EXISTS (SELECT 1 FROM tag t WHERE t.seq = :seq AND t.name IN ('keep', 'unfetched'))
     AND NOT EXISTS (
         SELECT 1 FROM dependency d JOIN invocation w ON w.ns = d.ns AND w.id = d.id
         WHERE d.ns = invocation.ns AND d.needs = invocation.id AND w.state IN ('queued', 'running'));

@@ -22,6 +22,7 @@ from lakeshore.planes.store.content import StoreWithContent
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.lists import ALL
 from lakeshore.planes.store.superseded import superseded_jobs
+from lakeshore.planes.unfetched import UNFETCHED_OBSTACLE
 from lakeshore.states import TERMINAL
 
 T = TypeVar("T")
@@ -229,4 +230,6 @@ def _obstacle(row: Row) -> str | None:
         return f"is needed by job {row.waiter}, which has not finished. Wait for that job, or cancel it."
     if row.is_kept:
         return f"has the tag {KEEP_TAG}. Remove the tag first."
+    if row.is_unfetched:
+        return UNFETCHED_OBSTACLE
     return None
