@@ -16,7 +16,7 @@ class Condition(StrEnum):
     TAKEN = "taken"  # the job of another worker has it
     RESERVED = "reserved"  # the job of another worker waits for it
     FULL = "full"  # another program fills it
-    LOST = "lost"  # nvidia-smi no longer lists it
+    LOST = "lost"  # nvidia-smi no longer lists it, or cannot reach it
     STUCK = "stuck"  # the processes of an earlier job do not exit
 
 

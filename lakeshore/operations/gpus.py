@@ -18,7 +18,7 @@ from lakeshore.states import State
 
 _RESERVED: Final = "reserved for a job that needs several GPUs"
 NOTES: Final[dict[str, str]] = {
-    Condition.LOST: "missing from the output of nvidia-smi",
+    Condition.LOST: "lost by its driver, or missing from the output of nvidia-smi",
     Condition.FULL: "filled by another program",
     Condition.STUCK: "held by processes of an earlier job that do not exit",
     Condition.TAKEN: "in use by a job of another queue or store",

@@ -14,13 +14,25 @@ from support.waiting import wait_until
 
 CLI = [sys.executable, "-m", "lakeshore.cli"]
 _SMI = """#!/bin/sh
-for i in 0 1 2 3; do
-  used=3; [ -e "$(dirname "$0")/full$i" ] && used=48000
+here=${0%/*}; all="0 1 2 3"; status=0
+lose() { echo "Unable to determine the device handle for GPU $1: Unknown Error"; status=255; }
+case "$*" in
+  *--id=*) for word; do all=${word#--id=}; done;;
+  -L*) ;;
+  *) for i in $all; do [ -e "$here/lost$i" ] && lose $i && exit 255; done;;
+esac
+for i in $all; do
+  [ -e "$here/lost$i" ] && lose $i && continue
+  id=GPU-0000000$i-aaaa-bbbb-cccc-SERIAL; used=3; total=49140
+  [ -e "$here/used$i" ] && used=400
+  [ -e "$here/full$i" ] && used=48000
   case "$*" in
-    -L*) echo "GPU $i: NVIDIA RTX A6000 (UUID: GPU-0000000$i-aaaa-bbbb-cccc-SERIAL)";;
-    *memory.used*) echo "$i, GPU-0000000$i-aaaa-bbbb-cccc-SERIAL, $used, 49140, 0";;
+    -L*) echo "GPU $i: NVIDIA RTX A6000 (UUID: $id)";;
+    *compute-apps*) [ $used = 3 ] || echo "$id, 4242, $used";;
+    *memory.used*) [ -e "$here/unified" ] && used=[N/A] total=[N/A]; echo "$i, $id, $used, $total, 0";;
   esac
 done
+exit $status
 """
 _ROLES = {"service": "worker", "admin": "admin"}
 
@@ -28,8 +40,9 @@ _ROLES = {"service": "worker", "admin": "admin"}
 class Lab:
     """The accounts "service" and "admin" have a worker and an admin token. Any other name is a member.
 
-    Another program fills GPU 0 while the file ``full0`` exists in `root`. Each account's processes write to
-    ``NAME.log`` there.
+    Another program fills GPU 0 while the file ``full0`` exists in `root`, and uses a little of it with
+    ``used0``. With ``lost0``, the driver has lost it, and queries of all GPUs fail. With ``unified``, no GPU
+    reports its memory. Each account's processes write to ``NAME.log`` there.
     """
 
     def __init__(self, root, monkeypatch):

@@ -117,6 +117,65 @@ def test_one_command_runs_small_and_large_jobs_and_avoids_a_full_gpu(lab, jobs):
         jobs.gpus_of(jobs.submit("huge", ranks=3))
 
 
+def wait_for_workers(jobs, n):
+    wait_until(lambda: len(jobs.plane.workers()) == n, PATIENCE)
+
+
+def test_an_idle_gpu_goes_first_and_a_lost_one_gets_no_job(lab, jobs):
+    for name in ("unified", "used0", "lost3"):
+        (lab.root / name).touch()
+    lab.workers("--gpus", "all")
+    wait_for_workers(jobs, 3)
+    jobs.submit("never due", delay=3600)
+    assert jobs.gpus_of(jobs.submit("large", ranks=2)) == "12"
+    (lab.root / "lost2").touch()
+    assert [jobs.gpus_of(jobs.submit(f"small{n}")) for n in range(3)] == ["1"] * 3
+    jobs.hold("held")
+    assert jobs.gpus_of(jobs.submit("beside")) == "0"
+
+
+@pytest.mark.long
+def test_a_job_is_left_for_the_idle_gpu_of_another_command_only_while_it_may_run_there(lab, jobs):
+    lab.workers("--gpus", "0")
+    lab.workers("--gpus", "2", queue="other")
+    wait_for_workers(jobs, 2)
+    (lab.root / "used0").touch()
+    assert jobs.gpus_of(jobs.submit("alone")) == "0"
+    supervisor = lab.workers("--gpus", "1")
+    wait_for_workers(jobs, 3)
+    assert [jobs.gpus_of(jobs.submit(f"small{n}")) for n in range(6)] == ["1"] * 6
+    (worker,) = psutil.Process(supervisor.pid).children()
+    worker.suspend()
+    try:
+        assert jobs.gpus_of(jobs.submit("left")) == "0"
+    finally:
+        worker.resume()
+
+
+@pytest.mark.long
+def test_a_gpu_that_another_program_has_just_begun_to_use_passes_its_job_on(lab, jobs):
+    lab.workers("--gpus", "0,1")
+    wait_for_workers(jobs, 2)
+    jobs.gpus_of(jobs.submit("first"))
+    (lab.root / "used0").touch()
+    assert {jobs.gpus_of(jobs.submit(f"small{n}", retries=0)) for n in range(6)} == {"1"}
+
+
+@pytest.mark.long
+def test_a_notebook_stays_with_its_process_on_a_used_gpu(lab, jobs):
+    (lab.root / "used0").touch()
+    lab.workers("--gpus", "0,1")
+    wait_for_workers(jobs, 2)
+    held = jobs.hold("held")
+    kernel = lab.notebook("a")
+    cell = "%%lakeshore run gpu --allow-pickled --fresh\npid = os.getpid()"
+    pid = kernel.ok(cell, "pid")
+    jobs.end("held")
+    assert jobs.gpus_of(held) == "1"
+    assert kernel.ok(cell, "pid") == pid
+    assert {jobs.gpus_of(jobs.submit(f"small{n}")) for n in range(4)} == {"1"}
+
+
 def test_a_killed_worker_frees_its_gpu_for_another_store_once_its_programs_have_exited(lab, jobs):
     supervisor = lab.workers("--gpus", "1")
     jobs.hold("first", is_stubborn=True)

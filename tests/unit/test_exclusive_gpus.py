@@ -12,6 +12,7 @@ from lakeshore import Dispatch, SyncQueue, thunk
 from lakeshore.base.gpu_reports import Condition, GpuReport
 from lakeshore.base.gpus import devices, gpu_environments
 from lakeshore.base.gpus.devices import CUDA, ORDER, ROCR, identified_gpus
+from lakeshore.base.gpus.load import Load, Loads
 from lakeshore.base.gpus.pool import exclusive_environments, selecting
 from lakeshore.inventory import Inventory, current_inventory
 from lakeshore.worker.exclusive import gauge
@@ -78,6 +79,62 @@ def test_the_gauge_tells_other_programs_from_jobs_and_desktops(smi):
     smi(f"echo 0, {A}, [N/A], [N/A], 0")
     meter.measure()
     assert meter.faults == {B: Condition.LOST}
+
+
+def answering(gpus, processes=""):
+    return f'case "$1" in *compute-apps*) echo "{processes}";; *) {gpus};; esac'
+
+
+@pytest.mark.parametrize(
+    ("memory", "processes"),
+    [("4, 1000", f"{A}, 7, 4"), ("[N/A], [N/A]", f"{A}, 7, [N/A]"), ("400, 1000", "")],
+    ids=["small", "unified", "hidden"],
+)
+def test_a_gpu_is_used_until_it_is_seen_without_the_other_program(smi, memory, processes):
+    meter = gauge.Gauge(identified_gpus()[:1])
+    smi(answering(f"echo '0, {A}, {memory}, 0'; echo 1, {B}, 50, 1000, 0", processes))
+    meter.measure()
+    assert (meter.faults, meter.used, meter.idle) == ({}, {A}, {B})
+    smi(answering(f"echo 0, {A}, 0, 1000, 0; echo 1, {B}, 900, 1000, 0", f"{B}, 8, 900"))
+    jobs = Locks("memory")
+    assert jobs.take_all([A, B])
+    meter.measure()
+    assert (meter.used, meter.idle) == ({A}, {B})
+    meter.measure(cleared=[A])
+    jobs.release()
+    assert (meter.used, meter.idle) == (set(), {A, B})
+
+
+HANDLE = "echo 'Unable to determine the device handle for GPU0000:17:00.0: Unknown Error'; exit 255"
+ONLY_B = f'case "$*" in *--id=1) echo 1, {B}, 0, 1000, 0;; *) FAILURE;; esac'
+
+
+@pytest.mark.parametrize(
+    ("script", "lost"),
+    [
+        (ONLY_B.replace("FAILURE", HANDLE), [A]),
+        (ONLY_B.replace("FAILURE", "exit 15"), [A]),
+        (f"echo '0, {A}, [GPU is lost], [GPU is lost], [GPU is lost]'; echo 1, {B}, 0, 1000, 0", [A]),
+        (HANDLE, [A, B]),
+    ],
+    ids=["message", "status", "fields", "all"],
+)
+def test_a_lost_gpu_does_not_hide_the_others(smi, script, lost):
+    meter = gauge.Gauge(identified_gpus())
+    smi(script)
+    meter.measure()
+    assert (meter.is_silent, meter.faults) == (False, dict.fromkeys(lost, Condition.LOST))
+    assert meter.idle == {A, B}.difference(lost)
+
+
+def test_an_agent_sees_no_room_on_a_lost_gpu_and_a_load_where_memory_is_unknown(smi):
+    gpus = (
+        f"""case "$*" in -L) echo 'GPU 1: A';; *--id=1) echo '1, {B}, [N/A], [N/A], 0';; *) {HANDLE};; esac"""
+    )
+    smi(answering(gpus, f"{B}, 7, 900"))
+    loads = Loads(os.environ)
+    found = [loads.of([name], {ORDER: "PCI_BUS_ID"}) for name in ("0", "1", "MIG-1")]
+    assert found == [Load(1, 1), Load(0, 1), Load()]
 
 
 @pytest.mark.parametrize(

@@ -1,17 +1,12 @@
-"""How much of each NVIDIA GPU is in use, by any user of the machine.
-
-The fields are described by ``nvidia-smi --help-query-gpu``.
-"""
+"""How much of each NVIDIA GPU is in use, by any user of the machine."""
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Mapping
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from lakeshore.base.gpus.devices import BY_BUS, ORDER, nvidia_smi
-
-_QUERY: Final = "--query-gpu=index,uuid,memory.used,memory.total,utilization.gpu"
+from lakeshore.base.gpus.devices import BY_BUS, ORDER
+from lakeshore.base.gpus.survey import Reading, survey
 
 
 class Load(NamedTuple):
@@ -21,43 +16,28 @@ class Load(NamedTuple):
     time: float = 0.0
 
 
-class _Reading(NamedTuple):
-    number: str
-    uuid: str
-    load: Load
-
-
 class Loads:
     """One measurement of all GPUs. It is empty if nvidia-smi is missing, or does not answer the query."""
 
     def __init__(self, environment: Mapping[str, str]) -> None:
-        self._readings = []
-        for line in nvidia_smi(environment, _QUERY, "--format=csv,noheader,nounits").splitlines():
-            match [field.strip() for field in line.split(",")]:
-                case [number, uuid, used, total, percent]:
-                    memory = _amount(used) / (_amount(total) or math.inf)
-                    self._readings.append(_Reading(number, uuid, Load(memory, _amount(percent) / 100)))
-
-    def memory_by_uuid(self) -> dict[str, float]:
-        """Return the fraction of each GPU's memory that is in use."""
-        return {each.uuid: each.load.memory for each in self._readings}
+        self._readings = survey(environment) or []
 
     def of(self, gpus: Iterable[str], variables: Mapping[str, str]) -> Load:
         """Return the highest load among some GPUs. `variables` decide how their numbers are meant."""
         has_same_numbers = variables.get(ORDER) == BY_BUS
-        loads = [Load()]
-        loads += [
-            each.load
-            for name in gpus
-            for each in self._readings
-            if each.uuid.startswith(name) or (has_same_numbers and each.number == name)
-        ]
+        names = [name for name in gpus if name.startswith("GPU-") or (has_same_numbers and name.isdecimal())]
+        loads = [Load(), *map(self._of_one, names)]
         return Load(max(each.memory for each in loads), max(each.time for each in loads))
 
+    def _of_one(self, name: str) -> Load:
+        """Return the load of a whole GPU. One that the driver has lost has no room for a job."""
+        for reading in self._readings:
+            if reading.uuid.startswith(name) or reading.number == name:
+                return _load(reading)
+        return Load(1.0, 1.0) if self._readings else Load()
 
-def _amount(text: str) -> float:
-    """Read a number. A field that the GPU does not support is ``[N/A]``."""
-    try:
-        return float(text)
-    except ValueError:
-        return 0.0
+
+def _load(reading: Reading) -> Load:
+    if reading.memory is None and reading.has_process:  # nothing tells how much the process takes
+        return Load(time=1.0)
+    return Load(reading.memory or 0.0, reading.time or 0.0)

@@ -16,5 +16,6 @@ Only the last two are needed for safety. A deadlock is impossible: ``turn`` is i
 so that a job reserves its GPUs before the job behind it is claimed.
 
 `admission` decides when a slot may claim a job, `runner` gets the GPUs for that job, and `tenants` clears
-them afterwards, with `leftovers`. `gauge` detects other programs, and `status` informs the plane.
+them afterwards, with `leftovers`. `gauge` detects other programs, `idle_first` avoids them, and `status`
+informs the plane.
 """

@@ -12,6 +12,7 @@ from lakeshore.base.retry import poll_until
 from lakeshore.planes.contract import Claimed
 from lakeshore.planes.workers import absence
 from lakeshore.states import State
+from lakeshore.worker.exclusive.idle_first import IdleFirst
 from lakeshore.worker.exclusive.locks import Locks
 from lakeshore.worker.exclusive.status import Status
 
@@ -28,10 +29,11 @@ _DEFER_SECONDS: Final = 1.0
 class Admission:
     """Decides when one slot claims. A slot with several GPUs claims once the first of them is free."""
 
-    def __init__(self, status: Status, memory: Locks) -> None:
+    def __init__(self, status: Status, memory: Locks, idle_first: IdleFirst) -> None:
         self._status = status
         self._own = [gpu.id for gpu in status.pool.own]
         self._memory = memory
+        self._idle_first = idle_first
         self._job = Locks("job")
         self._wanted = Locks("wanted")
         self._turn = Locks("turn")
@@ -47,8 +49,10 @@ class Admission:
             return None
         claimed = None
         try:
-            if self._may_have_job():
+            if self._may_have_job() and not self._idle_first.gives_way():
                 claimed = self._claim_alone(claim)
+                if claimed is None:
+                    self._idle_first.note_no_job()
         finally:
             if claimed is None:
                 self.end_turn()

@@ -1,4 +1,4 @@
-"""Detect the GPUs that another program fills, or that the driver has lost."""
+"""Detect the GPUs that another program uses or fills, or that the driver has lost."""
 
 from __future__ import annotations
 
@@ -12,11 +12,13 @@ from typing import Final
 
 from lakeshore.base.gpu_reports import Condition
 from lakeshore.base.gpus.devices import Gpu
-from lakeshore.base.gpus.load import Loads
+from lakeshore.base.gpus.survey import Reading, survey
 from lakeshore.worker.exclusive.locks import Locks
 
 FULL_MEMORY: Final = 0.5
 """The fraction of its memory from which a GPU is full. A desktop or an idle CUDA context uses far less."""
+_USED_MEMORY: Final = 0.1
+"""The fraction from which a GPU is in use although no process is listed, as in a container."""
 ANSWER_SECONDS = 10.0
 """How long a worker waits for nvidia-smi. With a failed driver, that program may not even be killable."""
 _HEALTHY_SECONDS: Final = 5.0
@@ -32,13 +34,18 @@ class Gauge:
     ----------
     faults : dict
         The condition of each GPU that no job should get, by id.
+    used, idle : set of str
+        The ids of the machine's working GPUs that another program uses, and of those that none uses.
     is_silent : bool
         Whether the last measurement has failed.
     """
 
     def __init__(self, gpus: Sequence[Gpu]) -> None:
         self._ids = [gpu.id for gpu in gpus if gpu.id.startswith("GPU-")]
+        self._numbers = [gpu.number for gpu in gpus if gpu.id in self._ids]
         self.faults: dict[str, Condition] = {}
+        self.used: set[str] = set()
+        self.idle: set[str] = set()
         self.is_silent = False
         self._due_at = -math.inf
         self._thread = threading.Thread()
@@ -64,21 +71,22 @@ class Gauge:
     def _read(self, cleared: Collection[str]) -> None:
         is_in_use = Locks("memory").is_taken
         began = time.monotonic()
-        used = set(filter(is_in_use, self._ids))
-        memory = Loads(os.environ).memory_by_uuid()
-        used.update(filter(is_in_use, self._ids))
-        if not memory:
+        ours = set(filter(is_in_use, {*self._ids, *self.used, *self.idle}))
+        readings = survey(os.environ, self._numbers)
+        if readings is None:
             self._note_silence()
             return
+        working = {reading.uuid for reading in readings}
+        ours.update(filter(is_in_use, working))
         if time.monotonic() < began + ANSWER_SECONDS:  # otherwise the caller has started its job
-            used.difference_update(cleared)
-        faults = {}
-        for id in self._ids:
-            if id not in memory:
-                faults[id] = Condition.LOST
-            elif memory[id] >= FULL_MEMORY and id not in used:
-                faults[id] = Condition.FULL
-        self.faults = faults
+            ours.difference_update(cleared)
+        others = [reading for reading in readings if reading.uuid not in ours]
+        full = {reading.uuid for reading in others if (reading.memory or 0.0) >= FULL_MEMORY}
+        faults = {id: Condition.LOST for id in self._ids if id not in working}
+        self.faults = faults | {id: Condition.FULL for id in self._ids if id in full}
+        # A job hides the other programs on its GPU, so the last finding applies until it has left.
+        self.used = {reading.uuid for reading in others if _is_used(reading)} | (self.used & ours & working)
+        self.idle = working - self.used
         self.is_silent = False
 
     def _note_silence(self) -> None:
@@ -88,3 +96,7 @@ class Gauge:
                 "program fills a GPU. It uses the GPUs that were free before. Check the output of nvidia-smi"
             )
         self.is_silent = True
+
+
+def _is_used(reading: Reading) -> bool:
+    return reading.has_process or (reading.memory or 0.0) >= _USED_MEMORY

@@ -25,6 +25,7 @@ from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.children.process import ChildRunner
 from lakeshore.worker.cores import thread_limits
 from lakeshore.worker.exclusive.admission import TICK_SECONDS, Admission
+from lakeshore.worker.exclusive.idle_first import IdleFirst
 from lakeshore.worker.exclusive.locks import Locks
 from lakeshore.worker.exclusive.status import Status
 from lakeshore.worker.exclusive.tenants import Tenants
@@ -63,7 +64,8 @@ class ExclusiveRunner:
         self._is_draining = is_draining
         self._tenants = Tenants()
         self._runner = make_runner(spawn=self._tenants.spawn, checks_gpus=False)
-        self._admission = Admission(status, self._tenants.memory)
+        self._idle_first = IdleFirst(status, keeper)
+        self._admission = Admission(status, self._tenants.memory, self._idle_first)
         self._job = Locks("job")
         self._wanted = Locks("wanted")
         self._check_at = 0.0  # when to read the row of a waiting job
@@ -133,10 +135,10 @@ class ExclusiveRunner:
                 status.find_parents(job.claimed.id)
                 parents_at = time.monotonic() + _PARENTS_SECONDS
 
-    def _cost(self, gpu: Gpu) -> tuple[bool, bool]:
-        """Prefer the slot's own GPUs, and then those without a notebook's process."""
+    def _cost(self, gpu: Gpu) -> tuple[bool, bool, bool]:
+        """Prefer idle GPUs, then the slot's own, and then those without a notebook's process."""
         is_own = any(gpu.id == own.id for own in self._pool.own)
-        return not is_own, self._tenants.memory.is_taken(gpu.id)
+        return gpu.id in self._status.gauge.used, not is_own, self._tenants.memory.is_taken(gpu.id)
 
     def _pause(self, job: RunningJob) -> None:
         """Wait for a moment. Raise `_NotStarted` if the job must stop waiting."""
@@ -176,8 +178,12 @@ class ExclusiveRunner:
                 self._status.stuck.update(filter(self._tenants.memory.is_taken, ids))
                 raise _NotStarted
             self._pause(job)
-        self._status.gauge.measure(cleared=ids)
-        if not self._status.gauge.faults.keys().isdisjoint(ids):
+        gauge = self._status.gauge
+        were_idle = gauge.idle.intersection(ids)
+        gauge.measure(cleared=ids)
+        if not gauge.faults.keys().isdisjoint(ids):
+            raise _NotStarted
+        if were_idle & gauge.used and self._idle_first.has_alternative():
             raise _NotStarted
 
     def _threads_of_rank(self) -> dict[str, str]:

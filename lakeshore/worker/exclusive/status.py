@@ -54,6 +54,7 @@ class Status:
         self._worker_id = worker_id
         self._reported: Inventory | None = None
         self._logged: Mapping[str, Condition] = {}
+        self._logged_used: set[str] = set()
         self._sending = Lock()  # so that no report overtakes a later one
         self._closed = threading.Event()
         threading.Thread(target=self._repeat, name="lakeshore-presence", daemon=True).start()
@@ -90,14 +91,17 @@ class Status:
             self.parents |= {gpu.index: job for gpu in gpus for job in gpu.jobs if job in parents}
 
     def _log_changes(self) -> None:
-        faults = self.faults
+        faults, used = self.faults, self.gauge.used
         for gpu in self.pool.own:
             fault = faults.get(gpu.id)
             if fault is None and gpu.id in self._logged:
                 _log.info("GPU %s is free again", gpu.number)
             elif fault is not None and fault != self._logged.get(gpu.id):
                 _log.warning("GPU %s is %s, so this worker waits", gpu.number, NOTES[fault])
+            elif fault is None and gpu.id in used - self._logged_used:
+                _log.info("another program uses GPU %s, so idle GPUs get jobs first", gpu.number)
         self._logged = faults
+        self._logged_used = used
 
     def report(self, gpus: Iterable[Gpu], conditions: Mapping[str, Condition]) -> None:
         """Tell the plane about these GPUs, if anything has changed."""
