@@ -31,6 +31,7 @@ from lakeshore.base import posix
 from lakeshore.base.gpus import Assignment, with_assignment
 from lakeshore.base.gpus.load import Load
 from lakeshore.base.locks import Lock
+from lakeshore.base.own_programs import activated
 from lakeshore.base.processes import tree
 from lakeshore.base.retry import poll_until
 from lakeshore.planes.kernel_queues import kernel_of
@@ -325,9 +326,8 @@ class Workers:
         """Return the environment of a worker on one of `spec.devices`."""
         login = self._login(id, queue)
         prefix = self._layout.environment(spec.digest)
-        existing = [(prefix / "path").read_text()] if (prefix / "path").exists() else []
         own = {
-            "PATH": os.pathsep.join([str(prefix / "bin"), *existing, login.get("PATH", os.defpath)]),
+            "PATH": activated(login.get("PATH", os.defpath), prefix),
             "LAKESHORE_HOME": str(self._home),
             "LAKESHORE_URL": f"unix://{self._layout.socket}",
             "LAKESHORE_NAMESPACE": namespace,

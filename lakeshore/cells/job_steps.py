@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from lakeshore import wire
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.editable import is_editable, roots_of, version_of
+from lakeshore.base import own_programs
 from lakeshore.base.patching import tolerating
 from lakeshore.base.text import encodable
 from lakeshore.cells.clients import lending
@@ -175,6 +176,7 @@ def _job_environment(cell: Cell, sink: Sink, snapshot: Snapshot | None) -> Itera
     of_earlier_cells = live_objects.current.credentials
     environment.apply({name: of_earlier_cells[name] for name in of_earlier_cells.keys() - cell["private"]})
     environment.apply(cell["environment"])
+    own_programs.adjust_path(is_chosen="PATH" in cell["environment"] or "PATH" in cell["private"])
     withheld = [name for name in cell["private"] if name not in os.environ]
     if withheld:
         flags = " ".join(f"--env {name}" for name in withheld)

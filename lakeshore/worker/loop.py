@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from lakeshore import settings
+from lakeshore.base import own_programs
 from lakeshore.base.posix import handling_signals
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
 from lakeshore.planes.base import capabilities
@@ -341,6 +342,7 @@ class Worker:
         os_process.exit_if_forked(self._process)
         return value
 
+    @own_programs.on_main_thread()
     def run(self) -> int:
         """Run jobs in this thread and `concurrency` - 1 others until stopped. Return the number of jobs."""
         others = [

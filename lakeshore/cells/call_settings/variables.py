@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from lakeshore.base.gpus import Assignment
 from lakeshore.base.gpus.assignment import SELECTORS, VARIABLES
+from lakeshore.base.own_programs import with_own_programs
 from lakeshore.cells.call_settings import private_file
 from lakeshore.cells.settings import environment
 from lakeshore.cells.settings.environment import Changes
@@ -62,7 +63,10 @@ def for_child(data: bytes, file: str | None, *, is_automatic: bool) -> tuple[Cha
         if not _n_ranks():
             wanted = dict.fromkeys(environment.changes({}, SET_BY_THE_KERNEL))
         wanted |= local["all"]
-    wanted |= local["private"] | sent.stored
+    chosen = local["private"] | sent.stored
+    wanted |= chosen
+    if wanted.get("PATH") is not None:
+        wanted["PATH"] = with_own_programs(wanted["PATH"], is_chosen="PATH" in chosen)
     notes = []
     missing = [name for name in sent.withheld if name not in wanted and name not in os.environ]
     if missing:

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore import settings
+from lakeshore.base.own_programs import activated, with_own_programs
 from lakeshore.kernel.options import KernelOptions
 
 _FIRST_PIP: Final = """\
@@ -34,6 +35,7 @@ os.execv(sys.executable, [sys.executable, "-m", "pip", *sys.argv[1:]])
 def activate(options: KernelOptions, variables: dict[str, str]) -> str:
     """Return the kernel's interpreter, and adapt its environment variables."""
     if options.host is None:
+        variables["PATH"] = with_own_programs(variables.get("PATH"))
         return sys.executable
     variables[settings.KERNEL_HOST] = options.host
     prefix = Path(options.folder, "environment")
@@ -43,7 +45,7 @@ def activate(options: KernelOptions, variables: dict[str, str]) -> str:
     except OSError:  # a full disk must not stop the kernel, but pip must leave the shared copy alone
         variables["PIP_PREFIX"] = str(prefix)
         return sys.executable
-    variables["PATH"] = os.pathsep.join([str(prefix / "bin"), str(prefix / "programs"), variables["PATH"]])
+    variables["PATH"] = activated(variables["PATH"], prefix)
     variables["VIRTUAL_ENV"] = str(prefix)
     return str(prefix / "bin" / "python")
 

@@ -18,6 +18,7 @@ from typing import Final
 
 from lakeshore import settings
 from lakeshore.base import own_copy
+from lakeshore.base.own_programs import with_own_programs
 from lakeshore.worker.cores import thread_limits
 from lakeshore.worker.reporting.stack_probes import StackPipes
 
@@ -57,6 +58,7 @@ class Spawned:
     ) -> None:
         environment = _SAME_HASHES | settings.without_token() | thread_limits(concurrency)
         environment.update(variables or {})
+        environment["PATH"] = with_own_programs(environment.get("PATH"))
         if hash_seed is not None:
             environment["PYTHONHASHSEED"] = hash_seed
         self.hash_seed = environment["PYTHONHASHSEED"]
