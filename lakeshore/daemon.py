@@ -119,7 +119,8 @@ def parser() -> _Parser:
     add(
         "--allow-pickled",
         action="store_true",
-        help="on a control plane or PostgreSQL: also run pickled functions, such as those of a notebook",
+        help="on a control plane or PostgreSQL: also run pickled functions, such as those of a notebook. A "
+        "worker with a personal token always runs them",
     )
     add(
         "--allow-module",
@@ -231,7 +232,7 @@ def parse(argv: Sequence[str] | None) -> tuple[argparse.Namespace, settings.Sett
             root=flags.root or environment.root,
             once=flags.once,
             retries=flags.retries,
-            allow_pickled=environment.url is None or flags.allow_pickled,
+            allow_pickled=_allows_pickled(flags, environment.url),
             runtime_policy=flags.runtime_policy or environment.runtime_policy,
             lease=flags.lease,
             backoff=flags.backoff,
@@ -247,6 +248,13 @@ def parse(argv: Sequence[str] | None) -> tuple[argparse.Namespace, settings.Sett
     except (ValueError, NotSupported) as exc:
         flags_parser.fail(exc)
     return flags, environment, options
+
+
+def _allows_pickled(flags: argparse.Namespace, url: str | None) -> bool | None:
+    """Return the option ``allow_pickled``. With a server, the default depends on the worker's token."""
+    if url is None or flags.allow_pickled:
+        return True
+    return None if url.lower().startswith(("http://", "https://")) else False
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -382,7 +390,7 @@ def _open(
     logged = ""
     while not stop.is_requested:
         try:
-            return open_plane(environment) if file is None else _open_file(file, environment.namespace)
+            return open_plane(environment) if file is None else open_file(file, environment.namespace)
         except PlaneUnavailable as exc:
             if str(exc) != logged:
                 _log.error("plane unavailable: %s", exc)
@@ -393,7 +401,7 @@ def _open(
     return None
 
 
-def _open_file(file: Path, namespace: str) -> Plane:
+def open_file(file: Path, namespace: str) -> Plane:
     """Open an existing SQLite file. A missing file is not created, because nobody would submit to it."""
     with lasting_imports():
         from lakeshore.planes.sqlite import Dispatch

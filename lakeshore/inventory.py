@@ -46,6 +46,8 @@ class Inventory:
         The GPUs that a worker was given, or that its job has or waits for.
     n_unavailable_gpus : int
         How many of `gpus` no job can get at present, for example because another program fills them.
+    is_exclusive : bool
+        Whether a worker with this inventory locks its GPUs for each job. Earlier releases do not say so.
     takes_interrupts : bool
         Whether a worker with this inventory passes interrupts on to its jobs. Earlier releases do not.
     notebook : str
@@ -62,6 +64,7 @@ class Inventory:
     n_unavailable_gpus: int = 0
     takes_interrupts: bool = True
     notebook: str = ""
+    is_exclusive: bool = False
 
     @property
     def is_blocked(self) -> bool:
@@ -85,6 +88,8 @@ class Inventory:
         if self.gpu_reports:
             data["gpu_reports"] = [report._asdict() for report in self.gpu_reports]
             data["n_unavailable_gpus"] = self.n_unavailable_gpus
+        if self.is_exclusive:
+            data["is_exclusive"] = True
         return data
 
     @classmethod
@@ -104,6 +109,7 @@ class Inventory:
                 if len(texts) <= _MOST and all(map(is_plain_text, texts)):
                     made = cls(python, system, packages, frozenset(modules), tuple(paths), tuple(gpus))
                     made = replace(made, takes_interrupts=optional.get("takes_interrupts") is True)
+                    made = replace(made, is_exclusive=optional.get("is_exclusive") is True)
                     if is_plain_text(optional.get("notebook")):
                         made = replace(made, notebook=str(optional["notebook"]))
                     return made._with_reports(optional)

@@ -127,10 +127,12 @@ def print_workers(
     from lakeshore.operations.mismatch import inventory_cells
 
     gone = [row for row in rows if row["gone"]]
+    has_owners = any(row.get("owner") for row in rows if with_gone or not row["gone"])
     print_table(
         [
             {
                 "worker": row["worker_id"],
+                **({"owner": row.get("owner", "")} if has_owners else {}),
                 **{name: row[name] for name in ("queue", "host", "pid", "version")},
                 "seen": age(row["seen_at"]),
                 "running": row["running"],

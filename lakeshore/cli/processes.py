@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from queue import Empty, SimpleQueue
 from subprocess import PIPE
 from types import FrameType
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from lakeshore.base.gpus import with_assignment
 from lakeshore.base.locks import Lock
@@ -29,6 +29,10 @@ from lakeshore.base.processes import identity
 from lakeshore.base.retry import poll_until
 from lakeshore.worker.launch import Daemon, is_stoppable
 from lakeshore.worker.options import DRAIN, DRAIN_AT_ONCE
+from lakeshore.worker.supervised import is_supervisor
+
+if TYPE_CHECKING:
+    from lakeshore.cli.detaching import SupervisorRecord
 
 _POLL_SECONDS: Final = 0.05
 _SIGNAL_SECONDS: Final = 0.25
@@ -70,7 +74,7 @@ class Process:
             return "cannot be inspected"
         if uid != os.geteuid():
             return "belongs to another user"
-        if not is_stoppable(command):
+        if not (is_stoppable(command) or is_supervisor(command)):
             return "was not started by `lakeshore worker start`"
         if started_at > seen_at + identity.CLOCK_SLACK:
             return "now belongs to another process: the worker has exited and its pid was reused"
@@ -112,9 +116,17 @@ class Supervisor:
     ----------
     environments : sequence of mapping
         For each daemon, the variables to add to this process's environment.
+    record : SupervisorRecord, optional
+        The record of this process, if it is detached.
     """
 
-    def __init__(self, arguments: Sequence[str], environments: Sequence[Mapping[str, str]]) -> None:
+    def __init__(
+        self,
+        arguments: Sequence[str],
+        environments: Sequence[Mapping[str, str]],
+        record: SupervisorRecord | None = None,
+    ) -> None:
+        self._record = record
         self._arguments = arguments
         count = len(environments)
         self._daemons = [
@@ -147,11 +159,16 @@ class Supervisor:
                 with contextlib.suppress(Empty):
                     if request := requests.get(timeout=_SIGNAL_SECONDS):
                         self._drain(request)
-        return max(exit_code.result() for exit_code in exit_codes)
+        code = max(exit_code.result() for exit_code in exit_codes)
+        if code and self._record is not None:
+            self._record.fail()
+        return code
 
     def _drain(self, request: bytes = DRAIN) -> None:
         with self._lock:
             self._draining.set()
+            if self._record is not None:
+                self._record.give_way()
             for process in self._processes:
                 _tell(process, request)
 
@@ -176,7 +193,7 @@ class Supervisor:
                 self._drain()
                 raise
             last_lines = collections.deque(["nothing"], maxlen=1)
-            reader = threading.Thread(target=_copy_lines, args=(process, label, last_lines), daemon=True)
+            reader = threading.Thread(target=self._copy_lines, args=(process, label, last_lines), daemon=True)
             reader.start()
             code = process.wait()
             reader.join(1.0)  # a process that the daemon left behind may hold the pipe open
@@ -205,16 +222,19 @@ class Supervisor:
             crashed_pid = process.pid  # its jobs are retried without waiting for their leases
             self._draining.wait(pause)
 
-
-def _copy_lines(process: subprocess.Popen[bytes], label: str, last_lines: collections.deque[str]) -> None:
-    """Copy a daemon's stderr to this process's stderr, and remember the last line."""
-    assert process.stderr is not None
-    with process.stderr:
-        for raw in process.stderr:
-            line = raw.decode("utf-8", "replace")
-            if line.strip():
-                last_lines.append(line.rstrip())
-            _write(f"{label}{line}")
+    def _copy_lines(
+        self, process: subprocess.Popen[bytes], label: str, last_lines: collections.deque[str]
+    ) -> None:
+        """Copy a daemon's stderr to this process's stderr, and remember the last line."""
+        assert process.stderr is not None
+        with process.stderr:
+            for raw in process.stderr:
+                line = raw.decode("utf-8", "replace")
+                if line.strip():
+                    last_lines.append(line.rstrip())
+                _write(f"{label}{line}")
+                if self._record is not None:
+                    self._record.take_line(line)
 
 
 def _write(text: str) -> None:

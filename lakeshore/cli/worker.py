@@ -32,9 +32,11 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import is_postgres, open_plane
 from lakeshore.planes.owners import check_fair
+from lakeshore.planes.personal import member_of, owner_of_worker
 from lakeshore.planes.workers import is_gone, none_for
 from lakeshore.worker import record
 from lakeshore.worker.cores import thread_limits
+from lakeshore.worker.supervised import Sharing
 
 worker_app = typer.Typer(help="Run, list and stop workers.", no_args_is_help=True, rich_markup_mode=None)
 
@@ -80,8 +82,17 @@ def start(
             "A job with N ranks gets N of the GPUs in --gpus.",
         ),
     ] = False,
+    detach: Annotated[
+        bool, Option("--detach", help="Run the workers in the background, also after you have logged out.")
+    ] = False,
+    detached: Annotated[int | None, Option(hidden=True)] = None,
 ) -> None:
-    """Run workers until Ctrl-C, SIGTERM or `worker stop`."""
+    """Run workers until Ctrl-C, SIGTERM or `worker stop`. With a personal token, they run only your jobs."""
+    own_record = None
+    if detached is not None:
+        from lakeshore.cli.detaching import SupervisorRecord  # imports the worker, like `_daemon_arguments`
+
+        own_record = read_value(lambda _: SupervisorRecord(detached), str(detached), "--detached")
     environments: list[dict[str, str]] = [{}]
     if gpus is not None or gpus_per_worker is not None:
         in_groups = functools.partial(gpu_environments, group=gpus_per_worker or 1)
@@ -94,10 +105,15 @@ def start(
     arguments = _daemon_arguments(context.args, context.command)
     if exclusive:
         environments = _exclusive(environments, arguments)
+    if detach:
+        from lakeshore.cli import detaching  # as above
+
+        sharing = Sharing(gpus, gpus_per_worker, exclusive, workers=workers if workers > 1 else None)
+        return detaching.detach(sharing, arguments)
     environments *= workers
     limits = thread_limits(len(environments) * _processes_of_daemon(arguments))
     environments = [with_assignment(os.environ | limits | each) for each in environments]
-    raise typer.Exit(Supervisor(arguments, environments).run())
+    raise typer.Exit(Supervisor(arguments, environments, own_record).run())
 
 
 def _exclusive(environments: list[dict[str, str]], arguments: list[str]) -> list[dict[str, str]]:
@@ -145,6 +161,8 @@ def stop(
     seconds = read_value(parse_duration, timeout, "--timeout")
     host = socket.gethostname()
     workers = sorted(plane.workers(queue), key=lambda worker: worker["seen_at"])
+    if (member := member_of(plane)) is not None:  # several members may use one account
+        workers = [worker for worker in workers if owner_of_worker(worker) in (None, member)]
     latest: dict[int, Mapping[str, Any]] = {
         worker["pid"]: worker for worker in workers if worker["host"] == host
     }

@@ -587,7 +587,8 @@ class Thunk:
         from lakeshore.shipping import standby  # only a submit to a control plane needs it
 
         if (shipment := self._cfg.get("standby")) is not None:  # of a cell or a notebook
-            return {"files": shipment.option(split), "standby": shipment.standby_option()}
+            options: JobConfig = {"files": shipment.option(split), "standby": shipment.standby_option()}
+            return options | cast("JobConfig", shipment.own_workers_option())
         folder = working_folder() if standby.is_needed(plane) else None
         if folder is None:
             return {}

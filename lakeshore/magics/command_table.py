@@ -289,6 +289,20 @@ def _worker(p: Parser) -> None:
         metavar="N",
         help="number of worker processes; implies --process unless --detach is given",
     )
+    start.add_argument(
+        "--gpus", metavar="N,…", help="start a worker on each of these GPUs, or on all; implies --detach"
+    )
+    start.add_argument(
+        "--gpus-per-worker", type=positive_integer, metavar="N", help="give each worker N of the GPUs"
+    )
+    start.add_argument(
+        "--exclusive",
+        action="store_true",
+        help="give each job its GPUs to itself, among all workers of this machine that have this option",
+    )
+    start.add_argument(
+        "--fair", action="store_true", help="let the owners of jobs take turns; implies --detach"
+    )
     start.add_argument("--root", metavar="P", help="directory for job files (default: current directory)")
     start.add_argument("--plane", metavar="PATH|URL", help="store or control plane to take jobs from")
     start.add_argument(

@@ -11,7 +11,7 @@ import math
 import shlex
 import sys
 from collections.abc import Mapping
-from dataclasses import asdict
+from dataclasses import asdict, fields
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -409,11 +409,14 @@ class LineCommands:
             from lakeshore.notebook import kernel_workers
 
         if options.action == "start":
-            wanted = {name: getattr(options, name) for name in (*kernel_workers.Options._fields, "workers")}
+            known = {each.name for each in fields(kernel_workers.Options)}
+            wanted = {name: value for name, value in vars(options).items() if name in known}
             with importing():  # the store, the widgets and the code that runs a job
                 started = kernel_workers.start(plane_of(options), options.queue, **wanted)
             if difference := kernel_workers.difference(started, kernel_workers.Options(**wanted)):
                 say([difference])
+            elif warning := kernel_workers.unshared_gpus(started):
+                say([warning])
             return started
         select = kernel_workers.stop if options.action == "stop" else kernel_workers.workers_of
         return kernel_workers.table(select(options.queue), options.queue)

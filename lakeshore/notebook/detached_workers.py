@@ -5,12 +5,15 @@ This module decides when a kernel starts one, and with which environment. `lakes
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import glob
 import os
 import shlex
 import signal
 import time
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -24,13 +27,14 @@ from lakeshore.errors import DispatchError
 from lakeshore.notebook.planes import flag
 from lakeshore.operations.status import is_present
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Plane, check_name
+from lakeshore.planes.contract import Plane, WorkerRow, check_name
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.place import environment_id
 from lakeshore.planes.workers import PRESENT_SECONDS, Share, share_of
 from lakeshore.worker import launch, record
 from lakeshore.worker.options import THREAD_INSTEAD
 from lakeshore.worker.record import Record
+from lakeshore.worker.supervised import Supervised, is_supervisor, sharing_flags
 
 _FORK_SECONDS: Final = 5.0
 """How long `start` waits for a process that another kernel is starting."""
@@ -65,7 +69,7 @@ def ensure(plane: Plane, queue: str) -> bool:
     if any(share_of(row["worker_id"]) is None and is_present(row, now) for row in plane.workers(queue)):
         return False
     posix.require("the automatic worker of %%lakeshore run")
-    return _start(plane, launch.automatic_record(queue, environment_id()))
+    return _start(plane, launch.automatic_record(queue, environment_id()), launch.Daemon())
 
 
 def ensure_for_submit(plane: Plane, queue: str) -> None:
@@ -108,9 +112,17 @@ def concurrency_flags(concurrency: int) -> list[str]:
 
 
 def start(
-    plane: Plane, queue: str, *, root: str | None, allow_pickled: bool, concurrency: int = 1
+    plane: Plane,
+    queue: str,
+    *,
+    root: str | None,
+    allow_pickled: bool,
+    concurrency: int = 1,
+    supervised: Sequence[str] | None = None,
 ) -> DetachedProcess:
-    """Start a worker that runs all jobs of a queue until it is stopped, or return the running one.
+    """Start a worker that runs the jobs of a queue until it is stopped, or return the running one.
+
+    With `supervised`, start ``lakeshore worker start`` with these arguments instead of a single worker.
 
     Raises
     ------
@@ -127,10 +139,13 @@ def start(
             "detached worker runs in its own process. Omit --detach, or keep the jobs in a SQLite file"
         )
     path = record.path_of(plane, queue, None)
+    daemon = launch.Daemon(arguments=concurrency_flags(concurrency))
+    if supervised is not None:
+        daemon = Supervised(arguments=supervised)
     deadline = time.monotonic() + _FORK_SECONDS
     while time.monotonic() < deadline:
         wanted = Record(queue=queue, started_at=time.time(), root=root, allow_pickled=allow_pickled)
-        _start(plane, wanted, concurrency)
+        _start(plane, wanted, daemon)
         found = record.read_at(path)
         if found is not None and found.pid:
             return DetachedProcess(path, found)
@@ -159,10 +174,37 @@ class DetachedProcess:
     @functools.cached_property
     def concurrency(self) -> int:
         """The number of jobs that the worker runs at once, according to its command line."""
+        numbers = (word.removeprefix(_CONCURRENCY) for word in self._command if word.startswith(_CONCURRENCY))
+        return next((int(number) for number in numbers if number.isdecimal()), 1)
+
+    @property
+    def is_supervisor(self) -> bool:
+        """Whether the process starts the workers, instead of being one."""
+        return is_supervisor(self._command)
+
+    @property
+    def sharing(self) -> list[str]:
+        """The flags that say how the workers share the machine. See `lakeshore.worker.supervised`."""
+        return sharing_flags(self._command)
+
+    @property
+    def log(self) -> Path:
+        """The path of the log."""
+        return self._path.with_suffix(".log")
+
+    def has_asked(self, workers: Iterable[WorkerRow]) -> bool:
+        """Return whether a plane's workers include this process, or all that it supervises."""
+        pids = {self.pid}
+        if self.is_supervisor:
+            with contextlib.suppress(psutil.Error):
+                pids = {child.pid for child in psutil.Process(self.pid).children()} or pids
+        return pids <= {worker["pid"] for worker in workers}
+
+    @functools.cached_property
+    def _command(self) -> list[str]:
         # A process has no command line while it replaces its program.
         poll_until(lambda: any(self._words()) or not self.running, time.monotonic() + 1, 0.01)
-        numbers = (word.removeprefix(_CONCURRENCY) for word in self._words() if word.startswith(_CONCURRENCY))
-        return next((int(number) for number in numbers if number.isdecimal()), 1)
+        return self._words()
 
     def _words(self) -> list[str]:
         try:
@@ -204,8 +246,7 @@ class DetachedProcess:
         """The last line of the log if the worker exited with an error, otherwise None."""
         if self._stop_called or self.running or not self.record.starts:
             return None
-        log = self._path.with_suffix(".log")
-        return f"{record.last_output(log)[-1]} (see the log at {log})"
+        return f"{record.last_output(self.log)[-1]} (see the log at {self.log})"
 
     def stop(self, drain: bool, timeout: float) -> None:
         """Ask the process to drain, without waiting."""
@@ -214,7 +255,7 @@ class DetachedProcess:
             posix.send_signal(self.pid, signal.SIGTERM)
 
 
-def _start(plane: Plane, wanted: Record, concurrency: int = 1) -> bool:
+def _start(plane: Plane, wanted: Record, daemon: launch.Daemon) -> bool:
     """Start a worker unless another worker has locked the record. Return whether a worker was started."""
     is_automatic = wanted.environment is not None
     file = capabilities(plane).path
@@ -224,7 +265,7 @@ def _start(plane: Plane, wanted: Record, concurrency: int = 1) -> bool:
         path=path,
         log=log,
         wanted=wanted,
-        daemon=launch.Daemon(file=file, arguments=concurrency_flags(concurrency)),
+        daemon=replace(daemon, file=file),
         variables=_variables(plane, is_automatic=is_automatic),
         folder=path.parent if is_automatic else None,  # an automatic worker belongs to no notebook
     )

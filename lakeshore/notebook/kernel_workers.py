@@ -29,22 +29,24 @@ from lakeshore.base.locks import Lock
 from lakeshore.base.retry import poll_until
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import age, duration, zoned_timestamp
-from lakeshore.errors import DispatchError
+from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.notebook import detached_workers
 from lakeshore.notebook.detached_workers import DetachedProcess
 from lakeshore.notebook.disturbances.cancels import StopTimer
 from lakeshore.notebook.panels.displays import Display
 from lakeshore.notebook.panels.surface import UI_THREAD, surface
-from lakeshore.notebook.planes import flag, named_planes
+from lakeshore.notebook.planes import flag, impatient, named_planes
 from lakeshore.notebook.render.status_line import note_html
 from lakeshore.notebook.tables import NO_MATH, Table, say
 from lakeshore.operations.holders import holders
-from lakeshore.operations.mismatch import inventories_of, inventory_cells
+from lakeshore.operations.mismatch import described_workers, inventories_of, inventory_cells
 from lakeshore.operations.shown_workers import shown_workers
 from lakeshore.operations.summary import name_of
+from lakeshore.operations.takers import Takers
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, WorkerRow
 from lakeshore.planes.default import agent_url, default_plane, require_own_workers
+from lakeshore.planes.personal import is_personal_worker, member_of, own_worker_command
 from lakeshore.planes.place import environment_id
 from lakeshore.planes.workers import PRESENT_SECONDS, Share, is_gone, none_for
 from lakeshore.queues.sync import SyncQueue
@@ -52,6 +54,7 @@ from lakeshore.version import __version__
 from lakeshore.worker import launch
 from lakeshore.worker.notebook_names import SESSION_VARIABLE, notebook_in
 from lakeshore.worker.options import THREAD_INSTEAD
+from lakeshore.worker.supervised import Sharing
 from lakeshore.worker.thread import WorkerThread
 
 STOP_SECONDS = 2.0
@@ -61,6 +64,8 @@ IDLE_SECONDS = 10.0
 UNLOAD_SECONDS = 2.0
 START_SECONDS = 5.0
 """How long `start` waits for a process to request its first job."""
+_AWAITED_SECONDS = 60.0
+"""The same for a supervisor, which first examines the GPUs, and for a member's worker."""
 UPDATE_SECONDS = 1.0
 """Interval between updates of a worker's status line."""
 LAG_SECONDS = 1.0
@@ -91,6 +96,8 @@ class Options:
         The number of jobs that run concurrently, each in a process. It implies `process` or `detach`.
     root : str, optional
         The root directory of `run.write` and `run.read`. Defaults to the working directory.
+    gpus, gpus_per_worker, exclusive, fair
+        The options of ``lakeshore worker start`` with these names. Each of them implies `detach`.
     """
 
     threads: int = 1
@@ -99,6 +106,10 @@ class Options:
     root: str | None = None
     allow_pickled: bool = False
     workers: int | None = None
+    gpus: str | None = None
+    gpus_per_worker: int | None = None
+    exclusive: bool = False
+    fair: bool = False
 
     _fields: ClassVar = ("threads", "process", "detach", "root", "allow_pickled")
     """The options that the parser of every release has. A kernel may be older than this module."""
@@ -108,16 +119,28 @@ class Options:
             raise ValueError(
                 "--workers starts processes, so it cannot be combined with --threads. Omit one of the two"
             )
+        if self.sharing and (self.process or self.threads > 1):
+            option = self.sharing[0].partition("=")[0]
+            raise ValueError(f"{option} starts detached workers, so omit --process and --threads")
+
+    @property
+    def sharing(self) -> list[str]:
+        """The flags for a supervisor of several workers, or none if the options do not need one."""
+        sharing = Sharing(self.gpus, self.gpus_per_worker, self.exclusive, self.fair)
+        n_workers = None if self.workers == 1 else self.workers
+        return sharing._replace(workers=n_workers).flags() if any(sharing) else []
 
     @property
     def is_process(self) -> bool:
         """Whether the worker is a process that exits with the kernel."""
-        return not self.detach and (self.process or self.workers is not None)
+        return not (self.detach or self.sharing) and (self.process or self.workers is not None)
 
     @property
     def kind(self) -> str:
         """The `KernelWorker.kind` of such a worker."""
         n_processes = self.workers or 1
+        if self.sharing:
+            return _supervisor_kind(self.sharing)
         if self.detach:
             return "detached" if n_processes == 1 else f"{n_processes} detached processes"
         if self.is_process:
@@ -129,13 +152,19 @@ class Options:
         flags = [f"--{name}" for name in ("detach", "process") if getattr(self, name)]
         if self.threads > 1:
             flags.append(f"--threads {self.threads}")
-        if self.workers is not None:
+        if self.sharing:
+            flags += [shlex.join(flag.split("=", 1)) for flag in self.sharing]
+        elif self.workers is not None:
             flags.append(f"--workers {self.workers}")
         if self.root is not None:
             flags.append(f"--root {shlex.quote(self.root)}")
         if self.allow_pickled:
             flags.append("--allow-pickled")
         return flags
+
+
+def _supervisor_kind(sharing: list[str]) -> str:
+    return f"detached with {' '.join(sharing)}" if sharing else "detached"
 
 
 @dataclass(eq=False)
@@ -148,7 +177,7 @@ class KernelWorker:
         The queue that the worker takes jobs from.
     kind : str
         ``"thread"``, ``"N threads"``, ``"process"``, ``"N processes"``, ``"detached"``,
-        ``"N detached processes"`` or ``"automatic"``.
+        ``"N detached processes"``, ``"detached with FLAGS"`` or ``"automatic"``.
     n_starts : int
         How often this kernel was asked to start the worker.
     """
@@ -168,6 +197,11 @@ class KernelWorker:
     def is_detached(self) -> bool:
         """Whether the worker outlives this kernel."""
         return isinstance(self._runner, DetachedProcess)
+
+    @property
+    def is_supervisor(self) -> bool:
+        """Whether the process starts the workers that the plane lists, instead of being one."""
+        return isinstance(self._runner, DetachedProcess) and self._runner.is_supervisor
 
     @property
     def n_processes(self) -> int:
@@ -194,7 +228,9 @@ class KernelWorker:
     @property
     def starting(self) -> bool:
         """Whether the worker has not requested a job yet."""
-        if not self._has_asked:
+        if not self._has_asked and isinstance(self._runner, DetachedProcess):
+            self._has_asked = self._runner.has_asked(self.plane.workers(self.queue))
+        elif not self._has_asked:
             self._has_asked = isinstance(self._runner, WorkerThread) or any(
                 row["pid"] == self.pid for row in self.plane.workers(self.queue)
             )
@@ -378,6 +414,8 @@ def _detached(plane: Plane, process: DetachedProcess) -> KernelWorker:
         kind = Options(detach=True, workers=process.concurrency).kind
         if found.environment is not None:
             kind = "automatic"
+        elif process.is_supervisor:
+            kind = _supervisor_kind(process.sharing)
         _found[process.pid] = KernelWorker(plane, found.queue, process, kind, found.root, found.allow_pickled)
     _found[process.pid].plane = plane  # the previous plane may have been closed
     return _found[process.pid]
@@ -387,9 +425,14 @@ def _launch(plane: Plane, queue: str, options: Options) -> KernelWorker:
     """Start a worker. The caller must hold the lock."""
     root = options.root
     allow_pickled = options.allow_pickled
-    if options.detach:
+    if options.detach or options.sharing:
         process = detached_workers.start(
-            plane, queue, root=root, allow_pickled=allow_pickled, concurrency=options.workers or 1
+            plane,
+            queue,
+            root=root,
+            allow_pickled=allow_pickled,
+            concurrency=options.workers or 1,
+            supervised=options.sharing or None,
         )
         return _detached(plane, process)
     q = SyncQueue(queue, dispatch=plane)
@@ -416,6 +459,7 @@ def start(plane: Plane, queue: str, **options: Any) -> KernelWorker:
     """
     require_own_workers(plane)
     wanted = Options(**options)
+    is_personal = _is_personal(plane)
     with _lock:
         existing = _workers.get((id(plane), queue))
         if existing is not None and existing.running and not existing.stopping:
@@ -428,9 +472,36 @@ def start(plane: Plane, queue: str, **options: Any) -> KernelWorker:
         _workers[id(plane), queue] = worker
     if worker.n_processes:
         detached_workers.send_libraries(plane, queue)
-    deadline = time.monotonic() + START_SECONDS
+    deadline = time.monotonic() + (_AWAITED_SECONDS if worker.is_supervisor or is_personal else START_SECONDS)
     poll_until(lambda: not worker.starting, deadline, _LOOK_SECONDS)
+    if is_personal:  # until the plane knows the worker, shared workers would take the member's next job
+        poll_until(lambda: _has_own_workers(plane, queue) or not worker.running, deadline, _LOOK_SECONDS)
     return worker
+
+
+def _has_own_workers(plane: Plane, queue: str) -> bool:
+    return Takers.of(plane, queue, member_of(plane)).has_own
+
+
+def _is_personal(plane: Plane) -> bool:
+    with contextlib.suppress(PlaneUnavailable):  # the worker waits for the plane
+        return is_personal_worker(impatient(plane))
+    return False
+
+
+def unshared_gpus(worker: KernelWorker) -> str | None:
+    """Return a warning if a member's worker ignores the turns that other workers take on this machine."""
+    if "--exclusive" in worker.kind or not _is_personal(worker.plane):
+        return None
+    others = described_workers(worker.plane, worker.queue)
+    if not any(each.host == socket.gethostname() and each.inventory.is_exclusive for each in others):
+        return None
+    queue = shlex.quote(worker.queue)
+    return (
+        "other workers take turns on the GPUs of this machine, but this one would use a GPU while their "
+        f"jobs do. To take turns, run %lakeshore worker stop {queue}, then "
+        f"%{own_worker_command(worker.queue, has_gpus=True)}"
+    )
 
 
 def ensure_thread(plane: Plane, queue: str) -> None:
@@ -525,7 +596,7 @@ def _known() -> list[KernelWorker]:
 
 def difference(worker: KernelWorker, wanted: Options) -> str | None:
     """Return a message if the running worker is not the requested one, or the user may expect a second."""
-    is_process = wanted.process or wanted.detach
+    is_process = (wanted.process or wanted.detach) and not (wanted.sharing or worker.is_supervisor)
     is_any_number = is_process and wanted.workers is None
     kind = replace(wanted, workers=worker.n_processes or 1).kind if is_any_number else wanted.kind
     has_kind = kind in ("thread", worker.kind)  # if no kind was requested, any kind will do
@@ -546,7 +617,7 @@ def difference(worker: KernelWorker, wanted: Options) -> str | None:
 
 def _running_as(worker: KernelWorker) -> str:
     """Describe how a worker runs, such as "4 threads" or "a process in /data"."""
-    if worker.kind.endswith(("threads", "processes")):
+    if worker.kind.endswith(("threads", "processes")) or worker.is_supervisor:
         text = worker.kind
     elif worker.is_detached:
         text = "a detached process"
@@ -596,7 +667,7 @@ def table_of_all(plane: Plane, queue: str | None) -> Table:
             row.update(inventory_cells(inventory))
         columns += inventory_cells(None)
     _add_holders(plane, rows)
-    columns += [name for name in ("holds", "error", "note") if any(row.get(name) for row in rows)]
+    columns += [name for name in ("owner", "holds", "error", "note") if any(row.get(name) for row in rows)]
     others = [] if rows or queue is None else table_of_all(plane, None)
     if agent_url(plane):
         advice = "The agent on the host starts workers when jobs need them"
@@ -623,7 +694,7 @@ def _add_holders(plane: Plane, rows: list[dict[str, Any]]) -> None:
 
 def _rows_of_all(plane: Plane, queue: str | None) -> list[dict[str, Any]]:
     """Return one row for each worker of this kernel, and one for each active worker elsewhere."""
-    own = {(worker.pid, worker.queue): worker for worker in workers_of(queue)}
+    own = {(worker.pid, worker.queue): worker for worker in workers_of(queue) if not worker.is_supervisor}
     elsewhere = {"kind": "elsewhere", "state": "running", **dict.fromkeys(("executed", "current", "error"))}
     rows: dict[object, dict[str, Any]] = {}
     now = time.time()

@@ -10,9 +10,12 @@ from typing import Any, Final
 from lakeshore.base.gpu_reports import Condition
 from lakeshore.errors import DispatchError
 from lakeshore.inventory import Inventory, current_inventory
+from lakeshore.operations.takers import Takers
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import Destination, host_of
+from lakeshore.planes.owners import user_of
+from lakeshore.planes.personal import allows_personal_workers, member_of, own_worker_advice
 from lakeshore.planes.requirements import Requirements, listed, worker_advice
 from lakeshore.planes.workers import DescribedWorker, is_automatic, share_of
 
@@ -23,13 +26,14 @@ _ASK_SECONDS: Final = 3.0
 
 def described_workers(plane: Plane, queue: str) -> list[DescribedWorker]:
     """Return the present workers of a queue that have an inventory, or none if the plane cannot say."""
-    own = capabilities(plane)
-    remote = own.remote
-    if remote is not None and remote.timeout > _ASK_SECONDS:
-        own = capabilities(remote.with_timeout(_ASK_SECONDS))
     with contextlib.suppress(DispatchError):
-        return own.described_workers(queue)
+        return capabilities(_impatient(plane)).described_workers(queue)
     return []
+
+
+def _impatient(plane: Plane) -> Plane:
+    remote = capabilities(plane).remote
+    return plane if remote is None or remote.timeout <= _ASK_SECONDS else remote.with_timeout(_ASK_SECONDS)
 
 
 def inventories_of(plane: Plane, workers: Iterable[Mapping[str, Any]]) -> dict[str, Inventory]:
@@ -63,16 +67,39 @@ def destination_of(worker: DescribedWorker) -> Destination:
     return Destination(f"worker {worker.worker_id}", worker.inventory, worker_advice)
 
 
+def destinations_among(
+    plane: Plane, queue: str, workers: Iterable[DescribedWorker], takers: Takers
+) -> list[Destination]:
+    """Return the `takers` among workers as places. A member cannot install anything on a shared one."""
+    workers = [worker for worker in workers if takers.include(worker.worker_id)]
+    if takers.has_own or takers.owner != member_of(plane) or not allows_personal_workers(plane):
+        return [destination_of(worker) for worker in workers]
+    return [_shared_destination(worker, queue) for worker in workers]
+
+
+def _shared_destination(worker: DescribedWorker, queue: str) -> Destination:
+    there = "" if worker.host == socket.gethostname() else f"log in to {worker.host} and "
+    start = own_worker_advice(queue, has_gpus=bool(worker.inventory.gpus))
+    advice = f"To use your own Python and packages, {there}{start}"
+    return Destination(f"the shared worker {worker.worker_id}", worker.inventory, lambda _: advice)
+
+
 def destinations(plane: Plane, queue: str) -> list[Destination]:
     """Return where this process's jobs may run, or nothing if they can run in its own environment."""
     destination = host_of(plane).destination()
     if destination is not None:
         return [destination]
     workers = described_workers(plane, queue)
-    if not workers or any(map(is_like_this_process, workers)):
+    alike = [worker for worker in workers if is_like_this_process(worker)]
+    if len(alike) == len(workers):
         return []
-    # An automatic worker only accepts the jobs of its own environment.
-    return [destination_of(worker) for worker in workers if not is_automatic(worker.worker_id)]
+    with contextlib.suppress(DispatchError):
+        takers = Takers.of(_impatient(plane), queue, user_of(plane))
+        if not any(takers.include(worker.worker_id) for worker in alike):
+            # An automatic worker only accepts the jobs of its own environment.
+            others = (worker for worker in workers if not is_automatic(worker.worker_id))
+            return destinations_among(plane, queue, others, takers)
+    return []
 
 
 def is_like_this_process(worker: DescribedWorker) -> bool:
@@ -108,7 +135,10 @@ def job_mismatch(plane: Plane, row: Mapping[str, Any]) -> str | None:
     needed = Requirements.in_envelope(plane.envelope(id))
     if row["worker_id"] is not None:  # the job's own error names a module that nobody has
         needed = needed._replace(packages=tuple(each for each in needed.packages if each.name))
-    places = [destination_of(worker) for worker in workers]
+    takers = Takers.of(plane, row["queue"], row.get("owner"))
+    if row["worker_id"] is not None:
+        takers = takers._replace(has_own=row["worker_id"] in takers.owners)
+    places = destinations_among(plane, row["queue"], workers, takers)
     if any(share_of(worker.worker_id) for worker in workers):
         destination = host_of(plane).destination()
         if destination is not None:

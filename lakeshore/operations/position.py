@@ -10,7 +10,7 @@ from lakeshore.errors import NotSupported, UnknownInvocation
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 
-IN_LINE: Final = ("turn", "gpu", "limit", "rate", "paused", "no_worker", "allocation")
+IN_LINE: Final = ("turn", "gpu", "limit", "rate", "paused", "no_worker", "own_workers", "allocation")
 """The causes of `Why` for which a job's position tells the user something."""
 _PAUSE_FACTOR: Final = 50
 """A count is reused for this many times as long as it took, so that a long queue is counted less often."""

@@ -54,6 +54,7 @@ _INTERNAL_OPTIONS: Final = (
     "keep",
     "files",
     "standby",
+    "own_workers",
     "kernel",
     "holder",
     "lazy_content",

@@ -17,6 +17,7 @@ from typing import Any, Final, Literal
 from lakeshore import settings
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import duration, first_line, one_line, plural
+from lakeshore.operations import own_workers
 from lakeshore.operations.find import recent_names
 from lakeshore.operations.gpus import gpu_wait
 from lakeshore.operations.holders import holders
@@ -27,13 +28,14 @@ from lakeshore.operations.saving import saving_of
 from lakeshore.operations.served_queues import advice_for_member
 from lakeshore.operations.status import open_needs, origin_of, queue_limits
 from lakeshore.operations.summary import is_resumable_call, listed_envelope, run_time
+from lakeshore.operations.takers import Takers
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.holders import Holder, Wish
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.limits import Limits, name_in
-from lakeshore.planes.owners import may_change, reason_to_wait
+from lakeshore.planes.owners import may_change, reason_to_wait, user_of
 from lakeshore.planes.workers import PRESENT_SECONDS, absence, has_died, is_gone
 from lakeshore.states import State
 from lakeshore.wire.origin import Origin
@@ -95,7 +97,8 @@ class Why:
     ----------
     cause : str
         One of ``waits`` (for a dependency), ``paused``, ``later``, ``retry``, ``limit``, ``rate``,
-        ``no_worker``, ``turn`` (the workers are busy with other jobs), ``gpu`` (something else uses their
+        ``no_worker``, ``own_workers`` (the job needs its owner's workers, which are not running),
+        ``turn`` (the workers are busy with other jobs), ``gpu`` (something else uses their
         GPUs), ``running``, ``space`` (its result waits for disk space) and ``lost`` (the job's worker is
         gone), or the state of a finished job.
     text : str
@@ -185,7 +188,10 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
     if kernel_of(row["queue"]) and (reason := _of_kernel(plane, row)):
         return reason
     if state == State.QUEUED:
-        reason = next(_of_queued(plane, row))
+        takers = Takers.of(plane, row["queue"], row.get("owner"))
+        reason = next(_of_queued(plane, row, takers))
+        if takers.has_own and reason.cause in ("turn", "gpu"):
+            return replace(reason, text=f"{reason.text}. {own_workers.reservation(takers)}")
         if reason.cause in ("paused", "limit", "rate") and not may_change(plane, None):
             return Why(reason.cause, f"{reason.text}, which only an admin can change")
         return reason
@@ -205,6 +211,8 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
                 text += ", while it was waiting for disk space"
         else:
             text += "gone"
+        if tie := own_workers.absence_of(plane, row, Takers.of(plane, row["queue"], row.get("owner"))):
+            return Why("lost", f"{text}, and {tie}")
         if _is_served(plane, row) or host_of(plane).worker_note(row["queue"]) is not None:
             return Why("lost", f"{text}. Another worker will run the job again")
         text += ", and no other worker is available"
@@ -252,9 +260,17 @@ def _of_kernel(plane: Plane, row: Mapping[str, Any]) -> Why | None:
 
 
 def without_worker(plane: Plane, queue: str) -> Why | None:
-    """Return the cause ``no_worker`` if no worker serves a queue, and otherwise None."""
-    if any(_serving(plane, queue)):
+    """Return the cause ``no_worker`` if no worker of a queue serves the caller, and otherwise None."""
+    return _without_worker(plane, queue, Takers.of(plane, queue, user_of(plane)))
+
+
+def _without_worker(plane: Plane, queue: str, takers: Takers) -> Why | None:
+    serving = list(_serving(plane, queue))
+    if any(map(takers.include, serving)):
         return None
+    if serving:
+        text = f"all workers of queue {queue!r} are personal ones, which run only the jobs of their owners"
+        return _needing_worker(plane, "no_worker", text, queue)
     if (note := host_of(plane).worker_note(queue)) is not None:
         return Why("no_worker", note.text) if note.is_stuck else None
     text = f"no worker has polled queue {queue!r} recently"
@@ -276,7 +292,7 @@ def _needing_worker(plane: Plane, cause: str, text: str, queue: str) -> Why:
     return _suggesting(cause, text, Suggestion("worker start", queue))
 
 
-def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
+def _of_queued(plane: Plane, row: Mapping[str, Any], takers: Takers) -> Iterator[Why]:
     """Yield the reasons why a queued job is not running, starting with the one that lasts longest."""
     queue, now = row["queue"], time.time()
     if needs := open_needs(plane, row["id"]):
@@ -300,8 +316,10 @@ def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
                 f"{first_line(row['error'], 200)}",
             )
         yield Why("later", f"the job is waiting for its start time: it is due in {wait}")
-    if (problem := without_worker(plane, queue)) is not None:
+    if (problem := _without_worker(plane, queue, takers)) is not None:
         yield problem
+    if tie := own_workers.absence_of(plane, row, takers):
+        yield Why("own_workers", tie)
     note = host_of(plane).worker_note(queue)
     if note is not None and note.is_stuck:
         yield Why("no_worker", note.text)
@@ -326,7 +344,8 @@ def _of_queued(plane: Plane, row: Mapping[str, Any]) -> Iterator[Why]:
         if held:
             text += f". That worker is running {_running_text(plane, held)}"
         yield Why("turn", text, running=_ids(held))
-    occupying, gpus = _occupying(plane, row, running), gpu_wait(plane, row)
+    rivals = own_workers.occupying(plane, queue, running, takers)
+    occupying, gpus = _occupying(plane, row, rivals), gpu_wait(plane, row)
     if occupying:
         workers = "the worker is" if len(occupying) == 1 else "the workers are"
         text = f"the job is waiting for a free worker; {workers} busy with {_running_text(plane, occupying)}"
@@ -439,4 +458,6 @@ def _serving(plane: Plane, queue: str) -> Iterator[str]:
 
 def _is_served(plane: Plane, row: Mapping[str, Any]) -> bool:
     """Return whether any worker of the job's queue would accept the job."""
-    return any(capabilities(plane).would_take(id, row["id"]) for id in _serving(plane, row["queue"]))
+    takers = Takers.of(plane, row["queue"], row.get("owner"))
+    serving = filter(takers.include, _serving(plane, row["queue"]))
+    return any(capabilities(plane).would_take(id, row["id"]) for id in serving)

@@ -7,12 +7,13 @@ import shutil
 from collections.abc import Mapping
 from typing import Any
 
+from lakeshore.errors import NotSupported
 from lakeshore.planes.contract import Plane
 
 
 def member_of(plane: Plane) -> str | None:
     """Return the user whose jobs alone a plane's workers get, or None if they get all jobs."""
-    ask = getattr(plane, "_member", None)
+    ask = getattr(plane, "_member_name", None)
     return None if ask is None else ask()
 
 
@@ -22,13 +23,33 @@ def allows_personal_workers(plane: Plane) -> bool:
     return ask is not None and bool(ask())
 
 
+def is_personal_worker(plane: Plane) -> bool:
+    """Return whether a plane's workers are personal ones. Raise `NotSupported` if its server refuses them."""
+    if member_of(plane) is None:
+        return False
+    if not allows_personal_workers(plane):
+        raise NotSupported(
+            "the control plane is too old to accept workers with a personal token, so ask its admin to "
+            "upgrade it to lakeshore 0.6, or to start a worker."
+        )
+    return True
+
+
 def owner_of_worker(worker: Mapping[str, Any]) -> str | None:
     """Return the member who started the worker in a row of `Plane.workers`, or None if it is shared."""
     owner = worker.get("owner")
     return owner if isinstance(owner, str) else None
 
 
-def own_worker_command(queue: str) -> str:
-    """Return the command with which a member starts workers on this machine, in a shell or after ``%``."""
-    gpus = " --gpus all --exclusive --fair" if shutil.which("nvidia-smi") else ""
+def own_worker_command(queue: str, *, has_gpus: bool | None = None) -> str:
+    """Return the command with which a member starts workers. By default, it is the one for this machine."""
+    if has_gpus is None:
+        has_gpus = shutil.which("nvidia-smi") is not None
+    gpus = " --gpus all --exclusive --fair" if has_gpus else ""
     return f"lakeshore worker start {shlex.quote(queue)}{gpus} --detach"
+
+
+def own_worker_advice(queue: str, *, has_gpus: bool | None = None) -> str:
+    """Return the clause that tells a member how to start workers."""
+    command = own_worker_command(queue, has_gpus=has_gpus)
+    return f"start your own workers with `{command}` (in a notebook, `%lakeshore …`)"

@@ -48,6 +48,20 @@ def own_job(id_in: Callable[[Call], str]) -> Rule:
     return Rule(lambda call: check_jobs(call, [id_in(call)]))
 
 
+def check_worker(call: Call) -> None:
+    """Raise `Refusal` if the worker id of a member's request is that of somebody else's worker. Blocks."""
+    worker_id = call.body["worker_id"]
+    if call.user is not None and worker_id is not None and not call.plane.may_use_id(call.user, worker_id):
+        message = f"the worker id {worker_id!r} is in use by a worker that is not yours. Choose another id."
+        raise Refusal("forbidden", message)
+
+
+OWN_WORKER: Final = Rule(check_worker)
+"""The route speaks for a worker. Any claim that it makes is limited to the member's jobs."""
+OWN_CLAIM: Final = own_job(lambda call: call.body["invocation_id"])
+"""The route reports on a claim, which the handler verifies."""
+
+
 def own_schedule(name_in: Callable[[Call], str]) -> Rule:
     """Return the rule of a route that changes the schedule with a stored name."""
 

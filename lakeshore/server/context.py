@@ -229,7 +229,10 @@ class ServerContext:
     def plane(self, ns: str, presence: Presence | None = None, token: Token | None = None) -> NamespaceStore:
         """Return one namespace of the store. To claim jobs, pass the worker's `presence` and `token`."""
         if presence is not None:
-            return NamespaceStore(self.engine, ns, presence, NO_TOKEN if token is None else token.digest)
+            if token is None:
+                return NamespaceStore(self.engine, ns, presence, NO_TOKEN)
+            member = token.user if token.is_member else None
+            return NamespaceStore(self.engine, ns, presence, token.digest, member)
         plane = self._planes.get(ns)
         if plane is None:
             plane = remember(self._planes, ns, NamespaceStore(self.engine, ns), most=_CACHED_NAMESPACES)
@@ -366,7 +369,8 @@ class ServerContext:
                 "to that namespace."
             )
             raise Refusal("not_found", message)
-        if token.role not in roles:
+        may_work = token.is_member and "worker" in roles  # the route's rule then limits the member
+        if token.role not in roles and not may_work:
             wanted = " or ".join(sorted(roles))
             message = f"expected a token with the role {wanted}, got {token.role}."
             raise Refusal("forbidden", message)
@@ -412,18 +416,21 @@ class ServerContext:
         ClaimLost
             If the job does not exist, or another token made the claim.
         Refusal
-            If the token has neither the worker nor the admin role (403).
+            If the token has neither the worker nor the admin role, unless a member made the claim (403).
         """
         holder = self.plane(call.ns).holder(id)
         if holder is None:
             raise ClaimLost(f"{verb}: job {id!r} not found. Stop sending data for this job.")
-        if call.token is not None and call.token.role not in WORKERS:
-            message = f"a {call.token.role} token may not append to a job's journal."
-            raise Refusal("forbidden", message)
         worker, fence = call.body["worker_id"], call.body["fence"]
         is_current = worker is not None or fence in (None, holder.fence)
         claimed_fence = holder.fence if worker is None or fence is None else fence
-        if not is_current or not self.is_maker(call.token, holder.row, claimed_fence):
+        is_maker = self.is_maker(call.token, holder.row, claimed_fence)
+        if call.token is not None and call.token.role not in WORKERS:
+            if not (call.token.is_member and is_maker):
+                raise Refusal("forbidden", f"a {call.token.role} token may not append to a job's journal.")
+            if call.plane.owners_of([id]).get(id) != call.user:  # a caller can name any `former` token
+                raise Refusal("forbidden", f"job {id!r} does not belong to {call.user}.")
+        if not is_current or not is_maker:
             now = f"it is {holder.state}"
             if holder.state == State.RUNNING:
                 now = f"attempt {holder.attempt} is running under another claim"

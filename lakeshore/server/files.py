@@ -291,7 +291,7 @@ class FileRoutes(Routes):
         claim: Claim | None = None
         if body["operation"] == "put":
             is_of_job = storage == JOBS or body["invocation_id"] is not None
-            if is_of_job and not access.may_change(call.token, None):
+            if is_of_job and not await self._context.read(self._may_store_for_job, call):
                 raise Refusal(
                     "forbidden",
                     f"cannot upload {key[:80]!r}: only a job's worker can store the files of that job. To "
@@ -318,6 +318,15 @@ class FileRoutes(Routes):
         if scheme not in ("http", "https"):
             scheme = call.request.scope["scheme"]
         return in_json({"url": f"{scheme}://{headers['host']}/v1/files/{signed}", "expiresAt": until})
+
+    def _may_store_for_job(self, call: Call) -> bool:
+        """Return False for a member, unless their own worker has claimed their job. Blocks."""
+        id, fence = call.body["invocation_id"], call.body["fence"]
+        if access.may_change(call.token, None):
+            return True
+        row = None if id is None or fence is None else call.plane.row_of(id)
+        is_own = row is not None and call.plane.owners_of([id]).get(id) == call.user
+        return is_own and row is not None and self._context.is_maker(call.token, row, fence)
 
     def _owner_for(self, call: Call) -> str | None:
         """Return the owner whose key a request means. Blocks."""

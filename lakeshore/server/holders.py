@@ -49,7 +49,13 @@ class HolderRoutes(Routes):
         holders = await self._context.read(call.plane.holders)
         return {"holders": [holder._asdict() for holder in holders]}
 
-    @serves(protocol.HOLDER_REPORT, WORKERS, body=HOLDER, answers=content_of(released=flag()))
+    @serves(
+        protocol.HOLDER_REPORT,
+        WORKERS,
+        rule=access.OWN_WORKER,
+        body=HOLDER,
+        answers=content_of(released=flag()),
+    )
     async def report(self, call: Call) -> dict[str, Any]:
         """Record that a worker keeps a notebook's process, and return whether it should end that process."""
         holder = Holder.from_data(dict(call.body))
@@ -57,7 +63,7 @@ class HolderRoutes(Routes):
             await self._owner_of(call, holder)  # the process may outlive the jobs that show its owner
         return {"released": await self._context.write(call.plane.report_holder, holder)}
 
-    @serves(protocol.HOLDER_FORGET, WORKERS, body=FORGET)
+    @serves(protocol.HOLDER_FORGET, WORKERS, rule=access.OWN_WORKER, body=FORGET)
     async def forget(self, call: Call) -> dict[str, Any]:
         """Record that a worker no longer keeps a notebook's process."""
         await self._context.write(call.plane.forget_holder, call.body["queue"], call.body["worker_id"])

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from lakeshore.base.caching import remember
+from lakeshore.errors import DispatchError
 from lakeshore.inventory import Inventory
 from lakeshore.operations.followed import Followed
 from lakeshore.planes import protocol
@@ -35,13 +36,14 @@ from lakeshore.planes.contract import (
     check_writer,
     invocation_of,
 )
-from lakeshore.planes.store import checkpoints
+from lakeshore.planes.store import checkpoints, personal_workers
 from lakeshore.planes.store.affinity import Affinity
 from lakeshore.planes.store.engine import CLOSED, RESERVED, Row, Transaction
 from lakeshore.planes.store.holders import QueueHolders
 from lakeshore.planes.store.inventories import Inventories
 from lakeshore.planes.store.jobs import Store
 from lakeshore.planes.store.lists import ALL
+from lakeshore.planes.store.personal_workers import PersonalWorkers
 from lakeshore.planes.store.sentinels import BATCHED
 from lakeshore.server.cache import QueryCache
 from lakeshore.states import TERMINAL
@@ -58,6 +60,7 @@ COUNT_SHARE: Final = 20
 """A larger count is cached for this multiple of the time that it took."""
 _COUNT_SECONDS: Final = 10.0
 """The maximum time that a count is cached."""
+_REUSABLE_SECONDS: Final = 28 * 86400.0
 NO_TOKEN: Final = "-"  # noqa: S105 - not a secret
 """Recorded instead of a token's digest for a claim that was made without a token."""
 Counts = dict[str, dict[str, int]]
@@ -111,12 +114,18 @@ class NamespaceStore(Store):
     """One namespace of `engine`, sharing its connections. `ns` is not validated, as it may be `RESERVED`.
 
     `presence` describes the claiming worker, and defaults to this process. `maker` is the digest of the
-    claiming token, which is stored with each claim.
+    claiming token, which is stored with each claim. With a `member`, only that user's jobs are claimed.
     """
 
     def __init__(
-        self, engine: Store, ns: str, presence: Presence | None = None, maker: str | None = None
+        self,
+        engine: Store,
+        ns: str,
+        presence: Presence | None = None,
+        maker: str | None = None,
+        member: str | None = None,
     ) -> None:
+        self._member = member
         self._engine, self._ns, self._presence, self._maker = engine, ns, presence, maker
         self._seen: dict[tuple[str, str], float] = {}
         self._notifier = engine._notifier
@@ -178,6 +187,10 @@ class NamespaceStore(Store):
     def _queue_holders(self) -> QueueHolders:
         return self._engine._queue_holders
 
+    @cached_property
+    def _personal_workers(self) -> PersonalWorkers:
+        return self._engine._personal_workers
+
     def _affinity(self, tx: Transaction, params: dict[str, Any]) -> Affinity | None:
         return self._engine._affinity(tx, params)
 
@@ -188,7 +201,8 @@ class NamespaceStore(Store):
         return self._reads_all(tx, params) and self._engine._takes_first(tx, params, n)
 
     def _reads_all(self, tx: Transaction, params: dict[str, Any]) -> bool:
-        return self._presence is None or self._presence.reads_content or not tx.rows("has_content", params)
+        is_recent = self._presence is None or self._presence.reads_content or self._member is not None
+        return is_recent or not tx.rows("has_content", params)
 
     def _chosen(
         self, tx: Transaction, params: dict[str, Any], seq: int | None, *, lapsed: bool = False
@@ -211,6 +225,9 @@ class NamespaceStore(Store):
         who = {"host": self._presence.host, "pid": self._presence.pid, "version": self._presence.version}
         tx.rows("seen", {"ns": self._ns, "worker": worker_id, "queue": queue, "now": now, **who})
         self._note_inventory(tx, worker_id, queue, self._presence.inventory)
+        if self._member is not None:
+            params = {"ns": self._ns, "worker": worker_id, "queue": queue, "now": now}
+            self._personal_workers.put(tx, params, self._member)
 
     # -- queries ------------------------------------------------------------------
 
@@ -242,6 +259,23 @@ class NamespaceStore(Store):
 
         rows = self._read(query)
         return str(rows[0].said) if rows else None
+
+    def worker_owners(self) -> dict[str, str]:
+        """Return the owners of the personal workers, by worker id."""
+        return self._read(lambda tx: personal_workers.all_owners(tx, self._ns))
+
+    def may_use_id(self, member: str, worker_id: str) -> bool:
+        """Return whether a worker id is a member's own, or has not been used by another worker."""
+
+        def query(tx: Transaction) -> bool:
+            owner = personal_workers.owner_of(tx, self._ns, worker_id)
+            if owner is not None:
+                return owner == member
+            seen_at = tx.rows("worker_seen", {"ns": self._ns, "worker": worker_id})[0].seen_at
+            # The record of the owner is pruned if a job runs for a month.
+            return seen_at is None or seen_at < self._now() - _REUSABLE_SECONDS
+
+        return self._read(query)
 
     def holder(self, inv_id: str) -> Holder | None:
         """Return a job's state and last claim, or None if the job does not exist."""
@@ -410,6 +444,8 @@ class NamespaceStore(Store):
         return all(_frame_at(tx, jid, seq) == body for seq, body in wanted)
 
     def _start_claim(self, tx: Transaction, row: Row, until: float) -> Claimed:
+        if self._member not in (None, row.owned_by):  # the error undoes the claim
+            raise DispatchError(f"claim: job {row.id!r} does not belong to {self._member}.")
         if row.fence > 1 and self._presence is not None and not self._presence.resumes:
             checkpoints.drop(tx, self._ns, row.id)
         claimed = super()._start_claim(tx, row, until)

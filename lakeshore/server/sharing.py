@@ -11,15 +11,21 @@ from lakeshore.server.fields import Fields, flag, name, nested, several, whole
 from lakeshore.server.openapi import content_of
 
 _COUNT = Fields(queue=name(), owner=name(default=None), queued=whole(), running=whole())
+_CALLER = content_of(
+    user=name(default=None),
+    is_member=flag(),
+    may_start_workers=flag("Whether the token can start workers that run only its user's jobs."),
+)
 
 
 class SharingRoutes(Routes):
     """The handlers of these routes, none of which changes anything."""
 
-    @serves(protocol.CALLER, rule=access.READS, answers=content_of(user=name(default=None), is_member=flag()))
+    @serves(protocol.CALLER, rule=access.READS, answers=_CALLER)
     async def caller(self, call: Call) -> dict[str, Any]:
         """Return the user of a personal token, or null, and whether it may only change that user's work."""
-        return {"user": call.user, "is_member": not access.may_change(call.token, None)}
+        is_member = not access.may_change(call.token, None)
+        return {"user": call.user, "is_member": is_member, "may_start_workers": is_member}
 
     @serves(protocol.OWNERS, rule=access.READS, answers=content_of(owners=several(nested(_COUNT))))
     async def owners(self, call: Call) -> dict[str, Any]:

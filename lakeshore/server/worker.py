@@ -201,10 +201,17 @@ def _check_post(call: Call) -> None:
         access.check_jobs(call, [job])
 
 
+def _check_end(call: Call) -> None:
+    """Let a member finish only their own jobs, and claim the next ones only for their own worker."""
+    endings = call.body.get("endings", [call.body])
+    access.check_jobs(call, [ending["invocation_id"] for ending in endings])
+    access.check_worker(call)
+
+
 class WorkerRoutes(Routes):
     """The handlers of the worker routes."""
 
-    @serves(protocol.POLL, WORKERS, body=POLL, answers=content_of(commands=_COMMANDS))
+    @serves(protocol.POLL, WORKERS, rule=access.OWN_WORKER, body=POLL, answers=content_of(commands=_COMMANDS))
     async def poll(self, call: Call) -> dict[str, Any]:
         """Claim jobs, waiting for one if none is ready."""
         context, worker, n = self._context, call.body["worker_id"], call.body["capacity"]
@@ -289,40 +296,44 @@ class WorkerRoutes(Routes):
         _, worker, fence = self._context.claim_of(call, id, verb)
         method(id, worker, fence=fence, **{field: call.body[field] for field in fields})
 
-    @serves(protocol.ANNOUNCE, WORKERS, body=ANNOUNCE, payload=True)
+    @serves(protocol.ANNOUNCE, WORKERS, rule=access.OWN_WORKER, body=ANNOUNCE, payload=True)
     async def announce(self, call: Call) -> dict[str, Any]:
         """Record that a worker is present, without claiming a job."""
         plane = self._context.plane(call.ns, _presence(call), call.token)
         await self._context.write(plane.announce_worker, call.body["queue"], call.body["worker_id"])
         return {"ok": True}
 
-    @serves(protocol.HEARTBEAT, WORKERS, body=HEARTBEAT)
+    @serves(protocol.HEARTBEAT, WORKERS, rule=access.OWN_CLAIM, body=HEARTBEAT)
     async def heartbeat(self, call: Call) -> dict[str, Any]:
         """Extend a lease."""
         await self._context.write(self._as_holder, call, "heartbeat", call.plane.heartbeat, "lease")
         return {"ok": True}
 
-    @serves(protocol.SAVE_POST_MORTEM, WORKERS, body=POST_MORTEM, payload=True)
+    @serves(protocol.SAVE_POST_MORTEM, WORKERS, rule=access.OWN_CLAIM, body=POST_MORTEM, payload=True)
     async def save_post_mortem(self, call: Call) -> dict[str, Any]:
         """Store the frames of a job's error, with their local variables."""
         save = call.plane.save_post_mortem
         await self._context.write(self._as_holder, call, "save_post_mortem", save, "data")
         return {"ok": True}
 
-    @serves(protocol.RELEASE, WORKERS, body=RELEASE)
+    @serves(protocol.RELEASE, WORKERS, rule=access.OWN_CLAIM, body=RELEASE)
     async def release(self, call: Call) -> dict[str, Any]:
         """Return a job to its queue."""
         await self._context.write(self._as_holder, call, "release", call.plane.release)
         return {"ok": True}
 
-    @serves(protocol.ACK, WORKERS, body=END, answers=_ENDED, payload=True, older=legacy.end)
+    @serves(
+        protocol.ACK, WORKERS, rule=Rule(_check_end), body=END, answers=_ENDED, payload=True, older=legacy.end
+    )
     async def end(self, call: Call) -> dict[str, Any]:
         """Finish a job, and optionally claim the next one in the same transaction."""
         spec = None if call.body["next"] is None else self._spec(call.body["next"])
         plane = self._context.plane(call.ns, _presence(call), call.token)
         return {"ok": True, "commands": await self._context.write(self._end, call, plane, spec)}
 
-    @serves(protocol.END_MANY, WORKERS, body=END_MANY, answers=_MANY_ENDED, payload=True)
+    @serves(
+        protocol.END_MANY, WORKERS, rule=Rule(_check_end), body=END_MANY, answers=_MANY_ENDED, payload=True
+    )
     async def end_many(self, call: Call) -> dict[str, Any]:
         """Finish several jobs, and optionally claim the next ones in the same transaction."""
         spec = None if call.body["next"] is None else self._spec(call.body["next"])
@@ -374,7 +385,14 @@ class WorkerRoutes(Routes):
         payload=True,
         older=legacy.chunk,
     )
-    @serves(protocol.CHECKPOINT_CHUNK, WORKERS, body=CHUNK, answers=_APPENDED, payload=True)
+    @serves(
+        protocol.CHECKPOINT_CHUNK,
+        WORKERS,
+        rule=Rule(_check_post),
+        body=CHUNK,
+        answers=_APPENDED,
+        payload=True,
+    )
     async def chunk(self, call: Call) -> dict[str, Any]:
         """Append frames to the journal of a job or topic."""
         seq, duplicate = await self._context.write(self._append, call)
@@ -394,6 +412,7 @@ class WorkerRoutes(Routes):
     @serves(
         protocol.CHECKPOINT,
         WORKERS,
+        rule=access.OWN_CLAIM,
         body=CHECKPOINT,
         answers=content_of(next_seqs=several(whole())),
         payload=True,
@@ -407,7 +426,7 @@ class WorkerRoutes(Routes):
 
         return {"next_seqs": await self._context.write(keep)}
 
-    @serves(protocol.CUT_LOG, WORKERS, body=CUT_LOG)
+    @serves(protocol.CUT_LOG, WORKERS, rule=access.OWN_CLAIM, body=CUT_LOG)
     async def cut_log(self, call: Call) -> dict[str, Any]:
         """Delete the output that a resumed job wrote after its snapshot."""
         await self._context.write(self._as_holder, call, "cut-log", call.plane.cut_log, "after", "before")

@@ -9,15 +9,18 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import FunctionType
-from typing import Any
+from typing import Any, Final
 
 from lakeshore.planes.contract import Plane
 from lakeshore.shipping import standby
 from lakeshore.shipping.hidden import not_sent
 from lakeshore.shipping.manifest import HIDDEN, FileOptions, Manifest
 from lakeshore.shipping.shipment import Shipment
-from lakeshore.shipping.standby_limits import limits_of_calls
+from lakeshore.shipping.standby_limits import StandbyLimits, limits_of_calls
 from lakeshore.wire.content import Split
+
+_KNOWS_OWN_WORKERS: Final = hasattr(Shipment, "own_workers_option") and hasattr(StandbyLimits, "own_workers")
+"""False if pip has replaced the files of an older process."""
 
 
 class CallFiles:
@@ -41,12 +44,15 @@ class CallFiles:
     def options(self, arguments: Iterable[Any], split: Split | None) -> FileOptions:
         """Return the options of one call. A call that needs nothing has none, and costs a worker nothing."""
         more = self._shipment.continued(arguments)
+        options = self._shipment.own_workers_option() if _KNOWS_OWN_WORKERS else FileOptions()
         if more is None and self._shipment.manifest.is_empty:
-            return FileOptions()
-        options = FileOptions(files=self._shipment.option(split), is_call=True)
+            return options
+        options |= FileOptions(files=self._shipment.option(split), is_call=True)
         if more is not None:
             self._warn_of_hidden(more.manifest)
             options["argument_files"] = more.option(split)
+            if options.get("own_workers") == "present":
+                options |= more.own_workers_option()
         return options
 
     def _warn_of_hidden(self, manifest: Manifest) -> None:

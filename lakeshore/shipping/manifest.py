@@ -46,11 +46,14 @@ class FileOptions(TypedDict, total=False):
         A manifest of what the arguments of a function call need in addition.
     is_call : bool
         Whether the job is a function call. The files that such a job writes are not stored.
+    own_workers : str
+        See `lakeshore.planes.own_jobs`.
     """
 
     files: Option
     argument_files: Option
     is_call: bool
+    own_workers: str
 
 
 class SentFile(NamedTuple):

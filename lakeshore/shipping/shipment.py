@@ -30,6 +30,7 @@ from lakeshore.shipping.manifest import (
     MODEST_FILES,
     MOST_BYTES,
     MOST_FILES,
+    FileOptions,
     LeftFile,
     Manifest,
     Option,
@@ -373,6 +374,12 @@ class Shipment:
     def standby_option(self) -> Standby:
         """Return the job's ``standby`` option."""
         return option_for(str(self._folder), self._kind)
+
+    def own_workers_option(self) -> FileOptions:
+        """Return the job's option ``own_workers``, if it has one."""
+        has_left_files = any(left.reason == self.too_large for left in self.manifest.left.values())
+        value = None if self._standby is None else self._standby.own_workers(has_left_files=has_left_files)
+        return FileOptions() if value is None else FileOptions(own_workers=value)
 
     def content(self, name: str) -> bytes:
         """Return the bytes of one of the manifest's files."""

@@ -11,8 +11,11 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, cast
 from weakref import WeakKeyDictionary
 
+from lakeshore.operations.takers import Takers
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import Plane, WorkerRow
+from lakeshore.planes.own_jobs import OwnWorkers
+from lakeshore.planes.owners import user_of
 from lakeshore.planes.workers import is_gone, local_pid
 from lakeshore.shipping.manifest import MODEST_FILES, MOST_BYTES, MOST_FILES
 
@@ -23,8 +26,18 @@ class StandbyLimits(NamedTuple):
     n_files: int
     total_bytes: int
     condition: str = ""
+    has_own_workers: bool = False
+    """Whether the job is for the personal workers of its owner."""
+
+    def own_workers(self, *, has_left_files: bool) -> OwnWorkers | None:
+        """Return a job's option ``own_workers``, given whether these limits have made it leave out files."""
+        if not self.has_own_workers:
+            return None
+        return "needed" if has_left_files and self.condition == _IN_PLACE.condition else "present"
 
 
+_IN_PLACE: Final = StandbyLimits(200, 1024**2, "while your own workers are running on this machine")
+"""These files are only used if the member's workers stop, and shared workers take over."""
 _UNLIKELY: Final = StandbyLimits(
     MODEST_FILES, 32 * 1024**2, "while all running workers can use your directory"
 )
@@ -55,13 +68,23 @@ def limits_for(plane: Plane, queue: str | None, folder: Path) -> StandbyLimits:
     """Return the limits for a job of a control plane that is submitted from a directory."""
     limits = _POSSIBLE
     workers = [worker for worker in plane.workers(queue) if not is_gone(worker)]
+    workers, has_own_workers = _takers_among(workers, user_of(plane))
     if workers:
-        limits = _UNLIKELY if all(_can_use(worker, folder) for worker in workers) else _LIKELY
+        in_place = _IN_PLACE if has_own_workers else _UNLIKELY
+        limits = in_place if all(_can_use(worker, folder) for worker in workers) else _LIKELY
     # The server refuses a job with too much content, and the job's values need room too.
     room_bytes = cast(Any, plane)._client.request("content", protocol.CONTENT).body["limit"] // 2
     if room_bytes < limits.total_bytes:
-        return StandbyLimits(limits.n_files, room_bytes, "which is half of the server's --max-content")
-    return limits
+        limits = StandbyLimits(limits.n_files, room_bytes, "which is half of the server's --max-content")
+    return limits._replace(has_own_workers=has_own_workers)
+
+
+def _takers_among(workers: list[WorkerRow], owner: str | None) -> tuple[list[WorkerRow], bool]:
+    """Return the workers that take an owner's jobs, and whether they are all that owner's personal ones."""
+    queues = {worker["queue"] for worker in workers}
+    takers = {queue: Takers.among((w for w in workers if w["queue"] == queue), owner) for queue in queues}
+    chosen = [worker for worker in workers if takers[worker["queue"]].include(worker["worker_id"])]
+    return chosen, bool(chosen) and all(takers[worker["queue"]].has_own for worker in chosen)
 
 
 def _can_use(worker: WorkerRow, folder: Path) -> bool:

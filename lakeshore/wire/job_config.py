@@ -55,6 +55,8 @@ class JobConfig(TypedDict, total=False):
     """Whether the job is a function call, whose written files are not stored."""
     standby: Any
     """Marks the files of a control plane's job, which it may not need. See `lakeshore.shipping.standby`."""
+    own_workers: str
+    """Whether the job was submitted for its owner's personal workers. See `lakeshore.planes.own_jobs`."""
 
     # ``%%lakeshore submit``
     env: list[str]

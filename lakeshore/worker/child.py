@@ -616,10 +616,7 @@ class ChildMain:
 
                 job = become(self._rules.rank, job)
             with contextlib.suppress(OSError):  # `perform` then says where the job runs
-                if (
-                    self._rules.job_folders
-                    and (folder := job_folder.folder_to_enter(job.cfg, owner)) is not None
-                ):
+                if (folder := self._folder_of(job, owner)) is not None:
                     os.chdir(folder)
                     self._last_directory = folder
             self._collector.before_job()
@@ -657,6 +654,14 @@ class ChildMain:
         self._state.put_back()
         if "process" not in job.cfg:  # the objects of a cell are kept for the next
             self._collector.after_job(time.process_time() - began, has_copies=has_copies(job))
+
+    def _folder_of(self, job: wire.Envelope, owner: str | None) -> str | None:
+        """Return the directory in which a job must run, or None if the worker's own will do."""
+        if not self._rules.job_folders:
+            return None
+        if self._rules.is_personal and "origin" not in job.cfg:
+            return job_folder.submitters_folder(job.cfg)
+        return job_folder.folder_to_enter(job.cfg, owner)
 
     def _perform(
         self, job: wire.Envelope, claimed: Claimed, reports: Reports, cancel: CancelScope

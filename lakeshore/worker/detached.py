@@ -63,9 +63,13 @@ class Detached:
     def begin(self, worker: Worker) -> None:
         """Record that the worker has started, and start monitoring it."""
         self._worker = worker
+        self.come_up()
+        threading.Thread(target=self._watch, args=(worker,), name="lakeshore-detached", daemon=True).start()
+
+    def come_up(self) -> None:
+        """Record that the start has succeeded."""
         self._record.starts = 0
         self._write()
-        threading.Thread(target=self._watch, args=(worker,), name="lakeshore-detached", daemon=True).start()
 
     def fail(self) -> None:
         """Record that the worker exited with an error, which counts as a failed start."""

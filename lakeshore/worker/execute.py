@@ -106,6 +106,14 @@ def perform(
         if run.post_mortem is not None and not isinstance(outcome, Done):
             with tolerating("record the frames of the error"):  # `outcome` may be from before an upgrade
                 outcome = replace(outcome, post_mortem=run.post_mortem)
+        if (
+            isinstance(outcome, Failed)
+            and claimed.owner is not None
+            and not getattr(rules, "is_personal", True)
+        ):
+            from lakeshore.worker.running import missing_software  # most jobs succeed
+
+            outcome = missing_software.with_advice(outcome, claimed.queue)
         return outcome
     finally:
         borrower.ended_at = time.monotonic()

@@ -70,6 +70,13 @@ def folder_of(cfg: JobConfig) -> str | None:
     return origin.folder if os.access(origin.folder, os.X_OK) and os.path.isdir(origin.folder) else None  # noqa: PTH112 - faster
 
 
+def submitters_folder(cfg: JobConfig) -> str | None:
+    """Return the directory from which a member has submitted a call, if it is on this machine."""
+    standby = cfg.get("standby")
+    origin = Origin.of_table(standby if isinstance(standby, dict) else {})
+    return origin.folder if origin.folder and has_files_of(origin.machine) else None
+
+
 def folder_to_enter(cfg: JobConfig, owner: str | None = None) -> str | None:
     """Return the directory in which a job must run, or None if the worker's own will do.
 

@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
@@ -93,7 +94,8 @@ def run_worker(
         Called between jobs and while a job runs. Once it returns True, the worker takes no new jobs, and
         running jobs have `grace` seconds to finish.
     allow_pickled : bool, optional
-        Whether to run functions that were sent by value. By default they run only on a trusted plane.
+        Whether to run functions that were sent by value. By default they run only on a trusted plane, or with
+        a personal token, whose worker gets only the jobs of that token's user.
     runtime_policy : {"minor", "strict", "off"}
         How closely the Python version that pickled a function must match the worker's, and whether a function
         whose source has changed is rejected.
@@ -237,6 +239,7 @@ class Worker:
         )
         self.flusher = Flusher()
         quick = self.plane if remote is None else remote.with_timeout(max(2.0, options.lease / 3))
+        self._quick_plane = quick
         self.heartbeat = Heartbeat(quick, options.lease, self._time_left, on_stuck)
         is_file = capabilities(self.plane).path is not None
         if share is None and os_process.shell() is not None:
@@ -409,6 +412,8 @@ class Worker:
 
     def _work(self, slot: Slot, spawned: Spawned | None = None) -> None:
         """Run the jobs of one slot. Each runner class is imported only if it is needed."""
+        if self.rules.remote is not None:
+            slot.wait_for(self._identify)
         if self._pool is not None:
             from lakeshore.worker.exclusive.runner import ExclusiveRunner
             from lakeshore.worker.exclusive.status import Status
@@ -426,6 +431,15 @@ class Worker:
             slot.work(
                 InlineRunner(self.plane, self.rules, self.flusher, slot.keeper, tee=self.tee, once=once)
             )
+
+    def _identify(self) -> None:
+        """Ask the control plane whether this is a personal worker, which may trust its owner's pickles."""
+        from lakeshore.planes import personal  # only needed with a control plane
+
+        if not personal.is_personal_worker(self._quick_plane):
+            return
+        is_allowed = self.options.allow_pickled is not False
+        self.rules = replace(self.rules, is_personal=True, allow_pickled=is_allowed)
 
     def _child_runner(self, keeper: Keeper, **options: Any) -> ChildRunner:
         from lakeshore.worker.children.process import ChildRunner

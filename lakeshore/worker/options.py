@@ -42,6 +42,8 @@ class Rules:
     is_automatic : bool
         Whether the worker was started automatically for `%%lakeshore run`. Each job of such a worker uses the
         root and the environment of its notebook.
+    is_personal : bool
+        Whether a member has started the worker, so that it has the account of the owner of its jobs.
     job_folders : bool
         Whether a job submitted from a notebook runs in the notebook's directory.
     known : dict
@@ -70,6 +72,7 @@ class Rules:
     store: str = ""
     rank: int | None = None
     is_child: bool = False
+    is_personal: bool = False
 
 
 class Event(NamedTuple):

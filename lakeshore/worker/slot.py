@@ -254,6 +254,16 @@ class Slot:
                 self._shared.flusher.at(self, self._began_at + self._batching.window)
             return claimed
 
+    def wait_for(self, request: Callable[[], None]) -> None:
+        """Repeat a request while the plane is unavailable, unless the worker drains."""
+        while not self._shared.is_draining():
+            try:
+                request()
+            except PlaneUnavailable as exc:
+                self._wait_for_plane(exc)
+            else:
+                return
+
     def _wait_for_plane(self, exc: PlaneUnavailable) -> None:
         shared = self._shared
         if shared.options.once or is_permanent(exc):

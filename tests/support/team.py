@@ -50,6 +50,7 @@ class Lab:
         self.processes = []
         self._opened = contextlib.ExitStack()
         self._tokens = {}
+        self.variables = {}  # further environment variables, by account
         # The locks of GPUs are shared by the whole machine, so each test has its own serial numbers.
         (root / "nvidia-smi").write_text(_SMI.replace("SERIAL", os.urandom(6).hex()))
         (root / "nvidia-smi").chmod(0o755)
@@ -97,6 +98,7 @@ class Lab:
             "LAKESHORE_HOME": str(self.home(name) / ".lakeshore"),
             "USER": name,
             "LOGNAME": name,
+            **self.variables.get(name, {}),
         }
 
     def workers(self, *options, queue="gpu"):

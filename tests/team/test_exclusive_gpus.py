@@ -1,8 +1,6 @@
 """With ``worker start --exclusive``, a job has its GPUs to itself."""
 
 import contextlib
-import fcntl
-import os
 import random
 import signal
 import subprocess
@@ -12,79 +10,15 @@ import time
 import psutil
 import pytest
 from released.releases import unpacked
+from support.gpu_jobs import PATIENCE, Jobs
 from support.team import Lab
 from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, thunk
-from lakeshore.base.processes.identity import exists
 from lakeshore.errors import LakeshoreError
-from lakeshore.operations.gpus import gpu_states, gpu_wait
+from lakeshore.operations.gpus import gpu_states
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="needs Linux"), pytest.mark.timeout(600)]
-PATIENCE = 180
-
-
-class Jobs:
-    """Submits jobs that leave a program on their GPUs, and note if the program of another job is there."""
-
-    def __init__(self, lab):
-        self.lab = lab
-        self.root = lab.root
-        self.q = lab.queue("a")
-        self.plane = self.q.plane
-
-    def submit(self, name, *, q=None, is_held=False, is_stubborn=False, seconds=0.0, **options):
-        root = self.root
-
-        def occupy():
-            gpus = [gpu[11] if "-" in gpu else gpu for gpu in os.environ["CUDA_VISIBLE_DEVICES"].split(",")]
-            if os.environ.get("RANK", "0") != "0":
-                return None
-            memory = [os.open(root / f"memory{gpu}", os.O_CREAT | os.O_RDWR) for gpu in gpus]
-            for descriptor in memory:
-                try:
-                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                except BlockingIOError:
-                    (root / f"overlap-{name}").touch()
-            script = "trap '' TERM; " * is_stubborn + "echo; exec /bin/sleep 600"
-            hidden = {"start_new_session": True, "env": {}, "stdout": subprocess.PIPE}
-            program = subprocess.Popen(["/bin/sh", "-c", script], pass_fds=memory, **hidden)
-            program.stdout.readline()
-            with (root / "started").open("a") as file:
-                file.write(f"{name}\n")
-            time.sleep(seconds)
-            while is_held and not (root / f"end-{name}").exists():
-                time.sleep(0.05)
-            return {"gpus": "".join(gpus), "pids": [os.getpid(), program.pid]}
-
-        of_call = {key: options.pop(key, None) for key in ("ranks", "timeout", "retries")}
-        return (q or self.q).submit(thunk(occupy).with_options(**of_call), **options)
-
-    def hold(self, name, **options):
-        job = self.submit(name, is_held=True, **options)
-        wait_until(lambda: name in self.started(), PATIENCE)
-        return job
-
-    def end(self, name):
-        (self.root / f"end-{name}").touch()
-
-    def started(self):
-        file = self.root / "started"
-        return file.read_text().split() if file.exists() else []
-
-    def gpus_of(self, job, q=None):
-        result = (q or self.q).result(job, timeout=PATIENCE)
-        assert not any(map(exists, result["pids"]))
-        return result["gpus"]
-
-    def wait_for_reason(self, job, text, state="queued", q=None):
-        plane = (q or self.q).plane
-
-        def is_given():
-            row = plane.get(job)
-            return row["state"] == state and text in (gpu_wait(plane, row) or "")
-
-        wait_until(is_given, PATIENCE)
 
 
 @pytest.fixture

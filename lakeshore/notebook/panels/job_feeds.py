@@ -47,6 +47,7 @@ from lakeshore.operations.status import is_present, limits_text, origin_of, queu
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import is_resumable_call, listed_envelope
 from lakeshore.operations.sweep import Sweep
+from lakeshore.operations.takers import Takers
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
 from lakeshore.planes.default import agent_url
@@ -251,17 +252,17 @@ class JobFeed:
         notes = []
         if row["state"] == State.QUEUED:
             notes += self._wait_notes.of(row, names_running=True)
-            if not self._wait_notes.is_about_allocation and not self._worker_present():
+            if not self._wait_notes.is_about_allocation and not self._worker_present(row):
                 notes.append(no_worker_note(row["queue"], self.plane))
         elif row["state"] == State.RUNNING and (gpus := self._gpu_note.of(row)):
             notes.append(gpus)
         fault = absence(row, self._clock())
-        if fault == "gone" and is_cell(row) and not self._worker_present():
+        if fault == "gone" and is_cell(row) and not self._worker_present(row):
             notes += self._replace_worker(row["queue"])
         if fault:
             if fault == "silent":
                 fault += f"; its lease expired at {timestamp(row['lease_expires_at'])}"
-            notes.append(_absent_note(row["worker_id"], fault, self._worker_present()))
+            notes.append(_absent_note(row["worker_id"], fault, self._worker_present(row)))
         return notes
 
     def _replace_worker(self, queue: str) -> list[str]:
@@ -574,14 +575,17 @@ class JobFeed:
             frames = panel.frames - counted
             panel.rate = frames / seconds if seconds >= 0.5 else 0.0
 
-    def _worker_present(self) -> bool:
+    def _worker_present(self, row: Mapping[str, Any]) -> bool:
         now = time.monotonic()
         if now - self._workers_at >= WORKERS_SECONDS or not self._workers_at:
             self._workers_at = now
+            workers = self._reader.workers(self.panel.queue or "")
+            takers = Takers.among(workers, row.get("owner"))
             self._has_worker = any(
                 is_present(worker, self._clock())
+                and takers.include(worker["worker_id"])
                 and capabilities(self.plane).would_take(worker["worker_id"], self.id)
-                for worker in self._reader.workers(self.panel.queue or "")
+                for worker in workers
             )
         return self._has_worker
 
@@ -596,9 +600,11 @@ def _interrupt(plane: Plane, ids: list[str]) -> list[str]:
     return list(dict.fromkeys(outcome.reason for outcome in outcomes.values() if not outcome.sent))
 
 
-def worker_present(plane: Plane | BatchReader, queue: str, now: float) -> bool:
-    """Return whether a worker is running a job from `queue` or has recently requested one."""
-    return any(is_present(worker, now) for worker in plane.workers(queue))
+def worker_present(plane: Plane | BatchReader, queue: str, now: float, owner: str | None = None) -> bool:
+    """Return whether a worker for an owner is running a job from `queue` or has recently requested one."""
+    workers = plane.workers(queue)
+    takers = Takers.among(workers, owner)
+    return any(is_present(worker, now) and takers.include(worker["worker_id"]) for worker in workers)
 
 
 def _absent_note(worker: str, fault: str, taken_over: bool) -> str:
@@ -794,10 +800,10 @@ class GroupFeed:
         for row in _earliest_leases(running):
             fault = absence(row, now)
             if fault:
-                present = worker_present(self._reader, row["queue"], now)
+                present = worker_present(self._reader, row["queue"], now, row.get("owner"))
                 return [*notes, _absent_note(row["worker_id"], fault, present)]
         if waiting is not None and not running:
-            present = worker_present(self._reader, waiting["queue"], now)
+            present = worker_present(self._reader, waiting["queue"], now, waiting.get("owner"))
             if not present and not self._wait_notes.is_about_allocation:
                 notes.append(no_worker_note(waiting["queue"], self.plane))
         return notes
@@ -816,7 +822,7 @@ Feed = JobFeed | GroupFeed
 def queue_state(plane: Plane, name: str, now: float) -> QueueState:
     """Read a snapshot of a queue: job counts by state, the newest jobs, and the workers."""
     counts: dict[str, int] = {state: plane.count(name, state) for state in State}
-    has_worker = not counts[State.QUEUED] or worker_present(plane, name, now)
+    has_worker = not counts[State.QUEUED] or any(is_present(each, now) for each in plane.workers(name))
     rows = plane.invocations(name, limit=RECENT)
     names = {row["id"]: call_shown(plane.envelope(row["id"])) for row in rows}
     notes = []

@@ -51,6 +51,7 @@ from lakeshore.operations.ownership import own_key
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, Submission
 from lakeshore.planes.hosted import host_of
+from lakeshore.planes.owners import user_of
 from lakeshore.planes.place import working_folder
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.differences import EnvironmentWarning
@@ -612,7 +613,7 @@ def _schedule(plan: planner.Plan, calls: list[Call], options: argparse.Namespace
             worker_present,
         )
 
-        if not worker_present(plane, schedule.queue, time.time()):
+        if not worker_present(plane, schedule.queue, time.time(), user_of(plane)):
             say([no_worker_note(schedule.queue, plane)])
 
 

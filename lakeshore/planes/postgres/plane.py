@@ -156,6 +156,7 @@ class PostgresDispatch(Store, HostedPlane):
             and next.kind in ("fifo", "priority")
             and self._is_present(worker_id, next.queue)
             and not self._queue_holders.had_any(self._ns, next.queue)
+            and self._personal_workers.has_none(self._ns, next.queue)
             and (not self._compares(worker_id) or self._inventories.is_alike(self._ns, next.queue))
         ):
             ids = [step.params["id"] for step in steps]

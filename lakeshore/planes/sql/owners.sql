@@ -140,3 +140,55 @@ SELECT queue, owned_by, sum(queued) AS queued, sum(running) AS running FROM (
         CASE WHEN substr(after, 1, 1) = '+' THEN 0 ELSE 1 END
     FROM invocation WHERE ns = :ns AND state = 'running') AS parts
 GROUP BY queue, owned_by HAVING sum(queued + running) > 0 ORDER BY queue, owned_by;
+
+-- name: worker_owners
+-- The workers that have a record of their owner (see store/personal_workers.py).
+SELECT w.worker_id, j.stem FROM worker w CROSS JOIN journal j
+WHERE w.ns = :ns AND j.ns = :notes AND j.id = :prefix || w.worker_id;
+
+-- name: worker_seen
+SELECT max(seen_at) AS seen_at FROM worker WHERE ns = :ns AND worker_id = :worker;
+
+-- name: owner_of_row
+SELECT owned_by FROM invocation WHERE seq = :seq;
+
+-- name: of_ready_owners
+FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'queued' AND coalesce(not_before, -1) < 0 AND owned_by >= ''
+
+-- name: owner_heads
+-- The highest priority of each owner's ready jobs. Both recursions seek in the index ready_by_owner, so the cost depends
+-- on the number of priorities and owners, and not on the number of jobs.
+WITH RECURSIVE levels (priority) AS (
+    SELECT (SELECT priority
+-- include: of_ready_owners
+        ORDER BY priority DESC LIMIT 1)
+    UNION ALL
+    SELECT (SELECT priority
+-- include: of_ready_owners
+        AND priority < levels.priority ORDER BY priority DESC LIMIT 1)
+    FROM levels WHERE priority IS NOT NULL
+), pairs (priority, owner_name) AS (
+    SELECT priority, (SELECT owned_by
+-- include: of_ready_owners
+        AND priority = levels.priority ORDER BY owned_by LIMIT 1)
+    FROM levels WHERE priority IS NOT NULL
+    UNION ALL
+    SELECT priority, (SELECT owned_by
+-- include: of_ready_owners
+        AND priority = pairs.priority AND owned_by > pairs.owner_name ORDER BY owned_by LIMIT 1)
+    FROM pairs WHERE owner_name IS NOT NULL
+)
+SELECT owner_name, max(priority) AS priority FROM pairs WHERE owner_name IS NOT NULL GROUP BY owner_name;
+
+-- name: first_unowned
+-- The first row that the index ready_by_owner lacks, among the first :n ready rows.
+SELECT seq, priority FROM (
+    SELECT seq, priority, owned_by FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL
+    ORDER BY priority DESC, seq LIMIT :n) AS ready
+WHERE owned_by IS NULL ORDER BY priority DESC, seq LIMIT 1;
+
+-- name: offered_to_owner
+-- All ready rows of one owner. Unlike offered_of_owner, this may read the rows of other owners too.
+-- include: offered
+    AND state = 'queued' AND coalesce(not_before, -1) < 0 AND owned_by = :owner
+ORDER BY priority DESC, seq LIMIT :n OFFSET :skipped;

@@ -45,12 +45,14 @@ from lakeshore.planes.space import DROPPED_TAG, variables_deleted
 from lakeshore.planes.store import checkpoints, dependencies, limits, turns
 from lakeshore.planes.store.affinity import Affinity, SeenJobs
 from lakeshore.planes.store.changes import ChangeStore
+from lakeshore.planes.store.division import Division, Memory
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.holders import HolderStore, QueueHolders
 from lakeshore.planes.store.inventories import Inventories
 from lakeshore.planes.store.journals import JournalStore
 from lakeshore.planes.store.lists import ListStore
 from lakeshore.planes.store.owners import OwnerStore
+from lakeshore.planes.store.personal_workers import PersonalWorkers
 from lakeshore.planes.store.post_mortems import PostMortemStore
 from lakeshore.planes.store.rules import RuleStore
 from lakeshore.planes.store.sentinels import BATCHED, WAITING
@@ -109,6 +111,8 @@ class Store(
     """A plane that stores its jobs, workers and journals in a SQL database."""
 
     _seen: dict[tuple[str, str], float]
+    _member: str | None = None
+    """The user whose jobs alone this object claims. Only a server sets it."""
 
     def __enter__(self) -> Self:
         return self
@@ -215,7 +219,16 @@ class Store(
             share_of(worker_id) is not None
             or self._inventories.was_mixed(self._ns, queue)
             or self._queue_holders.had_any(self._ns, queue)
+            or self._personal_workers.had_any(self._ns, queue)
         )
+
+    @cached_property
+    def _personal_workers(self) -> PersonalWorkers:
+        return PersonalWorkers()
+
+    @cached_property
+    def _division_memory(self) -> Memory:
+        return Memory()
 
     @cached_property
     def _queue_holders(self) -> QueueHolders:
@@ -268,25 +281,53 @@ class Store(
         return True
 
     def _leaving(self, tx: Transaction, params: dict[str, Any]) -> Callable[[int], bool] | None:
-        if not params["compares"]:
+        """Return a function that says whether the claimant leaves a row, or None if it leaves no rows."""
+        division = self._division(tx, params)
+
+        def accepts(worker_id: str, seq: int) -> bool:
+            is_left = division is not None and division.leaves(worker_id, seq)
+            return not is_left and self._is_in_share(tx, worker_id, seq)
+
+        is_outdone = self._inventories.leaving(tx, params, accepts) if params["compares"] else None
+        if division is None:
+            return is_outdone
+        worker_id = params["worker"]
+        return lambda seq: division.leaves(worker_id, seq) or (is_outdone is not None and is_outdone(seq))
+
+    def _leaving_of(self, tx: Transaction, params: dict[str, Any]) -> Callable[[str, int], bool]:
+        """Like `_leaving`, for any worker of the claimant's queue."""
+
+        @cache
+        def leaving_of(worker_id: str) -> Callable[[int], bool] | None:
+            if worker_id == params["worker"]:
+                return self._leaving(tx, params)
+            other = {"worker": worker_id, "compares": not is_automatic(worker_id), "member": None}
+            return self._leaving(tx, params | other)
+
+        return lambda worker_id, seq: (leaves := leaving_of(worker_id)) is not None and leaves(seq)
+
+    def _division(self, tx: Transaction, params: dict[str, Any]) -> Division | None:
+        """Return how a claim respects the personal workers of its queue, or None if it has never had any."""
+        personal = self._personal_workers.present(tx, params)
+        if params["member"] is not None:  # what a member may claim must not depend on a cache
+            personal = {**(personal or {}), params["worker"]: params["member"]}
+        if personal is None:
             return None
-        return self._inventories.leaving(tx, params, lambda worker, seq: self._is_in_share(tx, worker, seq))
+        read_workers = partial(self._inventories.present, tx, params)
+        return Division(
+            tx=tx, params=params, personal=personal, memory=self._division_memory, read_workers=read_workers
+        )
 
     def _affinity(self, tx: Transaction, params: dict[str, Any]) -> Affinity | None:
         """Return how a claim respects the holders of its queue, or None if the queue has none."""
         holders = self._queue_holders.find(tx, params["ns"], params["queue"], params["now"])
         if not holders:
             return None
+        division = self._division(tx, params)
 
-        @cache
-        def leaving_of(worker_id: str) -> Callable[[int], bool] | None:
-            if worker_id == params["worker"]:
-                return self._leaving(tx, params)
-            return self._leaving(tx, {**params, "worker": worker_id, "compares": not is_automatic(worker_id)})
-
-        def is_outdone(worker_id: str, seq: int) -> bool:
-            leaves = leaving_of(worker_id)
-            return leaves is not None and leaves(seq)
+        def is_in_share(worker_id: str, seq: int) -> bool:
+            is_foreign = division is not None and division.is_foreign(worker_id, seq)
+            return not is_foreign and self._is_in_share(tx, worker_id, seq)
 
         return Affinity(
             tx=tx,
@@ -294,8 +335,8 @@ class Store(
             holders=holders,
             jobs=self._seen_jobs,
             read_workers=partial(self._inventories.present, tx, params),
-            is_in_share=partial(self._is_in_share, tx),
-            is_outdone=is_outdone,
+            is_in_share=is_in_share,
+            is_outdone=self._leaving_of(tx, params),
         )
 
     def _chosen(
@@ -317,20 +358,22 @@ class Store(
         elif not leaves(seq):
             return seq
 
-        locking = "try_claimable" if params["kind"] == FAIR else "lock_claimable"
+        division = self._division(tx, params)
+        # On PostgreSQL, the workers of two owners may each have locked the row that the other wants.
+        locking = "try_claimable" if params["kind"] == FAIR or division is not None else "lock_claimable"
 
-        def first(statement: str) -> Row | None:
-            rows: Iterator[Row] = islice(offered(tx, statement, params), _MOST_LEFT)
-            if statement == "offered_oldest" and params["kind"] == FAIR:
-                rows = chain(turns.offered(tx, params), rows)
+        def first(rows: Iterator[Row]) -> Row | None:
             for row in rows:
                 is_wanted = not leaves(row.seq) and self._is_in_share(tx, params["worker"], row.seq)
                 if is_wanted and tx.rows(locking, {**params, "seq": row.seq}):
                     return row
             return None
 
-        heads = map(first, ("offered_lapsed",) if lapsed else ("offered_lapsed", "offered_oldest"))
-        best = max(filter(None, heads), key=attrgetter("priority"), default=None)
+        expired = first(islice(offered(tx, "offered_lapsed", params), _MOST_LEFT))
+        ready = None if lapsed else first(_ready_rows(tx, params, division))
+        if ready and division and division.gives_way(ready.seq, self._leaving_of(tx, params)):
+            ready = None
+        best = max(filter(None, (expired, ready)), key=attrgetter("priority"), default=None)
         return None if best is None else best.seq
 
     def _takes_first(self, tx: Transaction, params: dict[str, Any], n: int) -> bool:
@@ -437,6 +480,7 @@ class Store(
             "worker": worker_id,
             "kind": spec.kind,
             "compares": self._compares(worker_id),
+            "member": self._member,
             "after": after,
             "until": mono + spec.lease,
             "boot": self._lease_epoch(),
@@ -856,6 +900,14 @@ def _claimed_row(tx: Transaction, params: dict[str, Any], seq: int) -> Row:
     if params["kind"] == FAIR:
         tx.rows("note_turn", {**params, "seq": seq})
     return tx.rows("claimed", {"seq": seq})[0]
+
+
+def _ready_rows(tx: Transaction, params: dict[str, Any], division: Division | None) -> Iterator[Row]:
+    """Return the ready rows that a claim considers if it has left the first one, in their order."""
+    oldest = islice(offered(tx, "offered_oldest", params), _MOST_LEFT)
+    if division is not None:
+        return division.offered() if division.is_personal else chain(division.offered(), oldest)
+    return chain(turns.offered(tx, params), oldest) if params["kind"] == FAIR else oldest
 
 
 def offered(tx: Transaction, statement: str, params: dict[str, Any]) -> Iterator[Row]:

@@ -392,6 +392,8 @@ class ChildRunner:
             "max_payload": rules.max_payload,
             "remote": None if rules.remote is None else rules.remote.to_child(),
         }
+        if rules.is_personal:
+            gates["is_personal"] = True
         spawned = spawned or self._start_process(self._concurrency)
         return ChildProcess(spawned, str(rules.root), gates, self._registry, self._keeper.worker_id)
 

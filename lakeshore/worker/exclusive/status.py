@@ -114,6 +114,7 @@ class Status:
             gpus=tuple(gpu.number for gpu in self.pool.gpus),
             gpu_reports=tuple(reports),
             n_unavailable_gpus=self.n_unavailable,
+            is_exclusive=True,
         )
         if inventory != self._reported:
             self._reported = inventory

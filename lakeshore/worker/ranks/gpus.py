@@ -8,6 +8,7 @@ from typing import Final
 from lakeshore.base.gpus import visible_gpus
 from lakeshore.base.text import plural
 from lakeshore.operations.mismatch import described_workers
+from lakeshore.operations.takers import Takers
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.planes.workers import is_automatic
@@ -46,7 +47,10 @@ def refusal_in_pool(plane: Plane, claimed: Claimed, n_ranks: int, n_gpus: int) -
 def _left_or_failed(plane: Plane, claimed: Claimed, n_ranks: int, problem: str) -> Outcome:
     # An agent's larger worker is for other options of `connect`, which `would_take` cannot tell remotely.
     workers = (each for each in described_workers(plane, claimed.queue) if not is_automatic(each.worker_id))
-    larger = (worker for worker in workers if len(worker.inventory.gpus) >= n_ranks)
+    takers = Takers.of(plane, claimed.queue, claimed.owner)
+    larger = (
+        each for each in workers if len(each.inventory.gpus) >= n_ranks and takers.include(each.worker_id)
+    )
     if any(capabilities(plane).would_take(worker.worker_id, claimed.id) for worker in larger):
         time.sleep(_PAUSE_SECONDS)
         return Stopped("release")

@@ -58,7 +58,8 @@ class RunState:
 
     def root(self) -> Path:
         """Return the root of the job's keys."""
-        if self.claimed.owner is None:
+        # The rules may be those of a process whose files pip has replaced.
+        if self.claimed.owner is None or getattr(self.rules, "is_personal", False):
             return self.rules.root
         from lakeshore.outputs import owner_folders  # as above
 

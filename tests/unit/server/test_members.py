@@ -12,8 +12,10 @@ from lakeshore import DispatchError, HttpDispatch, SyncQueue, thunk, wire
 from lakeshore.ids import new_id
 from lakeshore.planes import protocol
 from lakeshore.planes.content.store import Use
+from lakeshore.planes.contract import KINDS
 from lakeshore.planes.holders import Holder
 from lakeshore.planes.schedules import Schedule
+from lakeshore.server.tokens import digest
 from lakeshore.wire.content import name_of
 from lakeshore.wire.large import Source
 from lakeshore.worker.children.keeper import deletions_topic
@@ -119,14 +121,28 @@ def requests_against(schedule):
 
     add(403, "/v1/daemon/result-chunk", *({"invocation_id": id, "bytes": b"x"} for id in journals))
     add(403, "/v1/daemon/result-chunk", {**claim, "bytes": b"x"})
-    of_workers = (
-        "poll announce ack end-many heartbeat release checkpoint checkpoint-chunk cut-log post-mortem"
+    add(403, "/metrics")
+
+    report = {"state": "succeeded", "bytes": b"x", "data": b"x", "frame": b"x", "after": -1, "before": 9}
+    claims = [{**claim, **report, "worker_id": id} for id in ("w", "own", None)]
+    reports = "ack heartbeat release checkpoint checkpoint-chunk cut-log post-mortem"
+    add(403, below("/v1/daemon", reports), *claims)
+    add(403, "/v1/daemon/end-many", {"worker_id": "own", "endings": [{**claim, "state": "queued"}]})
+    add(
+        403,
+        "storages/{name}/presign",
+        {**claim, "name": "jobs", "key": "running/model.pt", "operation": "put"},
     )
-    add(403, below("/v1/daemon", of_workers) + " holders/report holders/forget /metrics", claim)
+    worker = {"queue": "gpu", "timeout_s": 0, "host": "host", "process": "kernel", "pid": 2}
+    speaking = "/v1/daemon/poll /v1/daemon/announce holders/report holders/forget"
+    add(403, speaking, {**worker, "worker_id": "w"})
+    add(200, speaking, {**worker, "worker_id": "own"})
+    for kind in KINDS:
+        add(200, "/v1/daemon/poll", {**worker, "worker_id": "own", "kind": kind, "capacity": 5})
     return table
 
 
-def send(server, token, method, template, operation, fields):
+def send(server, tokens, method, template, operation, fields):
     path = template.format(ns="default", **fields)
     names = {each["name"] for each in operation["parameters"] if each["in"] == "query"}
     body = None
@@ -134,7 +150,7 @@ def send(server, token, method, template, operation, fields):
         encode = {protocol.MSGPACK: protocol.pack, "application/json": json.dumps}
         body = encode[media](fields) if media in encode else b"other"
     query = {name: fields[name] for name in names & fields.keys()}
-    headers = {"authorization": f"Bearer {token}"}
+    headers = {"authorization": f"Bearer {tokens[0]}", protocol.FORMER: tokens[1]}
     return server.http.request(method, path, params=query, content=body, headers=headers)
 
 
@@ -148,13 +164,15 @@ def state_of(server):
         "content": store.content_store.read(CONTENT, 0),
         "schedules": store.schedules(),
         "limits": store.limits(),
+        "worker": [row for row in store.workers() if row["worker_id"] == "w"],
     }
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("owner", ["alice", None])
-def test_no_route_lets_a_member_change_or_expose_the_work_of_another_owner(server, client, owner):
-    victim, worker = client(owner), client(None, "worker")
+@pytest.mark.parametrize(("owner", "is_shared"), [("alice", True), ("alice", False), (None, True)])
+def test_no_route_lets_a_member_change_or_expose_the_work_of_another_owner(server, client, owner, is_shared):
+    victim = client(owner)
+    worker = client(None, "worker") if is_shared else victim
     victim.submit("gpu", call_envelope(), id="failed")
     worker.nack(worker.claim("gpu", "w").id, "w", error="Error", retry=False)
     victim.submit("gpu", cell_envelope(), id="running")
@@ -171,6 +189,7 @@ def test_no_route_lets_a_member_change_or_expose_the_work_of_another_owner(serve
     assert all(SECRET.encode() in victim.envelope(id) for id in ("queued", "running"))
 
     token = server.token("producer", user="bob")
+    former = digest(worker._client.secret.source)  # a client can claim to have replaced any token
     table = requests_against("alice/nightly" if owner else "nightly")
     paths = server.get("/openapi.json").json()["paths"]
     assert paths.keys() == table.keys(), "add the requests of a new route to `requests_against`"
@@ -178,7 +197,7 @@ def test_no_route_lets_a_member_change_or_expose_the_work_of_another_owner(serve
     for path, operations in paths.items():
         for method, operation in operations.items():
             for status, fields in table[path]:
-                response = send(server, token, method, path, operation, fields)
+                response = send(server, (token, former), method, path, operation, fields)
                 if response.status_code != status or "use this route" in response.text:
                     unexpected.append((method, path, response.status_code, response.text[:200]))
                 assert SECRET.encode() not in response.content, path

@@ -1,0 +1,158 @@
+"""Members start workers for their own jobs, which then have the member's environment and files."""
+
+import contextlib
+import os
+import random
+import re
+import sys
+from collections import Counter
+
+import psutil
+import pytest
+from released.releases import unpacked
+from support.gpu_jobs import PATIENCE, Jobs
+from support.team import Lab
+from support.waiting import wait_until
+
+from lakeshore import thunk
+
+pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="needs Linux"), pytest.mark.timeout(600)]
+SHARING = ("--gpus", "0,1", "--exclusive", "--fair")
+TRAIN = """%%lakeshore submit gpu -q
+def train():
+    Path("model.txt").write_text(str(len(Path("data.bin").read_bytes())))
+    return [os.getcwd(), os.environ["USER"], os.environ["CUDA_VISIBLE_DEVICES"]]
+job = train()"""
+WITH_PACKAGE = """%%lakeshore submit gpu -q
+def train():
+    import only_alice
+    return only_alice.NAME
+job = train()"""
+
+
+def owners_of_workers(plane):
+    return Counter(row.get("owner") for row in plane.workers())
+
+
+def bytes_in(folder):
+    return sum(path.lstat().st_size for path in folder.rglob("*"))
+
+
+@pytest.fixture
+def stops(lab):
+    """Stop the detached workers of alice, which are no children of the test."""
+    yield
+    lab.shell("alice", "worker", "stop", "--now")
+
+
+def test_a_notebook_starts_workers_whose_jobs_run_in_place(lab, stops):
+    lab.workers("--gpus", "0,1")
+    wait_until(lambda: len(lab.plane("bob").workers()) == 2, PATIENCE)
+    home = lab.home("alice")
+    (home / "data.bin").write_bytes(os.urandom(20_000_000))
+    alice = lab.notebook("alice")
+    alice.ok("from pathlib import Path; import lakeshore; q = lakeshore.SyncQueue('gpu')")
+    start = f"%lakeshore worker start gpu {' '.join(SHARING)}"
+    assert "running" in alice.run(start).text
+    assert "already" not in alice.run(start).text
+    assert owners_of_workers(lab.plane("bob")) == {None: 2, "alice": 2}
+
+    alice.ok(TRAIN)
+    assert alice.literal("q.result(job, timeout=200)")[:2] == [str(home), "alice"]
+    assert (home / "model.txt").read_text() == "20000000"
+    alice.ok("%%lakeshore run gpu --allow-pickled\nwhere = os.getcwd()", "os.mkdir('part'); os.chdir('part')")
+    assert alice.literal("where") == str(home)
+    assert alice.literal("q.result(q.submit(lakeshore.thunk(lambda: os.getcwd())), timeout=200)").endswith(
+        "/part"
+    )
+    assert bytes_in(lab.home("server")) < 10_000_000
+    assert not [*home.rglob("*owners*"), *lab.home("service").rglob("*owners*")]
+    assert "alice" in lab.shell("bob", "workers").stdout
+    wait_until(lambda: re.search(r"running +3\b", alice.run("%lakeshore worker status").text), PATIENCE)
+
+    alice.ok("%lakeshore worker stop gpu")
+    later = lab.queue("alice").submit(thunk(lambda: os.environ["USER"]))
+    assert lab.queue("alice").result(later, timeout=PATIENCE) == "service"
+    assert "take turns" in alice.run("%lakeshore worker start gpu").text
+
+
+def test_whoever_lacks_a_package_is_told_a_command_that_works(lab, stops, tmp_path):
+    packages = tmp_path / "site-packages"
+    (packages / "only_alice-1.0.dist-info").mkdir(parents=True)
+    (packages / "only_alice-1.0.dist-info/METADATA").write_text("Name: only_alice\nVersion: 1.0\n")
+    (packages / "only_alice-1.0.dist-info/RECORD").write_text("only_alice.py,,\n")
+    (packages / "only_alice.py").write_text("NAME = 'found'")
+    lab.variables["alice"] = {"PYTHONPATH": str(packages)}
+    lab.workers("--gpus", "0")
+    wait_until(lambda: lab.plane("bob").workers(), PATIENCE)
+    alice, q = lab.notebook("alice"), lab.queue("alice")
+
+    warning = alice.run(WITH_PACKAGE).text
+    failed = alice.literal("str(job)")
+    wait_until(lambda: q.status(failed)["state"] == "failed", PATIENCE)
+    [command] = {
+        re.search("`lakeshore (worker start .*?)`", text)[1] for text in (warning, q.status(failed)["error"])
+    }
+    command = command.replace("all", "0").split()
+    assert "started" in lab.shell("alice", *command).stderr
+    assert "already running" in lab.shell("alice", *command).stderr
+    assert "worker stop gpu" in lab.shell("alice", *command, "--workers", "2").stderr
+    assert "only_alice" not in alice.run(WITH_PACKAGE).text
+    assert q.result(alice.literal("str(job)"), timeout=PATIENCE) == "found"
+
+    assert "stopped" in lab.shell("alice", "worker", "stop").stdout
+
+
+@pytest.mark.parametrize(
+    ("seed", "n_each"), [(0, 3), *(pytest.param(seed, 12, marks=pytest.mark.long) for seed in (1, 2, 3))]
+)
+def test_personal_and_shared_workers_take_turns_although_they_are_killed(lab, seed, n_each):
+    chance, jobs = random.Random(seed), Jobs(lab)
+    members = ["alice", "bob", "carol"]
+    owners = [*members, "dave", "eve"]
+    admin = lab.queue("admin")
+    admin.pause()
+    supervisors = [lab.workers("--gpus", "0,1")]
+    supervisors += [lab.start(name, "worker", "start", "gpu", *SHARING, "--grace", "1") for name in members]
+    wait_until(lambda: len(jobs.plane.workers()) == 8, PATIENCE)
+    queues = {name: lab.queue(name) for name in owners}
+    submitted = {
+        jobs.submit(
+            f"{name}-{n}", q=queues[name], ranks=chance.choice([None] * 5 + [2]), seconds=chance.random()
+        ): name
+        for name in chance.sample(owners, len(owners))
+        for n in range(n_each)
+    }
+    admin.resume()
+    for n in sorted(chance.sample(range(1, len(submitted) - 1), 2)):
+        wait_until(lambda n=n: len(jobs.started()) >= n, PATIENCE)
+        victims = {
+            worker["pid"] for worker in jobs.plane.workers() if worker["running"] or chance.random() < 0.2
+        }
+        for worker in (each for one in supervisors for each in psutil.Process(one.pid).children()):
+            with contextlib.suppress(psutil.NoSuchProcess):
+                if worker.pid in victims:
+                    worker.kill()
+
+    assert all(jobs.gpus_of(job, queues[name]) for job, name in submitted.items())
+    assert not list(lab.root.glob("overlap-*"))
+    starters = {row["worker_id"]: row.get("owner") for row in jobs.plane.workers()}
+    for job, name in submitted.items():  # shared workers step in while a killed worker restarts
+        assert starters[jobs.plane.get(job)["worker_id"]] in (name, None)
+    order = [name.partition("-")[0] for name in dict.fromkeys(jobs.started())]
+    for n in range(len(order)):
+        counts = Counter(order[:n])
+        assert (
+            max(counts[name] for name in owners) - min(counts[name] for name in owners) <= 2 + n_each // 4
+        ), order
+
+
+@pytest.mark.long
+def test_a_server_of_the_last_release_is_named_as_the_obstacle(tmp_path, home, monkeypatch):
+    with contextlib.closing(Lab(tmp_path, monkeypatch)) as lab:
+        lab.serve(env={"PYTHONPATH": str(unpacked("6808327e", tmp_path / "release", "lakeshore"))})
+        for detach in ([], ["--detach"]):
+            refused = lab.shell("alice", "worker", "start", "gpu", *detach)
+            assert refused.returncode and "upgrade" in refused.stderr
+        q = lab.queue("alice")
+        assert "Ask an admin" in q.why(q.submit(1)).text
