@@ -49,6 +49,16 @@ class Folders:
 
     def call_inside(self) -> Done | Failed:
         """Call the function in its place."""
+        state = self._state
+        has_owner = state.claimed.owner is not None and state.envelope.fn.get("kind") != NOTICE
+        # pip may have replaced the files of an older process.
+        if not has_owner or sys.platform == "win32" or getattr(state.rules, "is_personal", False):
+            return self._call_anywhere()
+        from lakeshore.worker.running.shared_account import call_explaining  # most jobs have no owner
+
+        return call_explaining(state, self._call_anywhere)
+
+    def _call_anywhere(self) -> Done | Failed:
         remote = self._state.rules.remote
         return self._call_here(None) if remote is None else self._call_mounted(remote)
 

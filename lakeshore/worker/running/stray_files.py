@@ -49,7 +49,7 @@ class StrayFiles:
             self._in_code.add(path.removeprefix(self._code))
         elif self._home is not None and path.startswith(self._home) and not path.startswith(self._ours):
             name = path.removeprefix(self._home)
-            if not is_hidden(name):  # libraries keep their caches there
+            if not is_hidden(name):  # libraries keep their caches there, and `logins` names the rest
                 self._in_home.add(f"~/{name}")
 
     def _explain(self) -> None:
