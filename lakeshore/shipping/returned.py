@@ -171,7 +171,8 @@ class Returned:
         former = dict(_read(self._former_file))
         found = {}
         for name, (origin, _) in self.results.items():
-            versions = former.get(name, ())
+            # The copy of a running job's file says nothing about the versions that the job writes later.
+            versions = [each for each in former.get(name, ()) if origin.job != f"{each[1]} (running)"]
             if _is_deleted(f"{self.project}/{name}"):
                 found[name] = Discarded([origin.job, *(job for _, job in versions)], is_deleted=True)
             elif later := [job for finished_at, job in versions if finished_at > origin.finished_at]:
@@ -198,7 +199,7 @@ def _has_content(path: Path, content: str | None) -> bool:
 
 
 def pending_list() -> Path:
-    """Return the file that lists the pending files. It only exists while there are some."""
+    """Return the file that lists the pending files. It only exists while there are some, or any holds."""
     return _folder() / "pending.json"
 
 
@@ -219,7 +220,7 @@ def read_pending() -> dict[str, HostFile]:
 def update_pending(new: Sequence[HostFile] = ()) -> None:
     """Add files whose links are in place, and forget those whose links are gone."""
     files = read_pending() | {file.path: file for file in new if state_of(file.path) == file.link}
-    if files:
+    if files or (_folder() / "holds").exists():  # see `lakeshore.shipping.holds`
         _write(pending_list(), files)
     else:
         pending_list().unlink(missing_ok=True)
