@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-import posixpath
 from collections.abc import Callable, Collection, Iterator
-from fnmatch import fnmatchcase
 from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -24,6 +22,7 @@ from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.host_files import OwnFiles
 from lakeshore.planes.hosted import host_of
+from lakeshore.planes.live_requests import matches
 from lakeshore.planes.owners import user_of
 from lakeshore.planes.place import working_folder
 from lakeshore.planes.ssh.address import SshAddress
@@ -212,12 +211,12 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
     if notes and not latest:
         return
     for pattern in patterns:
-        if not any(_matches(name, pattern) for name in latest):
+        if not any(matches(name, pattern) for name in latest):
             known = some(list(latest)) or "none"
             raise KeyNotFound(f"{subject} wrote no file that matches {pattern!r}. Files written: {known}.")
     chosen = list(latest.values())
     if patterns:
-        chosen = [each for each in chosen if any(_matches(each.file.name, pattern) for pattern in patterns)]
+        chosen = [each for each in chosen if any(matches(each.file.name, pattern) for pattern in patterns)]
     if not chosen:
         yield f"{subject} wrote no files in the working directory"
     with unobserved():
@@ -281,8 +280,3 @@ def _latest_versions(jobs: list[JobFiles], *, follows_removals: bool = False) ->
             if file.name not in latest or file.modified_ns >= latest[file.name].file.modified_ns:
                 latest[file.name] = _Version(job, file)
     return latest
-
-
-def _matches(name: str, pattern: str) -> bool:
-    pattern = posixpath.normpath(pattern)
-    return name == pattern or name.startswith(f"{pattern}/") or fnmatchcase(name, pattern)

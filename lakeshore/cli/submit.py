@@ -393,17 +393,20 @@ def fetch(
     root: Root = None,
     json: Json = False,
 ) -> None:
-    """Fetch a file that a job wrote and print its path."""
+    """Fetch a file that a job wrote, or its present version in a running job, and print its path."""
     id = find_id(plane, ref)
     if key is None:
         from lakeshore.operations.stored import StoredFacts
 
         stored = StoredFacts.of(plane, id)
-        if not existing_row(plane, id, "fetch").get("owner"):
+        row = existing_row(plane, id, "fetch")
+        if not row.get("owner"):
             raise typer.BadParameter("KEY is missing. Add the path that the job passed to run.write.")
-        if not any(file.content for file in stored.written):
+        if row["state"] != "running" and not any(file.content for file in stored.written):
+            queued = "is queued, and " if row["state"] == "queued" else ""
             raise typer.BadParameter(
-                f"job {id} has stored no files from its directory. To get a file from run.write, add its KEY."
+                f"job {id} {queued}has stored no files from its directory. To get a file from run.write, add "
+                "its KEY."
             )
         key = "."
     with scope("", root=root or settings.read().root):

@@ -43,6 +43,11 @@ def _fetch(p: Parser) -> None:
     add_ref(p)
     p.add_argument("files", nargs="*", metavar="FILE", help="fetch only these files, directories or patterns")
     p.add_argument("--force", action="store_true", help="replace local files that have changed")
+    p.add_argument(
+        "--wait",
+        action="store_true",
+        help="wait until the job has ended, instead of fetching the present versions",
+    )
 
 
 def _state(p: Parser, allowed: Collection[State]) -> None:

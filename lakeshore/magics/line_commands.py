@@ -51,7 +51,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, check_name, check_tags
 from lakeshore.planes.default import agent_url, default_plane
 from lakeshore.planes.limits import Limits
-from lakeshore.states import State
+from lakeshore.states import TERMINAL, State
 from lakeshore.wire.content import shown_size
 
 if TYPE_CHECKING:
@@ -111,13 +111,21 @@ class LineCommands:
         say(release(self.shell, options.queue))
 
     def _fetch(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
-        from lakeshore.cell_jobs.fetch import fetch
+        from lakeshore.cell_jobs.live_fetch import fetch_now
+        from lakeshore.planes.hosted import host_of
 
         plane, ids = find_sweep(self.shell, options.ref, names)
+        is_hosted = host_of(plane).placement() is not None
+        # A parser from before an upgrade lacks the flag. In a notebook that runs as a job, nobody would read
+        # the note that a version is not the final one.
+        waits = vars(options).get("wait") or settings.running_notebook() is not None
         with job_refs.interruptible(plane, ids):
-            job_refs.outcomes_of(plane, ids, results=False)
+            if is_hosted and any(row and row["state"] not in TERMINAL for row in map(plane.get, ids)):
+                say(["waiting for the job, because a host returns its files only when it has ended"])
+            if is_hosted or waits:
+                job_refs.outcomes_of(plane, ids, results=False)
         if ids:
-            say(fetch(plane, ids, options.files, force=options.force))
+            say(fetch_now(plane, ids, options.files, force=options.force))
 
     def _recent(self, options: argparse.Namespace, names: dict[str, Any]) -> Record:
         return _RecentJobs(self._overview(), self.shell)

@@ -7,7 +7,7 @@ import os
 import posixpath
 import shutil
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final, cast
 
 from lakeshore import settings
 from lakeshore.base.text import some
@@ -25,6 +25,9 @@ from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.remote import RemotePlane
 from lakeshore.tracking.stamps import time_stamp_of
 from lakeshore.wire.envelope import stored_envelope
+
+if TYPE_CHECKING:
+    from lakeshore.planes.http import HttpDispatch
 
 _log = logging.getLogger("lakeshore.files")
 _CLOCK_SECONDS: Final = 2.0
@@ -46,6 +49,16 @@ def fetch(
     if remote is None:
         return _fetch_local(plane, id, key, full, dest)
     target = files.home_of(settings.read().home, id, full) if dest is None else _target_of(dest, full)
+    row = plane.get(id) if has_list else None
+    if row is not None and row["state"] == "running" and not _is_published(remote, id, full):
+        from lakeshore.queues.live_fetching import fetch_live  # it loads shipping
+
+        # The directory of the final versions must not get files that the job removes before its end.
+        place = (
+            target if dest is not None else settings.read().home / "running-files" / files.job_key(id, full)
+        )
+        if fetch_live(remote, row, key, place, may_be_in_project=dest is not None):
+            return place
     if has_list and _fetch_written(remote, StoredFacts.of(plane, id), prefix, full, target):
         return target
     if not full or not files.fetch(remote, files.JOBS, files.job_key(id, full), target):
@@ -58,6 +71,14 @@ def fetch(
             "job's worker is connected to this server."
         )
     return target
+
+
+def _is_published(remote: RemotePlane, id: str, full: str) -> bool:
+    """Return whether a job has uploaded a key of `run.write`. No other file is stored for `run.read` too."""
+    if not full or remote.describe_file(files.JOBS, files.job_key(id, full)) is None:
+        return False
+    reader = cast("HttpDispatch", remote)._reading_for(id)
+    return reader.describe_file(files.FILES, full) is not None
 
 
 def _fetch_written(remote: RemotePlane, stored: StoredFacts, prefix: str, full: str, target: Path) -> bool:

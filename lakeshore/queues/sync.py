@@ -250,7 +250,8 @@ class SyncQueue:
         The result is this job's version, even if other jobs have written the same key.
 
         If the job ran in its owner's directory, `key` can also be any path that it wrote there, or ``"."``
-        for all. A warning is logged if another job may have overwritten those files.
+        for all. A warning is logged if another job may have overwritten those files. While the job is
+        running, its owner gets the present version of such a path. The call never waits for the job.
 
         Parameters
         ----------

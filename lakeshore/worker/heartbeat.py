@@ -2,7 +2,7 @@
 
 A job is stopped if it was cancelled, if another worker has claimed it, if it exceeds its timeout, or if the
 worker is draining and the grace period is over. Jobs keep running while the plane is unavailable. The
-heartbeat also passes on the interrupts that it finds in a job's row.
+heartbeat also passes on the interrupts, and the requests for files, that it finds in a job's row.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import math
 import threading
 import time
 from collections.abc import Callable
+from functools import cached_property
 from queue import Empty, SimpleQueue
 from typing import Final, Protocol, TypeVar
 
@@ -23,6 +24,7 @@ from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable, StoreMo
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.states import State
+from lakeshore.worker.live_files.requests import FileRequests
 from lakeshore.worker.outcome import Reason
 from lakeshore.worker.time_limit import Saves
 
@@ -119,6 +121,11 @@ class RunningJob:
         self.is_asking = False
         self.is_at_time_limit = False
         self.interrupted_at: float | None = None
+
+    @cached_property
+    def file_requests(self) -> FileRequests:
+        """The requests of the job's owner for its files."""
+        return FileRequests(self.claimed)
 
     @property
     def has_progress(self) -> bool:
@@ -324,6 +331,8 @@ class Heartbeat(threading.Thread):
             self._stop_job(job, "lost", now)
         elif row.get("interrupted_at") not in (None, job.interrupted_at):
             self._interrupt(job, row["interrupted_at"])
+        else:
+            job.file_requests.notice(self._plane, row.get("tags") or ())
 
     def _interrupt(self, job: RunningJob, at: float) -> None:
         earlier, job.interrupted_at = job.interrupted_at, at  # first, because the function may end at once

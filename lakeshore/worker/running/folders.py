@@ -118,7 +118,18 @@ class Folders:
             and (refusal := self._refusal_of_cell())
         ):
             return refusal
-        return place.run(partial(self._hosted_job, mount, displacement.folder), partial(self._call, mount))
+        return place.run(
+            partial(self._hosted_job, mount, displacement.folder), partial(self._call_offering, mount)
+        )
+
+    def _call_offering(self, mount: Mount | None, relocate: MoveCall | None) -> Done | Failed:
+        """Call the function, and let its owner fetch what it writes meanwhile."""
+        from lakeshore.worker.live_files.offer import offering  # most jobs have no owner
+
+        if "pooled" in self._state.envelope.fn or self._state.rules.rank:
+            return self._call(mount, relocate)
+        with offering(self._state.claimed):
+            return self._call(mount, relocate)
 
     def _call_hosted(self, mount: Mount | None, origin: dict[str, Any]) -> Done | Failed:
         """Call the function in its directory on the host of an agent, with the files that were sent."""
