@@ -22,6 +22,7 @@ from lakeshore.operations.left_files import Expiry, FilePruning
 from lakeshore.operations.ownership import pruning, selecting
 from lakeshore.operations.prune_progress import ProgressLines
 from lakeshore.operations.summary import summarize_queues
+from lakeshore.operations.unfetched_jobs import kept_text, unfetched_jobs
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.space import Removal
@@ -68,12 +69,14 @@ def delete(
 ) -> None:
     """Delete finished jobs, including their values and logs.
 
-    A name selects all jobs that have it. Jobs with the tag `keep`, and jobs that others wait for, stay.
+    A name selects all jobs that have it. Jobs with the tag `keep` or `unfetched`, and jobs that others
+    wait for, stay.
     """
     if not refs:
         raise typer.BadParameter(
             "specify the ids or names of the jobs to delete. To see the largest jobs, run: lakeshore status"
         )
+    _update_holds(plane)
     with selecting(owner):
         ids = list(dict.fromkeys(id for ref in refs for id in find_all(plane, ref)))
     if len(ids) > len(refs) and not (yes or dry_run):
@@ -134,7 +137,7 @@ def prune(
 ) -> None:
     """Delete old finished jobs, including their values and logs.
 
-    Jobs with the tag `keep` stay.
+    Jobs with the tag `keep` or `unfetched` stay.
     """
     if files and (unknown_files or superseded):
         raise typer.BadParameter("--files cannot be combined with --superseded or --unknown-files.")
@@ -154,13 +157,14 @@ def prune(
         answer(data, space.superseded_text(removal, dry_run=dry_run), json=json)
         return
     states = read_states(state, TERMINAL)
+    _update_holds(plane)
     if files:
         if state and older_than is None:
             raise typer.BadParameter("--state requires --older-than, for example --older-than 30d.")
         expiry = None
         if older_than is not None:
             expiry = Expiry(read_value(parse_age, older_than, "--older-than"), states or TERMINAL)
-        with pruning(plane, owner) as limited:
+        with selecting(owner), pruning(plane, owner) as limited:
             _prune_files(limited, expiry, dry_run=dry_run, yes=yes, json=json)
         return
     if older_than is None and not dry_run:
@@ -179,15 +183,34 @@ def prune(
             data["would_free_bytes"] = removal.freed_bytes
             text += f"; {size(removal.freed_bytes)} would be freed"
     else:
-        with pruning(plane, owner) as limited:
+        with selecting(owner), pruning(plane, owner) as limited:
             pruned = _prune_jobs(limited, Expiry(age, states or TERMINAL), json=json)
         data = {"deleted": pruned.n_jobs}
         text = f"{pruned.n_jobs} {plural(pruned.n_jobs, 'job')} deleted"
         if pruned.freed_bytes:
             data["freed_bytes"] = pruned.freed_bytes
             text += f"; {size(pruned.freed_bytes)} of large data freed"
-    answer(data, text, json=json)
+    with selecting(owner):
+        _answer_with_kept(plane, Expiry(age, states or TERMINAL), data, text, json=json)
     _report_unknown(plane)
+
+
+def _update_holds(plane: Plane) -> None:
+    """Take account of the placeholders that this user has made or deleted outside a notebook."""
+    from lakeshore.shipping.holds import update_holds  # only these commands need shipping
+
+    for warning in update_holds(plane):
+        output.note(warning)
+
+
+def _answer_with_kept(
+    plane: Plane, expiry: Expiry | None, data: dict[str, Any], text: str, *, json: bool
+) -> None:
+    """Print the outcome of a prune, with the jobs that stay for the sake of placeholders."""
+    if expiry is not None and (kept := unfetched_jobs(plane, *expiry)):
+        data = data | {"unfetched": [row["id"] for row in kept]}
+        text = f"{text}\n{kept_text(kept)}"
+    answer(data, text, json=json)
 
 
 def _prune_jobs(plane: Plane, expiry: Expiry, *, json: bool) -> Removal:
@@ -203,7 +226,8 @@ def _prune_files(plane: Plane, expiry: Expiry | None, *, dry_run: bool, yes: boo
     with progress_bar("measuring files", quiet=json):
         plan = FilePruning.measure(plane, root, expiry)
     if dry_run:
-        answer(_data(plan.removal, "deleted", dry_run=True), plan.text(dry_run=True), json=json)
+        data = _data(plan.removal, "deleted", dry_run=True)
+        _answer_with_kept(plane, expiry, data, plan.text(dry_run=True), json=json)
         return
     if plan.sizes:
         typer.echo(plan.text(dry_run=True), err=True)
@@ -218,7 +242,8 @@ def _prune_files(plane: Plane, expiry: Expiry | None, *, dry_run: bool, yes: boo
         plan = plan._replace(n_jobs=_prune_jobs(plane, expiry, json=json).n_jobs)
     with progress_bar("deleting files", quiet=json):
         plan = plan.delete_files(plane, root)
-    answer(_data(plan.removal, "deleted", dry_run=False), plan.text(dry_run=False), json=json)
+    data = _data(plan.removal, "deleted", dry_run=False)
+    _answer_with_kept(plane, expiry, data, plan.text(dry_run=False), json=json)
 
 
 def _report_unknown(plane: Plane) -> None:

@@ -13,7 +13,7 @@ from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from types import FrameType, ModuleType
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from typer import Argument, Option
@@ -47,6 +47,9 @@ from lakeshore.planes.sqlite.transfer import SqliteEndpoint
 from lakeshore.planes.store import transfer
 from lakeshore.planes.store.engine import MADE, RESERVED
 from lakeshore.planes.workers import is_gone
+
+if TYPE_CHECKING:
+    from lakeshore.planes.health import Finding
 
 AllowMissing = Annotated[
     bool,
@@ -373,14 +376,29 @@ def backup(
     options: PlaneOptions,
     target: Annotated[Path, Argument(metavar="FILE", help="The backup file to create.")],
     allow_missing: AllowMissing = False,
+    storage: Annotated[
+        str | None,
+        Option(
+            metavar="DIR|URL",
+            help="The server's --storage. By default, the directory that the server has last used is copied, "
+            "but no bucket.",
+        ),
+    ] = None,
+    without_files: Annotated[
+        bool, Option("--without-files", help="Leave out the files that jobs have stored on a server.")
+    ] = False,
     json: Json = False,
 ) -> None:
-    """Back up a SQLite store, even while it is in use."""
+    """Back up a SQLite store and the files of its jobs, even while it is in use."""
+    from lakeshore.cli.stored_files import report_backup  # it loads a part of the server
+    from lakeshore.server.file_backups import FileBackup
+
     if options.path is None:
         raise NotSupported(
             "only SQLite files can be backed up with this command. To back up a control plane's SQLite "
             "file, run `lakeshore backup FILE --plane PATH` on the machine that has the file. To back up "
-            "PostgreSQL, run: pg_dump --schema=lakeshore --format=custom --file=FILE"
+            "PostgreSQL, run: pg_dump --schema=lakeshore --format=custom --file=FILE. That omits the "
+            "files of jobs, so copy the server's --storage afterwards."
         )
     with (
         # Exiting through an exception removes the partial copy.
@@ -389,14 +407,19 @@ def backup(
         progress_bar("copying", quiet=json) as show,
     ):
         assert isinstance(plane, Dispatch)
+        files = FileBackup(plane, storage, is_wanted=not without_files)
         size, lost = back_up(
             plane,
             target,
             allow_missing=allow_missing,
             progress=lambda done, total: show(done, total, "and verifying" if done == total else None),
+            complete=lambda draft: files.add_to(draft, lambda done: show(done, None, "the files of jobs")),
         )
     data = {"file": str(target.expanduser().absolute()), "bytes": size, "verified": True}
-    answer(data | _lost(lost, "the backup"), f"{target}: {size:,} bytes, verified", json=json)
+    of_files, ending = report_backup(files)
+    answer(
+        data | of_files | _lost(lost, "the backup"), f"{target}: {size:,} bytes, verified{ending}", json=json
+    )
 
 
 def _lost(lost: list[str], copy: str) -> dict[str, list[str]]:
@@ -437,18 +460,34 @@ def doctor(options: PlaneOptions, json: Json = False) -> None:
             )
         findings = [*checks.versions(), finding]
     else:
-        with ExitStack() as stack:
-            findings = list(
-                checks.examine(
-                    lambda: stack.enter_context(options.opened()),
-                    another_plane="fix the error, or select another store or control plane with --plane, "
-                    "LAKESHORE_HOME or LAKESHORE_URL",
-                    explain=output.explain,
-                )
-            )
+        findings = _examine(options)
     answer([finding._asdict() for finding in findings], output.print_findings, json=json)
     if any(finding.state == "fault" for finding in findings):
         raise typer.Exit(FAILED)
+
+
+def _examine(options: PlaneOptions) -> list[Finding]:
+    from lakeshore.cli.stored_files import file_findings  # it loads a part of the server
+    from lakeshore.operations import doctor as checks
+
+    opened: list[Plane] = []
+    with ExitStack() as stack:
+
+        def open_plane() -> Plane:
+            opened.append(stack.enter_context(options.opened()))
+            return opened[0]
+
+        findings = list(
+            checks.examine(
+                open_plane,
+                another_plane="fix the error, or select another store or control plane with --plane, "
+                "LAKESHORE_HOME or LAKESHORE_URL",
+                explain=output.explain,
+            )
+        )
+        if any(finding.check == "plane" and finding.state == "ok" for finding in findings):
+            findings += file_findings(opened[0])
+    return findings
 
 
 @with_options

@@ -6,7 +6,7 @@ import argparse
 import contextlib
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -18,9 +18,10 @@ from lakeshore.errors import DispatchError
 from lakeshore.notebook import cell_targets, job_refs, sweep_refs
 from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.notebook.planes import flag, impatient
-from lakeshore.notebook.tables import Count
+from lakeshore.notebook.tables import Count, say
 from lakeshore.operations import space
 from lakeshore.operations.prune_progress import ProgressLines
+from lakeshore.operations.unfetched_jobs import kept_text, unfetched_jobs
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.space import Removal, Space
@@ -42,6 +43,7 @@ def jobs_to_delete(plane: Plane, ref: str, namespace: Mapping[str, Any], noteboo
 
 def delete(shell: Any, options: argparse.Namespace, plane: Plane, ids: list[str]) -> Count:
     """Carry out ``%lakeshore delete``."""
+    _update_holds(plane)
     store = capabilities(plane)
     is_many = len(ids) > len(options.refs)
     if is_many and not (options.dry_run or options.yes) and can_ask(shell):
@@ -59,6 +61,7 @@ def delete(shell: Any, options: argparse.Namespace, plane: Plane, ids: list[str]
 
 def prune(shell: Any, options: argparse.Namespace, plane: Plane) -> Count:
     """Carry out ``%lakeshore prune``."""
+    _update_holds(plane)
     if getattr(options, "files", False):  # the parser of a kernel from before an upgrade lacks the flag
         return _prune_files(shell, options, plane)
     if options.superseded:
@@ -74,6 +77,8 @@ def prune(shell: Any, options: argparse.Namespace, plane: Plane) -> Count:
         number = removal.n_jobs
         freed = f" ({size(removal.freed_bytes)})" if removal.freed_bytes else ""
         return Count(number, f"{verb} {number} {which}{plural(number, 'job')} that finished{when}{freed}")
+
+    _name_kept(plane, older_than, options.state)
 
     if options.dry_run or (not options.yes and can_ask(shell)):
         removal = space.prunable(plane, older_than, options.state)
@@ -92,6 +97,8 @@ def _prune_files(shell: Any, options: argparse.Namespace, plane: Plane) -> Count
     if options.state and options.older_than is None:
         raise UsageError("with --files, --state requires --older-than, for example --older-than 30d.")
     expiry = None if options.older_than is None else Expiry(options.older_than, options.state or TERMINAL)
+    if expiry is not None:
+        _name_kept(plane, *expiry)
     plan = FilePruning.measure(plane, run.root, expiry)
     if options.dry_run:
         return Count(plan.removal.n_jobs, plan.text(dry_run=True))
@@ -107,6 +114,18 @@ def _prune_files(shell: Any, options: argparse.Namespace, plane: Plane) -> Count
         plan = plan._replace(n_jobs=space.prune(plane, *expiry, ProgressLines(print)).n_jobs)
     plan = plan.delete_files(plane, run.root)
     return Count(plan.removal.n_jobs, plan.text(dry_run=False))
+
+
+def _update_holds(plane: Plane) -> None:
+    """Take account of the placeholders that were made or deleted outside this kernel."""
+    from lakeshore.shipping.holds import update_holds  # every submit imports this module
+
+    say(update_holds(plane))
+
+
+def _name_kept(plane: Plane, older_than: float, states: Collection[str] | None) -> None:
+    if kept := unfetched_jobs(plane, older_than, states):
+        say([kept_text(kept, command="%lakeshore")])
 
 
 def _agrees(question: str) -> bool:

@@ -20,6 +20,7 @@ from lakeshore.operations.why import Render, Suggestion
 from lakeshore.planes.base import BasePlane, capabilities
 from lakeshore.planes.content import cache
 from lakeshore.planes.contract import Plane, check_name
+from lakeshore.planes.file_checks import check_on_server
 from lakeshore.planes.health import Finding
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.kernel_queues import kernel_of
@@ -74,6 +75,7 @@ def examine(
     own = capabilities(plane)
     yield from own.checks()
     yield from _served_content(own)
+    yield from _served_files(plane)
     yield from _cache(own)
     if not plane.trusted:
         yield _trust(own)
@@ -107,6 +109,21 @@ def _served_content(plane: BasePlane) -> Iterator[Finding]:
         yield Finding("content", "fault", found, REPAIR)
     elif total := sum(size_of(name) for name in is_sound if is_sound[name]):
         yield Finding("content", "ok", f"{size(total)} of the newest jobs' arguments read and checked")
+
+
+def _served_files(plane: Plane) -> list[Finding]:
+    """Have a control plane look for the files that its jobs have stored."""
+    if capabilities(plane).remote is None:
+        return []
+    try:
+        return check_on_server(plane).findings()
+    except NotSupported:
+        found = "not checked, because the server has an older version of lakeshore"
+        return [
+            Finding("files", "note", found, "run this command on the server's store, or upgrade the server")
+        ]
+    except DispatchError as error:
+        return [Finding("files", "fault", str(error), "check the server's --storage, and its log")]
 
 
 def _cache(plane: BasePlane) -> Iterator[Finding]:

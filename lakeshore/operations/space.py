@@ -13,6 +13,7 @@ from lakeshore.base.text import one_line, plural, size
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
 from lakeshore.operations.find import rows_of
 from lakeshore.operations.summary import call_of, listed_envelope
+from lakeshore.operations.unfetched_jobs import sparing, unfetched_jobs
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, ids_of
 from lakeshore.planes.space import KEEP_TAG, Removal, Space
@@ -122,7 +123,7 @@ def prune(
         _check_none_is_kept(plane)
     deleted = 0
     limit = _FEWEST_PRUNED
-    with hooks.pruning_files(plane):
+    with hooks.pruning_files(plane), sparing(plane, unfetched_jobs(plane, older_than, states)):
         while True:
             began = time.monotonic()
             batch = plane.prune(older_than=older_than, states=states or TERMINAL, limit=limit)

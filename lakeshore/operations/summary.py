@@ -363,9 +363,12 @@ def _short(name: str) -> str:
     return name.rpartition("<locals>.")[2]
 
 
+_INTERNAL_TAG: Final = f"{CELL_TAG}|(unfetched|fetching):[0-9a-f]+"
+
+
 def shown_tags(tags: Iterable[str] | None) -> list[str]:
-    """Return a job's tags without the internal ones, which identify its cell and hold its new name."""
-    return [tag for tag in tags or () if not (re.fullmatch(CELL_TAG, tag) or is_name_tag(tag))]
+    """Return a job's tags without the internal ones, such as those that identify its cell or name it."""
+    return [tag for tag in tags or () if not (re.fullmatch(_INTERNAL_TAG, tag) or is_name_tag(tag))]
 
 
 def with_readable_times(row: Mapping[str, Any]) -> dict[str, Any]:

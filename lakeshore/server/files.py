@@ -15,7 +15,6 @@ import hmac
 import json
 import logging
 import re
-import secrets
 import time
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, replace
@@ -25,11 +24,9 @@ from typing import IO, Any, Final
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
-from lakeshore import settings
 from lakeshore.base.locks import Lock
-from lakeshore.errors import ClaimLost, LakeshoreError, PlaneUnavailable
+from lakeshore.errors import ClaimLost, DispatchError, LakeshoreError, PlaneUnavailable
 from lakeshore.keys import check_prefix
-from lakeshore.planes import protocol
 from lakeshore.planes.blobs import FULL
 from lakeshore.planes.contract import check_name, check_whole
 from lakeshore.planes.files import JOBS, job_key, job_of
@@ -64,6 +61,7 @@ from lakeshore.server.file_notes import FileNotes
 from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json
 from lakeshore.server.namespaces import SystemStore
 from lakeshore.server.openapi import ANY_MAP, BYTES, ERRORS, ApiRoute, Operation, error_response
+from lakeshore.server.storage_place import take_place
 from lakeshore.shipping.git_trees.git import clean_url
 from lakeshore.states import State
 
@@ -238,6 +236,25 @@ class FileRoutes(Routes):
         super().__init__(context)
         self._lock = Lock()
         self._opened: tuple[Signer, FileStore] | None = None
+        self._restore()
+
+    def _restore(self) -> None:
+        """Put the files of a restored backup into the storage, before any request looks for them."""
+        engine = self._context.engine
+        if engine.path is None:  # only SQLite has such backups
+            return
+        from lakeshore.planes.sqlite.backup_blobs import RestoredBlobs
+        from lakeshore.server.file_backups import restore_files
+
+        is_restored = False
+        with contextlib.suppress(DispatchError):  # each request reports an unavailable store itself
+            is_restored = RestoredBlobs(engine).exist()
+        if not is_restored:
+            return
+        try:
+            restore_files(engine, self._open()[1].blobs)
+        except (DispatchError, OSError) as exc:
+            _log.error("the files of a restored backup stay in the store until the next start: %s", exc)
 
     def routes(self) -> list[ApiRoute]:
         """Return the routes, including that of the signed URLs, and have the server sweep the storage."""
@@ -249,16 +266,8 @@ class FileRoutes(Routes):
         """Return the signer and file store, which all servers of the store share. Blocks on first use."""
         with self._lock:
             if self._opened is None:
-                rows = SystemStore(self._context.engine)
-                new = protocol.pack({"id": secrets.token_hex(8), "secret": secrets.token_bytes(32)})
-                id = rows.submit("storage", new, id=f"storage-{secrets.token_hex(8)}", key="storage")
-                stored = protocol.unpack(rows.envelope(id) or new)
-                location = self._context.options.storage
-                if location is None:
-                    blobs = blob_store_at(settings.read().home / "storage" / str(stored["id"]))
-                else:
-                    blobs = blob_store_at(f"{location.rstrip('/')}/{stored['id']}")
-                self._opened = (Signer(stored["secret"]), FileStore(blobs))
+                place = take_place(self._context.engine, self._context.options.storage)
+                self._opened = (Signer(place.secret), FileStore(blob_store_at(place.location)))
             return self._opened
 
     def blobs(self, *, is_local_only: bool) -> BlobStore | None:
@@ -499,7 +508,11 @@ class FileRoutes(Routes):
         parts = files.blobs.parts(key.content(record.digest), first, size)
         try:
             part = await use_storage(next, parts, b"")
-        except FileNotFoundError:  # the key was overwritten in the meantime
+        except FileNotFoundError:
+            if await use_storage(files.find, key) == record:
+                raise Refusal(
+                    "not_found", f"the storage has lost the content of file {key.name!r}."
+                ) from None
             raise PlaneUnavailable(
                 f"file {key.name!r} was replaced while it was being read. Retry the download."
             ) from None

@@ -18,15 +18,28 @@ from lakeshore.operations.space import N_LARGEST
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.deadline import in_thread
+from lakeshore.planes.file_checks import CHECK_FILES, CHECK_SECONDS, FileCheck
 from lakeshore.planes.space import Removal, Space
 from lakeshore.server import access
 from lakeshore.server.cache import QueryCache
 from lakeshore.server.context import PRODUCERS, WORKERS, Call, Routes, Rule, ServerContext, serves
-from lakeshore.server.fields import Fields, choice, flag, invocation_id, name, nested, seconds, several, whole
+from lakeshore.server.fields import (
+    Fields,
+    choice,
+    flag,
+    invocation_id,
+    name,
+    nested,
+    seconds,
+    several,
+    text,
+    whole,
+)
 from lakeshore.server.file_removal import FileRemover
 from lakeshore.server.files import FileRoutes
 from lakeshore.server.http import Refusal
 from lakeshore.server.job_files import JobFiles
+from lakeshore.server.missing_files import check_files, is_in
 from lakeshore.server.namespaces import COUNT_SHARE, PruningStore
 from lakeshore.server.openapi import content_of
 from lakeshore.states import TERMINAL
@@ -68,6 +81,7 @@ LEFT_FILES: Final = Fields(
     owner=_OWNER,
 )
 _FREED: Final = content_of(is_done=flag("Whether the server has finished."), freed_bytes=whole())
+_FILE_CHECK: Final = content_of(n_files=whole(), missing=several(text()), n_unchecked=whole())
 SPACE: Final = Fields(n_jobs=whole("How many of the largest jobs to list.", 0, 100, default=5))
 _REMOVAL: Final = content_of(n_jobs=whole(), freed_bytes=whole(), refused=nested(Fields()))
 _SIZES: Final = content_of(
@@ -116,6 +130,16 @@ class SpaceRoutes(Routes):
         """Return the size of the store, the free space of its disk, and the namespace's largest jobs."""
         space = await self._context.read(self._measure, call.ns, call.body["n_jobs"])
         return space.to_data()
+
+    @serves(CHECK_FILES, rule=access.READS, body=Fields(), answers=_FILE_CHECK)
+    async def check_stored_files(self, call: Call) -> dict[str, Any]:
+        """List the files that the newest jobs have stored, and that the storage lacks."""
+
+        def check() -> FileCheck:
+            blobs = functools.cache(lambda: self._files.blobs(is_local_only=False))
+            return check_files(call.plane, lambda key: is_in(blobs(), key), seconds=CHECK_SECONDS)
+
+        return (await self._context.use_storage(check))._asdict()
 
     def shown(self, ns: str) -> Space:
         """Return the space for the web page, which asks every few seconds. Blocks."""

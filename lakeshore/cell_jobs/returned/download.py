@@ -9,6 +9,7 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from lakeshore.cell_jobs.returned.holding import hold_jobs
 from lakeshore.errors import NotSupported, UnknownInvocation
 from lakeshore.keys import KeyNotFound
 from lakeshore.operations.stored import key_of
@@ -30,6 +31,7 @@ from lakeshore.tracking.accesses import unobserved
 _DRAFTS: Final = Drafts("jobs")
 _CHANGING: Final = "it was being changed on the host"
 _CHANGED: Final = "the host no longer has this version"
+_LOST: Final = "the server's storage has lost it, and its administrator may have a backup"
 
 
 def download(
@@ -76,6 +78,7 @@ class _JobDownload:
             for record in self._records.values():
                 record.save()
             update_pending()
+            hold_jobs(self._plane)
         return {file.name: self._problems.get(path, _CHANGING) for path, file in self._missing.items()}
 
     def _transfer_rest(self, *, is_exact: bool) -> None:
@@ -141,7 +144,8 @@ def _stored_copy(plane: Plane, file: HostFile) -> Path:
     draft.parent.mkdir(parents=True, exist_ok=True)
     try:
         fetch(plane, file.origin.job, key_of(file.name), draft, is_listed=True)
-    except (KeyNotFound, UnknownInvocation):  # the job has been pruned
-        raise OSError(PRUNED if is_control_plane(plane) else _CHANGED) from None
+    except (KeyNotFound, UnknownInvocation) as error:
+        why = PRUNED if isinstance(error, UnknownInvocation) else _LOST
+        raise OSError(why if is_control_plane(plane) else _CHANGED) from None
     os.utime(draft, ns=(file.modified_ns, file.modified_ns))  # so that it never seems newer than it is
     return draft

@@ -11,15 +11,18 @@ from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any, Final
 
+from lakeshore import settings
 from lakeshore.base.locks import RLock
 from lakeshore.base.patching import Patches, Wrapper, tolerating
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import size, some
 from lakeshore.cell_jobs.returned import mentions
 from lakeshore.cell_jobs.returned.download import download
+from lakeshore.cell_jobs.returned.holding import hold_jobs
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.planes import named_planes
-from lakeshore.planes.default import agent_url, chosen_plane
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.default import agent_url, chosen_plane, default_plane
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.shipping.returned import (
     HostFile,
@@ -64,6 +67,9 @@ class Needs:
                 patches.add(lambda: os, name, self._fetching_first, on_top=True)
             with accesses.watching_events(self._on_event):
                 yield
+        with tolerating("keep the jobs of pending files"), accesses.unobserved():
+            for plane in _open_planes():  # the statement may have deleted a placeholder
+                hold_jobs(plane, self._files.values())
 
     def explain(self, error: BaseException | None) -> None:
         """Say how to get the pending files that an error names. C code may have computed their paths."""
@@ -144,11 +150,11 @@ class Needs:
 
     def _fetch_from(self, url: str, files: list[HostFile]) -> None:
         host = _host_of(url)
-        planes = [plane for plane in (chosen_plane(), *named_planes()) if _host_of(source_of(plane)) == host]
+        planes = [plane for plane in _open_planes() if _host_of(source_of(plane)) == host]
         command = "plane" if agent_url(url) is None else "connect"
         why = f"this kernel is not connected to it; first run %lakeshore {command} {host}"
         problems = dict.fromkeys((file.name for file in files), why)
-        if planes and planes[0] is not None:
+        if planes:
             try:
                 problems = download(planes[0], files, is_exact=False)
             except LakeshoreError as error:
@@ -177,6 +183,15 @@ class _Stat(Wrapper):
         if options.get("dir_fd") is None:
             self._before(path, sys._getframe().f_back)
         return self.__wrapped__(path, **options)
+
+
+def _open_planes() -> list[Plane]:
+    """Return the planes that the user has chosen. A new kernel has not opened that of LAKESHORE_URL yet."""
+    default = chosen_plane()
+    with contextlib.suppress(LakeshoreError, ValueError):  # the kernel's first command reports that
+        if default is None and (settings.read().url or "").startswith("http"):
+            default = default_plane()
+    return [plane for plane in (default, *named_planes()) if plane is not None]
 
 
 def _host_of(url: str | None) -> str | None:

@@ -49,7 +49,12 @@ class Backup(NamedTuple):
 
 
 def back_up(
-    plane: SqliteStore, target: Path, *, allow_missing: bool = False, progress: Progress | None = None
+    plane: SqliteStore,
+    target: Path,
+    *,
+    allow_missing: bool = False,
+    progress: Progress | None = None,
+    complete: Callable[[Path], object] | None = None,
 ) -> Backup:
     """Copy `plane` and its content to the file `target`, without blocking writers.
 
@@ -63,6 +68,8 @@ def back_up(
         Make the backup even if content is missing or damaged in the plane.
     progress : callable, optional
         Called with ``(bytes copied, total bytes)``.
+    complete : callable, optional
+        Called with the path of the copy before that is verified, to add the files of a server.
 
     Raises
     ------
@@ -81,6 +88,8 @@ def back_up(
             lost = _copy_with_content(plane, part, progress or (lambda done, total: None))
             if lost and not allow_missing:
                 raise content_health.incomplete_copy("backup", lost, "No backup was written.")
+            if complete is not None:
+                complete(part)
             _verify(part)
             size = part.stat().st_size
             _name(part, target)
@@ -92,7 +101,7 @@ def back_up(
     except OSError as error:
         if isinstance(error, FileExistsError):
             refuse_target(target)
-        if error.filename and Path(error.filename).parent.parent == plane._content_root():
+        if error.filename and not _is_near(Path(error.filename), target):
             raise PlaneUnavailable(
                 f"backup: cannot read {error.filename!r}: {error.strerror}. No backup was written. Check the "
                 "file's permissions and its disk."
@@ -102,6 +111,11 @@ def back_up(
             "Choose a file on a writable disk."
         ) from error
     return Backup(size, lost)
+
+
+def _is_near(path: Path, target: Path) -> bool:
+    """Return whether a path is the directory of a backup, or a file in it, and so not one that is copied."""
+    return target.parent in (path, path.parent)
 
 
 def refuse_target(target: Path) -> None:

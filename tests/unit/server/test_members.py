@@ -83,6 +83,7 @@ def requests_against(schedule):
     add(401, "/page/enter")
     add(200, "/page/view", {}, {"jobs": "1"}, {"job": "queued"}, {"job": "running"})
     add(200, "caller owners queues workers holders limits schedules content space invocations search")
+    add(200, "check-files")
     add(200, "inventories queues/{queue}/count", {"queue": "gpu"})
     add(200, "search-many", {"searches": [{"name": "train"}]})
     add(200, "invocations/{id} " + below("invocations/{id}", "envelope needs ahead"), *jobs)
