@@ -8,10 +8,11 @@ from collections.abc import Callable
 from typing import Final
 
 from lakeshore.base.gpu_reports import Condition
-from lakeshore.base.retry import poll_until
+from lakeshore.base.retry import JITTER, poll_until
 from lakeshore.planes.contract import Claimed
 from lakeshore.planes.workers import absence
 from lakeshore.states import State
+from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.exclusive.idle_first import IdleFirst
 from lakeshore.worker.exclusive.locks import Locks
 from lakeshore.worker.exclusive.status import Status
@@ -20,6 +21,8 @@ TICK_SECONDS: Final = 0.05
 """The time between two attempts to take a lock."""
 _POLL_SECONDS: Final = 0.25
 """The time between two claims. A claim cannot wait in the plane, because the GPU may be taken meanwhile."""
+_IDLE_SECONDS: Final = 1.5
+"""The longest rest after a claim without a job. It is well below the time for which others give way."""
 _TURN_SECONDS: Final = 3.0
 """How long another worker's turn lasts. That worker may be suspended, or its plane may be unavailable."""
 _DEFER_SECONDS: Final = 1.0
@@ -29,7 +32,8 @@ _DEFER_SECONDS: Final = 1.0
 class Admission:
     """Decides when one slot claims. A slot with several GPUs claims once the first of them is free."""
 
-    def __init__(self, status: Status, memory: Locks, idle_first: IdleFirst) -> None:
+    def __init__(self, status: Status, keeper: Keeper, memory: Locks, idle_first: IdleFirst) -> None:
+        self._keeper = keeper
         self._status = status
         self._own = [gpu.id for gpu in status.pool.own]
         self._memory = memory
@@ -40,6 +44,7 @@ class Admission:
         self._claim = Locks("claim")
         self._free_at = math.inf  # since when the GPU has been free in another worker's turn
         self._needed_at = math.inf  # since when this worker has been leaving jobs to others
+        self._rests_until = -math.inf
 
     def claim(self, claim: Callable[[], Claimed | None]) -> Claimed | None:
         """Call `claim` if the GPU is free, or pause briefly. After a job was returned, call `end_turn`."""
@@ -49,10 +54,12 @@ class Admission:
             return None
         claimed = None
         try:
-            if self._may_have_job() and not self._idle_first.gives_way():
+            is_due = time.monotonic() >= self._rests_until
+            if is_due and self._may_have_job() and not self._idle_first.gives_way():
                 claimed = self._claim_alone(claim)
                 if claimed is None:
                     self._idle_first.note_no_job()
+                    self._rest()
         finally:
             if claimed is None:
                 self.end_turn()
@@ -66,6 +73,14 @@ class Admission:
         """Let other workers claim, because the job has locked or reserved its GPUs."""
         self._turn.release()
         self._claim.release()
+
+    def _rest(self) -> None:
+        """Share the polling among the free GPUs, since each member of a lab has a worker on each."""
+        if self._keeper.holder is not None:  # the notebook's next cell needs this very worker
+            return
+        n_free = sum(not self._obstacle(gpu.id) for gpu in self._status.pool.gpus) // len(self._own)
+        seconds = min((n_free - 1) * _POLL_SECONDS, _IDLE_SECONDS)
+        self._rests_until = time.monotonic() + seconds * JITTER.uniform(0.7, 1.3)
 
     def _obstacle(self, id: str) -> Condition | None:
         if self._job.is_taken(id):

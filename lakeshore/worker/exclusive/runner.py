@@ -65,7 +65,7 @@ class ExclusiveRunner:
         self._tenants = Tenants()
         self._runner = make_runner(spawn=self._tenants.spawn, checks_gpus=False)
         self._idle_first = IdleFirst(status, keeper)
-        self._admission = Admission(status, self._tenants.memory, self._idle_first)
+        self._admission = Admission(status, keeper, self._tenants.memory, self._idle_first)
         self._job = Locks("job")
         self._wanted = Locks("wanted")
         self._check_at = 0.0  # when to read the row of a waiting job
