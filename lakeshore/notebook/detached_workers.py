@@ -5,7 +5,6 @@ This module decides when a kernel starts one, and with which environment. `lakes
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import glob
 import os
@@ -196,8 +195,10 @@ class DetachedProcess:
         """Return whether a plane's workers include this process, or all that it supervises."""
         pids = {self.pid}
         if self.is_supervisor:
-            with contextlib.suppress(psutil.Error):
-                pids = {child.pid for child in psutil.Process(self.pid).children()} or pids
+            from lakeshore.base.processes import tree  # a submit does not need it
+
+            with tree.UNLESS_UNREADABLE:
+                pids = {each.pid for each in tree.descendants(self.pid) if each.ppid() == self.pid} or pids
         return pids <= {worker["pid"] for worker in workers}
 
     @functools.cached_property

@@ -13,18 +13,20 @@ from typing import Final
 from lakeshore.base.text import duration, plural, size, some
 from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.inventory import current_inventory
-from lakeshore.operations.mismatch import described_workers, destination_of, mismatch
+from lakeshore.operations.mismatch import described_workers, mismatch
 from lakeshore.operations.served_queues import advice_for_member
 from lakeshore.operations.status import limits_of
-from lakeshore.operations.why import Render, Suggestion
+from lakeshore.operations.takers import Takers
+from lakeshore.operations.why import Render, Suggestion, why
 from lakeshore.planes.base import BasePlane, capabilities
 from lakeshore.planes.content import cache
 from lakeshore.planes.contract import Plane, check_name
 from lakeshore.planes.file_checks import check_on_server
 from lakeshore.planes.health import Finding
-from lakeshore.planes.hosted import host_of
+from lakeshore.planes.hosted import Destination, host_of
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.limits import Limits
+from lakeshore.planes.owners import user_of
 from lakeshore.planes.requirements import Requirements, listed
 from lakeshore.planes.space import has_lost_variables
 from lakeshore.planes.sqlite.connection import check_sqlite_version
@@ -262,12 +264,20 @@ def _unfit(plane: Plane, queue: str, waiting: int) -> Finding | None:
     # Automatic workers are started to fit their jobs.
     if not workers or any(is_automatic(worker.worker_id) for worker in workers):
         return None
-    places = [destination_of(worker) for worker in workers]
+    rows = plane.workers(queue)
+
+    def places_of(owner: str | None) -> list[Destination]:
+        return Takers.among(rows, owner).destinations(plane, queue, workers)
+
     for row in plane.invocations(queue, state=State.QUEUED, limit=_COMPARED_JOBS):
+        places = places_of(row.get("owner"))
+        if not places:
+            found = f"{waiting} queued, and no worker takes job {row['id']}"
+            return Finding(f"queue {queue}", "note", found, why(plane, row).text)
         if (text := mismatch(Requirements.in_envelope(plane.envelope(row["id"])), places)) is not None:
             found = f"{waiting} queued, and no worker has everything that job {row['id']} uses"
             return Finding(f"queue {queue}", "fault", found, text)
-    if (text := mismatch(Requirements(platform.python_version()), places)) is not None:
+    if (text := mismatch(Requirements(platform.python_version()), places_of(user_of(plane)))) is not None:
         found = (
             f"{waiting} queued; cells and pickled (by-value) functions submitted from this Python version "
             "will fail"

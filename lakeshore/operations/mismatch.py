@@ -15,8 +15,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import Destination, host_of
 from lakeshore.planes.owners import user_of
-from lakeshore.planes.personal import allows_personal_workers, member_of, own_worker_advice
-from lakeshore.planes.requirements import Requirements, listed, worker_advice
+from lakeshore.planes.requirements import Requirements, listed
 from lakeshore.planes.workers import DescribedWorker, is_automatic, share_of
 
 _FAULTS: Final = (Condition.FULL, Condition.LOST, Condition.STUCK)
@@ -62,28 +61,6 @@ def _gpus_cell(inventory: Inventory) -> int | str:
     return f"{count} ({', '.join(faults)})" if faults else count
 
 
-def destination_of(worker: DescribedWorker) -> Destination:
-    """Return a worker as a place where jobs run."""
-    return Destination(f"worker {worker.worker_id}", worker.inventory, worker_advice)
-
-
-def destinations_among(
-    plane: Plane, queue: str, workers: Iterable[DescribedWorker], takers: Takers
-) -> list[Destination]:
-    """Return the `takers` among workers as places. A member cannot install anything on a shared one."""
-    workers = [worker for worker in workers if takers.include(worker.worker_id)]
-    if takers.has_own or takers.owner != member_of(plane) or not allows_personal_workers(plane):
-        return [destination_of(worker) for worker in workers]
-    return [_shared_destination(worker, queue) for worker in workers]
-
-
-def _shared_destination(worker: DescribedWorker, queue: str) -> Destination:
-    there = "" if worker.host == socket.gethostname() else f"log in to {worker.host} and "
-    start = own_worker_advice(queue, has_gpus=bool(worker.inventory.gpus))
-    advice = f"To use your own Python and packages, {there}{start}"
-    return Destination(f"the shared worker {worker.worker_id}", worker.inventory, lambda _: advice)
-
-
 def destinations(plane: Plane, queue: str) -> list[Destination]:
     """Return where this process's jobs may run, or nothing if they can run in its own environment."""
     destination = host_of(plane).destination()
@@ -98,7 +75,7 @@ def destinations(plane: Plane, queue: str) -> list[Destination]:
         if not any(takers.include(worker.worker_id) for worker in alike):
             # An automatic worker only accepts the jobs of its own environment.
             others = (worker for worker in workers if not is_automatic(worker.worker_id))
-            return destinations_among(plane, queue, others, takers)
+            return takers.destinations(plane, queue, others)
     return []
 
 
@@ -138,7 +115,7 @@ def job_mismatch(plane: Plane, row: Mapping[str, Any]) -> str | None:
     takers = Takers.of(plane, row["queue"], row.get("owner"))
     if row["worker_id"] is not None:
         takers = takers._replace(has_own=row["worker_id"] in takers.owners)
-    places = destinations_among(plane, row["queue"], workers, takers)
+    places = takers.destinations(plane, row["queue"], workers)
     if any(share_of(worker.worker_id) for worker in workers):
         destination = host_of(plane).destination()
         if destination is not None:

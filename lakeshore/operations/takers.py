@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import time
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
@@ -9,7 +10,10 @@ from typing import Any, NamedTuple
 from lakeshore.operations.status import is_present
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.personal import owner_of_worker
+from lakeshore.planes.hosted import Destination
+from lakeshore.planes.personal import allows_personal_workers, member_of, own_worker_advice, owner_of_worker
+from lakeshore.planes.requirements import worker_advice
+from lakeshore.planes.workers import DescribedWorker
 
 
 class Takers(NamedTuple):
@@ -34,3 +38,18 @@ class Takers(NamedTuple):
     def include(self, worker_id: str) -> bool:
         """Return whether a worker takes the owner's jobs."""
         return self.owners.get(worker_id) == (self.owner if self.has_own else None)
+
+    def destinations(self, plane: Plane, queue: str, workers: Iterable[DescribedWorker]) -> list[Destination]:
+        """Return the takers among `workers` as places where jobs run, with the advice for the caller."""
+        workers = [worker for worker in workers if self.include(worker.worker_id)]
+        if not self.has_own and self.owner == member_of(plane) and allows_personal_workers(plane):
+            return [_shared_destination(worker, queue) for worker in workers]
+        return [Destination(f"worker {each.worker_id}", each.inventory, worker_advice) for each in workers]
+
+
+def _shared_destination(worker: DescribedWorker, queue: str) -> Destination:
+    """Return a shared worker for a member, who cannot install anything there."""
+    there = "" if worker.host == socket.gethostname() else f"log in to {worker.host} and "
+    start = own_worker_advice(queue, has_gpus=bool(worker.inventory.gpus))
+    advice = f"To use your own Python and packages, {there}{start}"
+    return Destination(f"the shared worker {worker.worker_id}", worker.inventory, lambda _: advice)

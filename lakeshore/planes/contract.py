@@ -179,6 +179,8 @@ class WorkerRow(TypedDict):
         When the worker last asked for a job, in Unix seconds.
     running : int
         The number of jobs that the worker is running.
+    owner : str, optional
+        The member who has started a personal worker. Only a control plane reports it.
     """
 
     worker_id: str
@@ -188,6 +190,7 @@ class WorkerRow(TypedDict):
     version: str
     seen_at: float
     running: int
+    owner: NotRequired[str]
 
 
 class Need(NamedTuple):

@@ -27,6 +27,7 @@ from lakeshore.planes.contract import (
     ClaimSpec,
     JobRow,
     Submission,
+    WorkerRow,
     check_bytes,
     check_claim,
     check_id,
@@ -260,9 +261,13 @@ class NamespaceStore(Store):
         rows = self._read(query)
         return str(rows[0].said) if rows else None
 
-    def worker_owners(self) -> dict[str, str]:
-        """Return the owners of the personal workers, by worker id."""
-        return self._read(lambda tx: personal_workers.all_owners(tx, self._ns))
+    def _workers(self, queue: str | None) -> list[WorkerRow]:
+        rows = super()._workers(queue)
+        owners = self._read(lambda tx: personal_workers.all_owners(tx, self._ns))
+        for row in rows:
+            if row["worker_id"] in owners:
+                row["owner"] = owners[row["worker_id"]]
+        return rows
 
     def may_use_id(self, member: str, worker_id: str) -> bool:
         """Return whether a worker id is a member's own, or has not been used by another worker."""

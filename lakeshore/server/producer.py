@@ -382,7 +382,7 @@ class ProducerRoutes(Routes):
     )
     async def workers(self, call: Call) -> dict[str, Any]:
         """List the workers that have polled for jobs. A personal worker has an `owner`."""
-        return {"workers": await self._context.read(_workers, call)}
+        return {"workers": await self._context.read(call.plane.workers, call.query["queue"])}
 
     @serves(
         protocol.INVENTORIES,
@@ -552,12 +552,6 @@ class ProducerRoutes(Routes):
             )
             first = await self._context.read(call.plane.next_frames, journal, since)
             return JournalStream(self._context, call, journal, since, first, stack.pop_all())
-
-
-def _workers(call: Call) -> list[Mapping[str, Any]]:
-    rows = call.plane.workers(call.query["queue"])
-    owners = call.plane.worker_owners()
-    return [{**row, "owner": owners[row["worker_id"]]} if row["worker_id"] in owners else row for row in rows]
 
 
 def _envelope(call: Call, id: str) -> bytes:

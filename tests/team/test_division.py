@@ -15,6 +15,7 @@ from lakeshore import Dispatch, DispatchError, HttpDispatch, SyncQueue, wire
 from lakeshore.base.gpu_reports import GpuReport
 from lakeshore.ids import new_id
 from lakeshore.inventory import Inventory
+from lakeshore.operations import doctor
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import KINDS
 from lakeshore.planes.holders import Holder
@@ -164,6 +165,8 @@ def test_another_members_packages_and_workers_do_not_count(team):
     job = team.submit("bob", uses=["einops"])
     why = team.why("bob", job)
     assert why.cause == "no_worker" and "lakeshore worker start gpu" in why.text
+    [finding] = doctor.queue_checks(team["bob"], team["bob"].queues(), str)
+    assert "worker start gpu" in finding.fix
     team.announce("shared")
     text = team.why("bob", job).text
     assert "has no einops" in text and "lakeshore worker start gpu --detach" in text
