@@ -118,9 +118,9 @@ class Logins:
     def _note_foreign(self, writers: dict[str, list[str]]) -> None:
         foreign = {name: others for name, owners in writers.items() if (others := {*owners} - {self._owner})}
         if foreign:
-            others = sorted(set().union(*foreign.values()))
+            names = sorted({owner for owners in foreign.values() for owner in owners})
             self._note(
-                f"a job of {some(others)} may have left a login in {_shown(list(foreign))}, which this job "
+                f"a job of {some(names)} may have left a login in {_shown(list(foreign))}, which this job "
                 f"would use, because all owners share the worker's home directory. {self._advice}"
             )
 
