@@ -12,7 +12,7 @@ from lakeshore.base.text import some
 from lakeshore.cell_jobs.fetch import fetch
 from lakeshore.keys import KeyNotFound
 from lakeshore.operations.stored import StoredFacts, Written
-from lakeshore.planes.base import capabilities
+from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.content.progress import Bar
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.live_requests import LiveFile, matches
@@ -45,7 +45,7 @@ def fetch_now(plane: Plane, ids: list[str], patterns: list[str], *, force: bool)
     KeyNotFound
         If no job has any of the files at present.
     """
-    rows = [row for row in map(plane.get, ids) if row is not None] if is_control_plane(plane) else []
+    rows = [existing_row(plane, id, "fetch") for id in ids] if is_control_plane(plane) else []
     unfinished = [row for row in rows if row["state"] not in TERMINAL and row.get("owner")]
     present = _PresentFiles(cast(RemotePlane, plane), patterns)
     for row in unfinished:

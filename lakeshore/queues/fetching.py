@@ -87,6 +87,7 @@ def _fetch_written(remote: RemotePlane, stored: StoredFacts, prefix: str, full: 
         return False
     fetched = []
     lacking = []
+    lost = []
     for file in stored.written:
         key = posixpath.join(prefix, key_of(file.name))
         if full and not f"{key}/".startswith(f"{full}/"):
@@ -96,8 +97,15 @@ def _fetch_written(remote: RemotePlane, stored: StoredFacts, prefix: str, full: 
             place /= join("", key.removeprefix(f"{full}/"), "key")  # the name must not lead elsewhere
         if file.content and files.fetch(remote, files.JOBS, files.job_key(stored.id, key), place):
             fetched.append(file.name)
+        elif file.content:
+            lost.append(file.name)
         else:
             lacking.append(file.name)
+    if lost:
+        text = f"the server's storage has lost {some(lost)} of job {stored.id}. A backup may have it"
+        if not fetched:
+            raise KeyNotFound(f"{text}.")
+        _log.warning("%s", text)
     if fetched and lacking:
         _log.warning("%s was not stored with job %s, and stays on its worker", some(lacking), stored.id)
     if fetched and stored.is_shared:

@@ -1,6 +1,5 @@
 """Pruning leaves no placeholder without content, and a backup has the files of jobs."""
 
-import contextlib
 import json
 import shutil
 import tempfile
@@ -114,6 +113,8 @@ def test_a_backup_has_the_files_and_doctor_finds_missing_ones(tmp_path, monkeypa
         storage = lab.home("server") / "storage"
         (content,) = (path for path in storage.glob("*/*/contents/*/*") if path.stat().st_size)
         content.unlink()
+        with pytest.raises(FileNotFoundError, match=r"has lost model\.pt"):
+            queue.fetch(job, "model.pt")
         for account in ("a", "server"):
             finding = files_finding(account)
             assert finding["state"] == "fault" and f"model.pt of job {job}" in finding["found"]
@@ -141,8 +142,7 @@ def test_earlier_servers_and_the_placeholders_of_earlier_clients(tmp_path, lab):
     assert survives(lab, job)
     assert old.literal(READ) == N_BYTES
 
-    with contextlib.ExitStack() as stack:
-        earlier = stack.enter_context(closed_lab(tmp_path, release))
+    with closed_lab(tmp_path, release) as earlier:
         kernel = earlier.notebook("a")
         earlier.enter(kernel, "earlier server")
         assert "older version" in kernel.run(TRAIN).text

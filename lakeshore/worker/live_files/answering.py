@@ -176,5 +176,5 @@ def _why_nothing(folder: Path, pattern: str) -> str:
     if not _is_reachable(folder, pattern):
         return "it is hidden, is outside the job's directory, or is behind a link"
     if (folder / pattern).is_file():
-        return "the job has not written it yet. It still has the version that it started with"
+        return "the job has not written it yet. It still has the version that this attempt started with"
     return "the job has written no files yet" if pattern == "." else "the job has not written it yet"

@@ -109,6 +109,14 @@ def test_jobs_that_are_unfinished_needed_or_kept_stay(q):
     assert q.plane.prune(older_than=0) == 1
 
 
+def test_a_job_with_unfetched_files_stays(q):
+    job = finished(q, thunk(count), tags=["unfetched"])
+    assert "placeholder" in q.plane.delete([job]).refused[job]
+    assert space.prunable(q.plane, 0).n_jobs == space.prune(q.plane, 0).n_jobs == 0
+    q.tag(job, remove="unfetched")
+    assert space.prune(q.plane, 0).n_jobs == 1
+
+
 def test_only_superseded_cells_lose_their_data(q):
     seeds = iter(range(100))
 
