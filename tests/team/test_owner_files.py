@@ -574,6 +574,7 @@ def test_the_advice_for_the_pending_file_of_a_pruned_job_works(shared, member):
     kernel, _ = member("a")
     code = 'def f():\n    return Path("large.bin").write_bytes(bytes(17 * 1024**2))\njob = f()'
     job, n_bytes = submit(shared, "a", kernel, code, "--wait")
+    shared.plane("admin").tag(job, remove=["unfetched"])
     shared.plane("admin").delete([job])
     told = str(kernel.run("open('large.bin')"))
     assert "touch -c FILE" in told
