@@ -6,6 +6,7 @@
     LAKESHORE_HOME/owners/OWNER/projects/    a counterpart of each directory that the worker cannot use
     LAKESHORE_HOME/owners/OWNER/jobs/        a `JobRecord` for each job that may have left files there
     LAKESHORE_HOME/owners/OWNER/discarded/   the files of each job that the owner has deleted or rolled back
+    LAKESHORE_HOME/owners/OWNER/.lakeshore/  the spare copies of sent files, and the `TreeArea`
 
 The projects are not in the root, because that changes with the directory in which a worker is started.
 """
@@ -26,6 +27,7 @@ from lakeshore.base import posix
 from lakeshore.base.file_version import FileVersion
 from lakeshore.outputs.freeing import Freed
 from lakeshore.outputs.location import hashed
+from lakeshore.outputs.tree_area import TreeArea
 from lakeshore.shipping.cluster_sharing import STATE
 
 _IN_HOME: Final = "owners"
@@ -45,7 +47,7 @@ def root_of(root: Path, name: str) -> Path:
 class JobRecord(NamedTuple):
     """A job, when its first unfinished attempt began, and the size and time of each path that it wrote.
 
-    `n_waits` is the number of its claims so far, if it has had to wait in each. Otherwise it is 0.
+    `n_waits` is the number of its claims so far, if a worker of 0.5.0 has made it wait in each.
     """
 
     job: str
@@ -119,9 +121,10 @@ class OwnerFolder:
                 path for record in records if record.job not in deleted for path in self._left_by(record)
             }
             state = self.path / STATE
-            folders = [state / "shelf", *map(self.discarded_of, deleted)]
+            trees = TreeArea(self.path)
+            folders = [state / "shelf", *map(self.discarded_of, deleted), *trees.folders_of(deleted)]
             if all(record.job in deleted for record in records):
-                folders.append(state / "sweeps")
+                folders += [state / "sweeps", trees.path]
             spare = [path for folder in folders for path in folder.rglob("*") if not path.is_dir()]
             sizes = {found.st_ino: found.st_size for found in map(Path.lstat, [*spent, *spare])}
             if not dry_run:

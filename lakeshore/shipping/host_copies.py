@@ -160,8 +160,7 @@ class Copies:
             try:
                 busy = self._try_to_place(use, open_content, note)
                 if busy:
-                    reason = f"waiting for a running job that uses another version of {some(busy)}"
-                    self._begin_waiting(reason, note)
+                    note(f"waiting for a running job that uses another version of {some(busy)}")
                 while busy:
                     time.sleep(_LOOK_SECONDS)
                     busy = self._try_to_place(use, open_content, note)
@@ -171,9 +170,6 @@ class Copies:
                     for path in (draft, self._use, self._mark(self._use.stem)):
                         path.unlink(missing_ok=True)
                     self._remove_unused(self._others())
-
-    def _begin_waiting(self, reason: str, note: Callable[[str], None]) -> None:
-        note(reason)
 
     def paths(self) -> list[str]:
         """Return the files, placeholders and directories that are placed for the job."""

@@ -1,4 +1,4 @@
-"""Place a job's files in its owner's directory, on a worker that other owners are waiting for.
+"""Place a job's files in its owner's directory, where earlier jobs have left theirs.
 
 A file that an earlier job has left is set aside if the owner has discarded that very version.
 """
@@ -7,27 +7,33 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Iterator
+import shutil
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, Final
 
 from lakeshore.base.file_version import FileVersion
 from lakeshore.base.text import some
 from lakeshore.outputs.owner_folders import OwnerFolder
+from lakeshore.shipping import placed_files
 from lakeshore.shipping.cluster_sharing import Uses
 from lakeshore.shipping.host_copies import Copies
-from lakeshore.shipping.host_versions import Verdict
-from lakeshore.shipping.manifest import Manifest
+from lakeshore.shipping.host_versions import HostVersions, Verdict
+from lakeshore.shipping.manifest import Manifest, OpenContent
 from lakeshore.shipping.placed_files import Copy
 from lakeshore.shipping.returned import free_name
 
-
-class FilesInUse(Exception):
-    """The job cannot start yet. The message names what it has to wait for."""
+_ASIDE: Final = "aside"
 
 
 class OwnerCopies(Copies):
-    """Copies that raise `FilesInUse` instead of waiting. `on_start` is called once the job can start."""
+    """The files of an owner's job.
+
+    Attributes
+    ----------
+    created : set of str
+        The paths that exist only for the job, once its files are `lent`.
+    """
 
     def __init__(
         self,
@@ -36,13 +42,11 @@ class OwnerCopies(Copies):
         manifest: Manifest,
         *,
         owners: OwnerFolder,
-        on_start: Callable[[], None],
         note: Callable[[str], None],
         **options: Any,
     ) -> None:
         super().__init__(state, folder, manifest, **options)
         self._owners = owners
-        self._on_start = on_start
         self._note = note
         self._discarded = {
             self._path_of(name): each
@@ -50,13 +54,58 @@ class OwnerCopies(Copies):
             if each.is_deleted or name in manifest.files or name in manifest.listed
         }
         self._leftovers: dict[str, str] = {}
+        self._is_lent = False
+        self._aside: list[str] = []  # a job without a tree is using another version of these
+        self._superseded: set[str] = set()
+        self.created: set[str] = set()
 
-    def _begin_waiting(self, reason: str, note: Callable[[str], None]) -> None:
-        raise FilesInUse(f"the job is {reason}")
+    @contextlib.contextmanager
+    def lent(self, open_content: OpenContent, note: Callable[[str], None]) -> Iterator[None]:
+        """Place the files for a block that takes them into a tree. This waits for no other job."""
+        self._is_lent = True
+        with self.placed(open_content, note):
+            self.created = {*filter(self.has_created, self.paths()), *self._aside}
+            try:
+                yield
+            finally:
+                shutil.rmtree(self._state / _ASIDE, ignore_errors=True)
+
+    def create_aside(self, open_content: OpenContent) -> dict[str, str]:
+        """Create the files whose places are taken. Return where each of them is."""
+        places = {path: f"{self._state / _ASIDE}/{number}" for number, path in enumerate(self._aside)}
+        for path, place in places.items():
+            Path(place).parent.mkdir(exist_ok=True)
+            placed_files.create(place, self._files[path], open_content)
+        return places
+
+    def own_versions(self) -> set[str]:
+        """Return the sent files of which no job has left a later version."""
+        return self._files.keys() - self._superseded
+
+    def of_other_jobs(self) -> set[str]:
+        """Return the copies and placeholders that are there only for jobs without a tree."""
+        return set(filter(self.is_copy, self._current_ledger().keys() - set(self.paths())))
+
+    def is_foreign(self, path: str) -> bool:
+        """Return whether a file was sent with another job, and not with this one. A tree has none."""
+        return not self._is_lent and super().is_foreign(path)
+
+    def adopt_written(self) -> None:
+        """Replace the placeholders to which programs have written, unless they were in a tree."""
+        if not self._is_lent:
+            super().adopt_written()
+
+    def note_left(self, files: Mapping[str, os.stat_result]) -> None:
+        """Record that the job has changed sent files, which are then newer whatever the clocks say."""
+        changed = {path: found for path, found in files.items() if path in self._copies}
+        if changed:
+            with self._locked():
+                versions = HostVersions(self._state, self._folder, is_users=False)
+                versions.note_written(changed, self._copies)
+                versions.save()
 
     def _announce(self, use: IO[str], others: Uses) -> None:
         super()._announce(use, others)
-        self._on_start()
         # A running job keeps a file that this one cannot replace.
         in_use = {
             path for other in others.values() for path in {*other["paths"]} - {*other.get("unnamed", ())}
@@ -71,6 +120,11 @@ class OwnerCopies(Copies):
         self._leftovers = {path: job for path, job in self._find_leftovers() if path not in same}
         paths["sent"] += [path for path in paths["host's"] if path in self._leftovers]
         paths["host's"] = [path for path in paths["host's"] if path not in self._leftovers]
+        self._superseded = set(paths["host's"])
+        if self._is_lent:
+            in_use = {path for other in self._others().values() for path in other["paths"]}
+            self._aside = [path for path in paths["sent"] if path in in_use]
+            paths["sent"] = sorted(set(paths["sent"]).difference(self._aside))
         return paths
 
     def _find_leftovers(self) -> Iterator[tuple[str, str]]:

@@ -1,7 +1,7 @@
 """The files that go with the job of a personal token, in case its worker cannot use the job's directory.
 
 Only the worker knows whether it can. If so, it ignores these *standby* files, as earlier releases always do.
-Otherwise it runs the job as a host would. See `lakeshore.worker.running.owner_workspace`.
+Otherwise the job gets them in its own tree. See `lakeshore.worker.running.owner_workspace`.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ import glob
 import os
 import tempfile
 from collections import defaultdict
-from collections.abc import Callable, Container, Hashable, Iterator, Mapping
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
@@ -114,60 +114,118 @@ class HostedJob:
     copies: Callable[..., Copies] = Copies
 
 
-@contextlib.contextmanager
-def workspace(job: HostedJob) -> Iterator[MoveCall]:
-    """Provide a job's files and modules. Yield a function that adjusts the paths in the job's call.
+def workspace(job: HostedJob) -> contextlib.AbstractContextManager[MoveCall]:
+    """Return `Workspace.provided` for a job that runs in the working directory."""
+    return Workspace(job).provided()
 
-    Raises
-    ------
-    TransportError
-        If the job lacks a file of the project, or would read an outdated version.
+
+class Workspace:
+    """One attempt of a job in a directory that other jobs use too.
+
+    Attributes
+    ----------
+    prefix : str
+        What precedes each path of the directory, if the files are provided in a tree instead.
+    will_continue : bool
+        Set it in the block if a job that raises no exception may still get another attempt.
     """
-    folder = Path.cwd()
-    manifest, owner = _read(job, folder)
-    move = job.move(
-        job.submitted_from or str(folder), str(folder), manifest.root, job.is_in_users_folder, manifest.links
-    )
-    moved.set(move)  # each job has its own context
-    state = job.root / STATE
-    state.mkdir(exist_ok=True)
-    changed = traces.changed_copies(job.remembered())
-    copies = job.copies(state, folder, manifest, is_users=job.is_in_users_folder, changed=changed, job=job.id)
-    with copies.placed(job.open_content, job.note), _importing(manifest, folder, job.mount, owner):
-        _note_left(manifest.left, copies, job)
-        unsent = UnsentFiles(copies, manifest, move)
-        _fail_if_lacking(job, unsent)
-        accesses = _Accesses(copies, folder, manifest, skips_rewritten=job.stores_all)
-        outside = OutsideLookups(folder, job.notebook_folders)
-        own = None
-        in_own_folder: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
+
+    def __init__(self, job: HostedJob) -> None:
+        self.job = job
+        self.folder = Path.cwd()
+        self.prefix = ""
+        self.will_continue = False
+        self.manifest, self._import_owner = _read(job)
+        self._state = job.root / STATE
+        self._state.mkdir(exist_ok=True)
+        changed = traces.changed_copies(job.remembered())
+        self.copies = job.copies(
+            self._state,
+            self.folder,
+            self.manifest,
+            is_users=job.is_in_users_folder,
+            changed=changed,
+            job=job.id,
+        )
+        self._own: JobFolder | None = None
+        self._tracer: Tracer | None = None
+
+    @contextlib.contextmanager
+    def provided(self) -> Iterator[MoveCall]:
+        """Provide the job's files and modules. Yield a function that adjusts the paths in the job's call.
+
+        Raises
+        ------
+        TransportError
+            If the job lacks a file of the project, or would read an outdated version.
+        """
+        job, manifest = self.job, self.manifest
+        with self._placed():
+            old = job.submitted_from or str(self.folder)
+            new = f"{self.prefix}{self.folder}"
+            self._move = job.move(old, new, manifest.root, job.is_in_users_folder, manifest.links)
+            moved.set(self._move)  # each job has its own context
+            owner = None if self._import_owner is None else (new, self._import_owner)
+            with _importing(manifest, Path(new), job.mount, owner):
+                self._watch_in(self.prefix)
+                _fail_if_lacking(job, self._unsent)
+                self.accesses = _Accesses(self.copies, self.folder, manifest, skips_rewritten=job.stores_all)
+                with self._explaining(self._watch()):
+                    yield functools.partial(move_call, modules=manifest.modules, move=self._move)
+                _fail_if_lacking(job, self._unsent)
+
+    @contextlib.contextmanager
+    def _placed(self) -> Iterator[None]:
+        """Keep the job's files in place during the block."""
+        with self.copies.placed(self.job.open_content, self.job.note):
+            self._note_left()
+            yield
+
+    def _note_left(self) -> None:
+        _note_left(self.manifest.left, self.copies, self.job)
+
+    def _watch_in(self, prefix: str) -> None:
+        """Create the listeners for what the job lacks, if its paths begin with a prefix."""
+        move = self._move._replace(new=str(self.folder))
+        self._unsent = UnsentFiles(self.copies, self.manifest, move, prefix.__add__)
+        counterparts = f"{prefix}{self.job.notebook_folders.resolve()}"
+        self._outside = OutsideLookups(Path(f"{prefix}{self.folder}"), Path(counterparts))
+
+    def _watch(self) -> contextlib.AbstractContextManager[None]:
+        """Prepare to find what the job writes. Return the context in which the job must run."""
+        job, copies = self.job, self.copies
+        context: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
         if job.swept is not None:
-            tree = tree_for(job.swept, state, filter(copies.has_created, copies.paths()))
-            own = tree.job
-            accesses.visible = tree.entries
-            in_own_folder = own_folder(job.swept, tree)
-            unsent = UnsentFiles(copies, manifest, move, tree.move.tree.__add__)
-            outside = OutsideLookups(own.own, Path(f"{own.tree}{job.notebook_folders.resolve()}"))
-        tracer = None
+            tree = tree_for(job.swept, self._state, filter(copies.has_created, copies.paths()))
+            self._own = tree.job
+            self.accesses.visible = tree.entries
+            context = own_folder(job.swept, tree)
+            self._watch_in(tree.move.tree)
         # Many calls run in one directory at once, and each would store the files of all the others.
         if job.stores_all or not job.options.get("is_call"):
-            job.report(WorkspaceReport(folder=os.fsencode(folder)))
-            near = (f"{folder}{os.sep}", f"{job.notebook_folders.resolve()}{os.sep}")
-            tracer = Tracer(Snapshot(folder), near, copies, accesses.paths, job.remember)
-        traces.current.set(tracer if own is None else None)  # its own files outlast an attempt
+            job.report(WorkspaceReport(folder=os.fsencode(self.folder)))
+            near = (f"{self.folder}{os.sep}", f"{job.notebook_folders.resolve()}{os.sep}")
+            self._tracer = Tracer(Snapshot(self.folder), near, copies, self.accesses.paths, job.remember)
+        traces.current.set(self._tracer if self._own is None else None)  # its own files outlast an attempt
+        return context
+
+    @contextlib.contextmanager
+    def _explaining(self, context: contextlib.AbstractContextManager[None]) -> Iterator[None]:
+        """Run the block in a context. Afterwards, say what the job has lacked, and report its files."""
+        job, unsent, outside = self.job, self._unsent, self._outside
         try:
-            top = folder if job.is_in_users_folder else job.notebook_folders.resolve()
-            respell(Spellings(str(top), job.note) if manifest.ignores_case else None)
+            top = self.folder if job.is_in_users_folder else job.notebook_folders.resolve()
+            respell(Spellings(str(top), job.note) if self.manifest.ignores_case else None)
             with (
-                in_own_folder,
+                context,
                 reporting_looks(),
-                watching(accesses.note),
+                watching(self.accesses.note),
                 watching(unsent.note),
                 watching_events(unsent.note_event),
                 watching(outside.note),
                 watching_events(outside.note_event),
             ):
-                yield functools.partial(move_call, modules=manifest.modules, move=move)
+                yield
             absent = outside.absent()
             if absent and not job.is_forked():
                 job.note(
@@ -175,7 +233,7 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
                     f"machine, {_NAME_IT}"
                 )
         except Stopped:
-            pass  # it becomes an ordinary error below
+            pass  # it becomes an ordinary error afterwards
         except Exception as error:
             unsent.note_error(error)
             if unsent.error() is None and _is_missing_file(error):
@@ -189,14 +247,28 @@ def workspace(job: HostedJob) -> Iterator[MoveCall]:
         finally:
             respell(None)
             if not job.is_forked():
-                copies.adopt_written()
-                accesses.explain(job.note, job.advice, is_in_place=job.submitted_from == str(folder))
+                self.copies.adopt_written()
+                self.accesses.explain(
+                    job.note, job.advice, is_in_place=job.submitted_from == str(self.folder)
+                )
                 for text in unsent.notes():
                     job.note(text)
-                if tracer is not None:
-                    _report_found(job, folder, tracer, outside.sought)
-                    _store_written(job, copies, tracer, own)
-        _fail_if_lacking(job, unsent)
+                self._finish(outside.sought)
+
+    def _lacks_files(self) -> bool:
+        return self._unsent.error() is not None
+
+    def _finish(self, sought: dict[str, int]) -> None:
+        """Store and report what the job has used and written."""
+        if self._tracer is not None:
+            self._report_found(self._tracer.found(), sought)
+            _store_written(self.job, self.copies, self._tracer, self._own)
+
+    def _report_found(self, found: Iterable[str], sought: dict[str, int]) -> None:
+        """Report the files that the job used and that an earlier job has left, and what it `sought`."""
+        names = [os.path.relpath(path, self.folder) for path in sorted(found)]
+        if (names or sought) and not self.copies.is_users:
+            self.job.report(WorkspaceReport(found=list(filter(is_usable_path, names)), sought=sought))
 
 
 def _fail_if_lacking(job: HostedJob, unsent: UnsentFiles) -> None:
@@ -208,28 +280,20 @@ def _fail_if_lacking(job: HostedJob, unsent: UnsentFiles) -> None:
         raise error
 
 
-def _read(job: HostedJob, folder: Path) -> tuple[Manifest, Hashable]:
+def _read(job: HostedJob) -> tuple[Manifest, Hashable]:
     """Return the job's whole manifest, and the owner of its imports."""
     files = job.options["files"]
     manifest = Manifest.read(files, job.open_content)
     if not job.options.get("is_call"):
         return manifest, None
     # Calls share their modules only while the files are the same, since an import may read a file.
-    owner = [str(folder), files]
+    owner = [files]
     if "argument_files" in job.options:
         of_arguments = Manifest.read(job.options["argument_files"], job.open_content)
         manifest = manifest.joined(of_arguments)
         if of_arguments.modules:
             owner.append(job.options["argument_files"])
     return manifest, tuple(owner)
-
-
-def _report_found(job: HostedJob, folder: Path, tracer: Tracer, sought: dict[str, int]) -> None:
-    """Report the files that the job used and that an earlier job has left, and what it `sought`."""
-    found = sorted(tracer.found())
-    if (found or sought) and not tracer.copies.is_users:
-        names = [os.path.relpath(path, folder) for path in found]
-        job.report(WorkspaceReport(found=[name for name in names if is_usable_path(name)], sought=sought))
 
 
 def _store_written(job: HostedJob, copies: Copies, tracer: Tracer, own: JobFolder | None) -> None:

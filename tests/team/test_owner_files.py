@@ -55,14 +55,6 @@ def shared(tmp_path_factory):
             lab.close()
 
 
-@pytest.fixture
-def second_worker(shared):
-    env = os.environ | shared.env("service")
-    with subprocess.Popen(shared.processes[1].args, env=env, cwd=shared.home("service")) as worker:
-        yield
-        worker.terminate()
-
-
 @pytest.fixture(scope="module")
 def kernels():
     return {}
@@ -473,32 +465,6 @@ def test_pruning_frees_only_the_files_of_deleted_jobs(shared):
     assert [path.name for path in shared.home("service").rglob("*.pruned")] == ["g.pruned"] * 2
 
 
-def until_exists(path):
-    return f"while not os.path.exists({str(path)!r}): __import__('time').sleep(0.05)"
-
-
-@needs_sshd
-@pytest.mark.long
-@pytest.mark.parametrize("flags", ["", "--ranks 2"])
-def test_a_job_with_an_edited_file_waits_in_the_queue(shared, member, second_worker, tmp_path, flags):
-    kernel, project = member("a")
-    queue = shared.queue("a")
-    kernel.ok(f"""def read():
-    Path({str(tmp_path / "started")!r}).touch()
-    {until_exists(tmp_path / "go")}
-    return Path("config.txt").read_text()""")
-    (project / "config.txt").write_text("old")
-    first = eval(kernel.ok(f"{SUBMIT}\njob = read()", "job"))
-    wait_until((tmp_path / "started").exists, 120)
-    (project / "config.txt").write_text("edited")
-    second = eval(kernel.ok(f"{SUBMIT} --retries 0 {flags}\njob = read()", "job"))
-    wait_until(lambda: "another version of config.txt" in shared.shell("a", "why", second).stdout, 120)
-    assert call(shared, "c", lambda: 1) == 1
-    (tmp_path / "go").touch()
-    assert [queue.result(job, timeout=120) for job in (first, second)] == ["old", "edited"]
-    assert queue.plane.get(second)["attempt"] == 1
-
-
 def test_a_wait_is_no_attempt_and_leaves_no_error(shared):
     job = shared.queue("c", "waits").submit(b"")
     worker = shared.plane("service")
@@ -527,26 +493,6 @@ job = train()"""
     shutil.rmtree(project / "ckpt")
     assert [submit(shared, "a", kernel, code)[1] for _ in range(2)] == [1, 2]
     assert [path.read_text() for path in shared.home("service").rglob("discarded/**/last")] == ["2", "2"]
-
-
-@needs_sshd
-@pytest.mark.long
-def test_fetching_warns_of_a_concurrent_job(shared, member, second_worker, tmp_path, caplog):
-    kernel, _ = member("a")
-    kernel.ok(f"""def write(text):
-    Path("best.txt").write_text(text)
-    Path({str(tmp_path)!r}, text).touch()
-    {until_exists(tmp_path / "2")}
-    return Path("best.txt").read_text()""")
-    first = eval(kernel.ok(f"{SUBMIT}\njob = write('1')", "job"))
-    wait_until((tmp_path / "1").exists, 120)
-    second, _ = submit(shared, "a", kernel, "job = write('2')")
-    shared.queue("a").result(first, timeout=120)
-    shared.queue("a").fetch(first, "best.txt")
-    assert "the other job's version" in caplog.text
-    assert "the other job's version" in shared.shell("a", "fetch", first, "best.txt").stderr
-    log = shared.shell("a", "logs", second)
-    assert "an earlier job" not in log.stdout + log.stderr
 
 
 @pytest.mark.long

@@ -49,6 +49,7 @@ class Kept:
         self._overview = Overview([])
         self._spoiled: set[str] = set()
         self._owner: Hashable = None
+        self._tree = ""
         self._checked: object = None
         self._versions: dict[str, ModuleSource] = {}  # those of all bundles so far
         self._imports: set[str] = set()
@@ -85,6 +86,12 @@ class Kept:
             )
             self._versions |= bundle.modules
             self._checked = (bundle, copied, changed)
+
+    def enter(self, tree: str) -> None:
+        """Drop all modules if a job's files are in another tree, since they may have absolute paths."""
+        if tree != self._tree:
+            self.drop(list(self.modules))
+            self._tree = tree
 
     def drop_overwritten(self, submitted_at: float | None) -> None:
         """Drop the modules whose arrays or long containers an earlier job has changed in place."""

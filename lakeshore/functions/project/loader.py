@@ -17,6 +17,8 @@ from lakeshore.functions.project.kept import Kept
 from lakeshore.functions.project.locations import Locations
 from lakeshore.functions.project.record import OpenContent, Project
 from lakeshore.planes.paths import has_files_of
+from lakeshore.shipping.moved_paths import moved
+from lakeshore.tracking.accesses import OWN_TREE
 
 if TYPE_CHECKING:
     from lakeshore.shipping.git_trees.mount import Mount
@@ -71,6 +73,8 @@ def prepare(project: Project, site: Site, ending: contextlib.ExitStack) -> JobMo
     if "spares" in project:
         job.spares = functools.cache(functools.partial(record.read, project["spares"], site.open_content))
     owner = (project.get("submitter"), tuple(job.path), site.pool, site.files, site.mount)
+    move = moved.get()
+    kept.enter("" if move is None else move.new.rpartition(OWN_TREE)[0])
     kept.check(bundle, owner, project.get("copied", ()), project.get("changed", ()))
     if not _keeps_state(project, site):
         kept.drop_overwritten(project.get("at"))

@@ -79,7 +79,9 @@ class PlainWrites:
             with contextlib.suppress(OSError):
                 status = Path(path).stat()
                 if status.st_size and stat.S_ISREG(status.st_mode):  # an empty file is a lock or a marker
-                    files.append((os.fsencode(path), *FileVersion.of(status).portable))
+                    files.append(
+                        (os.fsencode(path.rpartition(accesses.OWN_TREE)[2]), *FileVersion.of(status).portable)
+                    )
         listed = []
         room = _REPORT_BYTES
         for file in sorted(files, key=lambda file: (-file[1], file[0])):

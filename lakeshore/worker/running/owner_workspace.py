@@ -1,4 +1,4 @@
-"""Run a job whose worker cannot use its directory in a lasting one of its owner, with its standby files."""
+"""Run a job whose worker cannot use its directory in a tree of its owner, with its standby files."""
 
 from __future__ import annotations
 
@@ -14,27 +14,29 @@ from typing import Final
 from lakeshore.base.text import some
 from lakeshore.operations.stored import WorkspaceReport, Written
 from lakeshore.outputs.owner_folders import JobRecord, OwnerFolder
-from lakeshore.planes.owners import WAITS
+from lakeshore.outputs.tree_area import TreeArea
 from lakeshore.shipping import traces
 from lakeshore.shipping.manifest import FileOptions, Manifest
 from lakeshore.shipping.moved_values import MoveCall
-from lakeshore.shipping.owner_copies import FilesInUse, OwnerCopies
+from lakeshore.shipping.owner_copies import OwnerCopies
+from lakeshore.shipping.owner_trees.places import FarTreeMove, NearTreeMove
+from lakeshore.shipping.owner_trees.workspace import PLACE, TreeWorkspace
 from lakeshore.shipping.standby import FarMove, StandbyMove, has_only_waited
-from lakeshore.shipping.workspace import HostedJob, workspace
+from lakeshore.shipping.workspace import HostedJob, Workspace
 from lakeshore.shipping.written_files import changed_since
+from lakeshore.wire import resumable
 from lakeshore.worker.job_folder import Displacement
-from lakeshore.worker.outcome import LEFT_SECONDS, Done, Failed
+from lakeshore.worker.outcome import Done, Failed
 from lakeshore.worker.running.state import RunState
 from lakeshore.worker.running.stray_files import StrayFiles
 
 _SHARE_IT: Final = "copy the data to a directory that the worker can read, such as /data, and use that path"
-_PAUSE_SECONDS: Final = 5.0
 _TICK_SECONDS: Final = 0.02
 """How far file times may lag behind the clock."""
 
 
 class OwnerWorkspace:
-    """One attempt in the directory of a job's owner and project."""
+    """One attempt with the files that a job's owner has on this machine."""
 
     def __init__(self, state: RunState, displacement: Displacement) -> None:
         self._state = state
@@ -42,7 +44,7 @@ class OwnerWorkspace:
         self._owners = OwnerFolder(state.owner_name())
         self._folder = self._owners.counterpart_of(displacement.folder)
         self._earlier = self._owners.record_of(state.claimed.id) if state.claimed.fence > 1 else None
-        if self._earlier is not None and self._earlier.n_waits:
+        if self._earlier is not None and self._earlier.n_waits:  # a worker of 0.5.0 has made it wait
             has_only_waited.set(self._earlier.n_waits == state.claimed.fence - 1)
             self._earlier = None
         self._record = self._earlier or JobRecord(state.claimed.id, state.rules.store, time.time(), {})
@@ -68,37 +70,41 @@ class OwnerWorkspace:
                     f"the worker cannot create the job's directory {self._folder} ({exc.strerror}). Give the "
                     "worker a LAKESHORE_HOME that is writable and has free space",
                 )
+            self._explain()
             if not self._state.rules.allow_pickled:  # a sent file can make the worker run code
-                self._explain()
                 return call(None)
-            try:
-                return self._run_with_files(self._adapted(describe()), call)
-            except FilesInUse as obstacle:
-                return self._wait_in_queue(str(obstacle))
+            return self._run_with_files(self._adapted(describe()), call)
 
     @property
     def _is_recorded(self) -> bool:
         return "pooled" not in self._state.envelope.fn and not self._state.rules.rank
 
-    def _wait_in_queue(self, reason: str) -> Failed:
-        """Give up the worker and its GPU. The pause grows with each claim."""
-        n_claims = self._state.claimed.fence
-        if self._is_recorded and (n_claims == 1 or has_only_waited.get()):
-            self._owners.save(self._record._replace(n_waits=n_claims))
-        pause = min(n_claims * _PAUSE_SECONDS, LEFT_SECONDS)
-        return Failed(WAITS, reason, refused=True, is_left=True, retry_after=pause)
+    def _needs_shared_folder(self, job: HostedJob) -> bool:
+        """Return whether a job must run in the owner's directory itself, and not in a tree."""
+        cfg = self._state.envelope.cfg
+        if "sweep" in cfg and "process" in cfg and "own_folder" not in cfg:  # with --share-files
+            return True
+        if self._folder == self._owners.projects or self._folder.resolve() != self._folder:
+            return True
+        # A worker of 0.5.0 has started it there, so its snapshot and its checkpoints have those paths.
+        if self._state.claimed.fence == 1 or TreeArea(self._owners.path).knows(self._record.job):
+            return False
+        remembered = job.remembered()
+        has_place = any(type(each) is dict and PLACE in each for each in remembered)
+        return not has_place and (self._earlier is not None or bool(remembered))
 
-    def _start(self) -> None:
-        self._explain()
+    def _start_in(self, place: str) -> None:
+        envelope = self._state.envelope
         if self._is_recorded:
             self._owners.save(self._record)
+            if "process" in envelope.cfg or resumable.resumes(envelope.fn):
+                self._state.sink.remember({PLACE: place})
 
     def _explain(self) -> None:
         cfg = self._state.envelope.cfg
         if self._displacement.why:
-            self._state.note(
-                f"{self._displacement.why}, so this job runs in {self._folder} on {socket.gethostname()}"
-            )
+            place = f"{self._folder} on {socket.gethostname()}"
+            self._state.note(f"{self._displacement.why}, so this job runs in a version of {place}")
         if "files" in cfg and not self._state.rules.allow_pickled:
             self._state.note("the job's files are not transferred, because the worker lacks --allow-pickled")
         elif "origin" in cfg and "standby" not in cfg:
@@ -116,10 +122,9 @@ class OwnerWorkspace:
             root=self._owners.path,
             notebook_folders=self._owners.projects,
             report=lambda facts: self._report(job, facts),
-            move=StandbyMove if self._displacement.is_near else FarMove,
             stores_all="pooled" not in self._state.envelope.fn,
             advice=_SHARE_IT,
-            copies=partial(OwnerCopies, owners=self._owners, on_start=self._start, note=job.note),
+            copies=partial(OwnerCopies, owners=self._owners, note=job.note),
         )
 
     def _run_with_files(
@@ -127,10 +132,19 @@ class OwnerWorkspace:
     ) -> Done | Failed:
         code = None if job.mount is None else job.mount.folder
         strays = StrayFiles(self._displacement.folder, self._state.root(), code, self._note_unless_forked)
-        with workspace(job) as relocate, strays.watching():
+        is_near = self._displacement.is_near
+        if self._needs_shared_folder(job):
+            space = Workspace(dataclasses.replace(job, move=StandbyMove if is_near else FarMove))
+            if self._is_recorded:
+                self._owners.save(self._record)
+        else:
+            job = dataclasses.replace(job, move=NearTreeMove if is_near else FarTreeMove)
+            space = TreeWorkspace(job, self._owners, self._state.envelope.parent, self._start_in)
+        with space.provided() as relocate, strays.watching():
             self._adopt_earlier_files()
             try:
                 outcome = call(relocate)
+                space.will_continue = not isinstance(outcome, Done) or self._state.cancel.stopping()
             finally:
                 if self._state.cancel.stopping() and not job.is_forked():
                     self._state.sink.finish()  # so that a cancelled job can still list its files
@@ -143,7 +157,7 @@ class OwnerWorkspace:
             self._state.note(text)
 
     def _adopt_earlier_files(self) -> None:
-        """Count the files of earlier attempts as written. An attempt that was killed has stored none."""
+        """Without a tree, count the files of earlier attempts as written. A killed one has stored none."""
         tracer = traces.current.get()
         if tracer is not None and self._earlier is not None:
             files = changed_since(self._folder, self._earlier.started_at - _TICK_SECONDS)
@@ -169,11 +183,6 @@ class OwnerWorkspace:
             job.note(f"the job used {some(found)}, which an earlier job of yours left on the worker")
         if stored := [file.name for file in written if file.content is not None]:
             job.note(f"the job wrote {some(stored)}. To download: %lakeshore fetch {job.id}")
-            if facts.get("is_shared"):
-                job.note(
-                    "another job of yours ran in the same directory, and may have written some of these "
-                    "files. To keep each job's version, use different names or run.write"
-                )
         if removed := facts.get("removed"):
             job.note(f"the job removed {some(removed)}. To remove your copy too: %lakeshore fetch {job.id}")
         if unstored := [file.name for file in written if file.content is None]:

@@ -1,0 +1,331 @@
+"""`TreeWorkspace`: run an owner's job in its tree, and store the files that it has written there."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import os
+import stat
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+from lakeshore.base import copying
+from lakeshore.base.integrations.imports import patched
+from lakeshore.base.text import some
+from lakeshore.errors import TransportError
+from lakeshore.operations.stored import WorkspaceReport
+from lakeshore.outputs.owner_folders import OwnerFolder
+from lakeshore.shipping import traces
+from lakeshore.shipping.own_folders import running
+from lakeshore.shipping.own_folders.baseline import Entry
+from lakeshore.shipping.own_folders.layout import discard
+from lakeshore.shipping.own_folders.paths import SWEEP_PATCHES, own_move
+from lakeshore.shipping.own_folders.running import OwnFolder, SweptJob
+from lakeshore.shipping.own_folders.sharing import Sharing
+from lakeshore.shipping.owner_copies import OwnerCopies
+from lakeshore.shipping.owner_trees import descriptors, listing, programs
+from lakeshore.shipping.owner_trees.attempt import Attempt, Ending, Start
+from lakeshore.shipping.owner_trees.links import OwnerWrites, noting_opened
+from lakeshore.shipping.returned import names_by_reason
+from lakeshore.shipping.workspace import HostedJob, Workspace
+from lakeshore.shipping.written_files import is_reported, store_all
+from lakeshore.tracking import accesses
+from lakeshore.tracking.reads import MOST_FILES, Reads
+from lakeshore.tracking.stamps import FileUse
+
+PLACE: Final = "place of the tree"
+"""The key of the value that tells later attempts on any machine where the job's tree has been."""
+_SHARED_INPUT: Final = (
+    "another job of yours changed {} in place while this job ran. The jobs share that file because of its "
+    "size, so this job may have read the other job's version"
+)
+_SHARED_OUTPUT: Final = (
+    "{} was changed in place, and the jobs of yours that ran at the same time share that file because of its "
+    "size. If they wrote it too, it may not be this job's version. Delete the file before you write it again"
+)
+_CONTESTED: Final = (
+    "another job of yours also wrote {} while this job ran. Each job stores its own version, and later jobs "
+    "start with this job's"
+)
+_LARGE: Final = (
+    "your jobs share {}, because it has too many files. What a program writes there stays on the worker, and "
+    "is not stored with the job"
+)
+
+
+class _Folder(OwnFolder):
+    """The directory of an owner's cell. Other jobs see its files only once it has ended."""
+
+    @contextlib.contextmanager
+    def following(self, reads: Reads, texts: Iterable[str]) -> Iterator[None]:
+        """Prepare for the cell that runs in the block."""
+        with accesses.unobserved():
+            self._writes.expect(texts)
+        yield
+
+    def uses_of_project(self, uses: Mapping[str, FileUse], reads: Reads) -> dict[str, FileUse]:
+        """Return how the job depends on the projects."""
+        if self.tree.job.record.sweep:
+            return super().uses_of_project(uses, reads)
+        return {self.tree.move.to_submitter(path): use for path, use in uses.items()}
+
+
+class TreeWorkspace(Workspace):
+    """One attempt of an owner's job.
+
+    Parameters
+    ----------
+    parent : str or None
+        The id of the job that has submitted this one.
+    on_start : callable
+        Is called with the name of the job's place, once its tree exists.
+    """
+
+    copies: OwnerCopies
+
+    def __init__(
+        self, job: HostedJob, owners: OwnerFolder, parent: str | None, on_start: Callable[[str], None]
+    ) -> None:
+        super().__init__(job)
+        self._projects = owners.projects
+        self._own_name = self._name_of(str(self.folder))
+        self._top = self._name_of(os.path.normpath(self.folder / self.manifest.root)) or self._own_name
+        self._attempt = Attempt(owners, job.id or "", parent, self._swept())
+        self._on_start = on_start
+        self._has_returned = False
+        self._ending: Ending | None = None
+        self._direct: set[str] = set()  # the paths that Python has written, which may lead out of the tree
+
+    @property
+    def _is_reported(self) -> bool:
+        """Whether the job stores its files. The calls of a pool do not."""
+        return self.job.stores_all or not self.job.options.get("is_call")
+
+    def _name_of(self, path: str) -> str:
+        """Return a path relative to the projects, which is empty if it is not within them."""
+        inside = f"{self._projects}{os.sep}"
+        return path.removeprefix(inside) if path.startswith(inside) else ""
+
+    def _relative(self, names: Iterable[str]) -> list[str]:
+        return sorted(os.path.relpath(self._projects / name, self.folder) for name in names)
+
+    def _swept(self) -> SweptJob | None:
+        """Return the job's sweep, with names that are relative to the projects."""
+        swept = self.job.swept
+        if swept is None:
+            return None
+        option = swept.option.copy()
+        prefix = os.fsencode(f"{self._own_name}/")
+        option["leftovers"] = [each | {"name": prefix + each["name"]} for each in option["leftovers"]]
+        return dataclasses.replace(swept, option=option, is_beside_kernel=False, note=self._note_short)
+
+    def _note_short(self, text: str) -> None:
+        """Write a note of a sweep, with names that are relative to the job's directory."""
+        self.job.note(text.replace(f" {self._own_name}/", " ").removeprefix(f"{self._own_name}/"))
+
+    @contextlib.contextmanager
+    def _placed(self) -> Iterator[None]:
+        job = self.job
+        values = (each for each in job.remembered() if type(each) is dict and PLACE in each)
+        remembered = next((each[PLACE] for each in values), None)
+        with (
+            accesses.unobserved(),
+            _explained(f"create its own version of {self.folder}"),
+            self._attempt.turn(),
+            self.copies.lent(job.open_content, job.note),
+        ):
+            self._note_left()
+            self._tree = self._attempt.build(self._start, remembered)
+        self._earlier = set(self._tree.job.record.changes)
+        self.prefix = str(self._tree.job.tree)
+        own_move.set(self._tree.move)
+        try:
+            os.chdir(f"{self.prefix}{self.folder}")
+            self._on_start(self._tree.job.place.name)
+            yield
+        finally:
+            if not job.is_forked():
+                self._clean_up()
+
+    def _clean_up(self) -> None:
+        if self._ending is None:  # the job has not begun
+            self._leave()
+        # A full disk must not fail a job that has done its work.
+        with accesses.unobserved(), contextlib.suppress(OSError), self._attempt.turn():
+            discard(self._versions)
+            if self._ending is not None and not self._ending.problems:
+                self._attempt.clean_up(self._tree)
+
+    def _start(self) -> Start:
+        """Return the present files, and the job's own versions of those that were sent."""
+        copies = self.copies
+        needed = listing.folders_of(map(self._name_of, [*copies.paths(), f"{self.folder}/."]))
+        source = self._attempt.source()
+        entries = listing.Listing(self._projects, self._projects, needed, self._top).entries()
+        for name in map(self._name_of, copies.of_other_jobs()):
+            entries.pop(name, None)
+        for path, copy in copies.create_aside(self.job.open_content).items():
+            entries[self._name_of(path)] = Entry.of(copy)
+        if source != self._projects:
+            given = {*needed, *map(self._name_of, copies.paths())} & entries.keys()
+            own = {*needed, *map(self._name_of, copies.own_versions())} & entries.keys()
+            inherited = listing.Listing(self._projects, source, needed, self._top).entries()
+            entries = (
+                {name: entries[name] for name in given} | inherited | {name: entries[name] for name in own}
+            )
+        created = self._inputs()
+        return Start(dict(sorted(entries.items())), created | listing.folders_of(created))
+
+    def _watch(self) -> contextlib.AbstractContextManager[None]:
+        traces.current.set(None)  # its own files outlast an attempt
+        if self._is_reported:
+            self.job.report(WorkspaceReport(folder=os.fsencode(self.folder)))
+        if self.job.swept is not None:
+            # Earlier releases take a report without `found` for that of the written files.
+            self.job.report(WorkspaceReport(found=[], area=os.fsencode(self._attempt.area.path)))
+        return self._in_tree()
+
+    @contextlib.contextmanager
+    def _in_tree(self) -> Iterator[None]:
+        tree = self._tree
+        swept = self.job.swept
+        only_inserts = swept is not None and swept.option.get("only_inserts", False)
+        sharing = Sharing(tree, cell_only_inserts=only_inserts)
+        (tree.job.path / "failure").unlink(missing_ok=True)
+        writes = OwnerWrites(tree, tree.job.path / "failure", self._top, self._inputs())
+        is_cell = "lazy_content" in self.job.options
+        running.current.set(_Folder(tree, writes))
+        with (
+            descriptors.carried_over(tree, self._direct),
+            contextlib.nullcontext() if is_cell else programs.noting_uses(tree, self._direct),
+            noting_opened(tree),
+            patched(SWEEP_PATCHES),
+            accesses.watching_events(sharing.on_event),
+            accesses.watching(sharing.on_access),
+            accesses.watching_events(writes.on_event),
+            accesses.watching(writes.on_access),
+            accesses.watching(self._on_access),
+        ):
+            yield
+        self._has_returned = True
+        large = [name for name, entry in tree.entries.items() if entry.kind == "large"]
+        large = [name for name in large if name.startswith(f"{self._top}/")]
+        if large and writes.has_programs and not self.job.is_forked():
+            self.job.note(_LARGE.format(some(self._relative(large))))
+
+    def _inputs(self) -> set[str]:
+        """Return the names of the files that are there only because they were sent."""
+        return set(map(self._name_of, self.copies.created))
+
+    def _on_access(self, access: accesses.Access, path: str) -> None:
+        if access in ("write", "append") and len(self._direct) < MOST_FILES:
+            self._direct.add(path)
+
+    def _leave(self) -> Path:
+        """End the use of the tree. Return the directory that has the files of the `_ending`."""
+        tree = self._tree
+        has_succeeded = self._has_returned and not self.will_continue and not self._lacks_files()
+        with accesses.unobserved():
+            os.chdir(self.folder if self.folder.is_dir() else self._projects)
+            direct = filter(None, (self._name_of(os.path.realpath(path)) for path in list(self._direct)))
+            shared = {name: self._projects / name for name in direct}
+            try:
+                with self._attempt.turn():
+                    ending = self._attempt.leave(tree, has_succeeded=has_succeeded)
+                    self._ending = ending._replace(sources=shared | ending.sources)
+                    self._keep_versions(self._ending.sources)
+            except OSError as error:  # such as a full disk. The next job finishes for this one
+                self._ending = self._attempt.abandon(tree, error)
+                return tree.job.own
+        return self._versions
+
+    @property
+    def _versions(self) -> Path:
+        return self._tree.job.path / f"stored-{os.getpid()}"
+
+    def _keep_versions(self, sources: Mapping[str, Path]) -> None:
+        """Link the job's files into `_versions`, since other jobs may replace them during the upload."""
+        for name, source in sources.items():
+            if source.is_file():
+                copying.put(source, self._versions / name, may_link=True)
+        self.copies.note_left(_files_among(self._projects, sources))
+
+    def _finish(self, sought: dict[str, int]) -> None:
+        top = self._leave()
+        assert self._ending is not None
+        if self._is_reported and not self.job.rank:
+            self._report_found(self._found(), sought)
+            self._note_ending(self._ending)
+            self.job.report(self._stored_report(top, self._ending.sources))
+        if (self._tree.job.path / "failure").exists():
+            with _explained("keep its files"):
+                raise OSError("a file could not be copied before the job changed it")
+
+    def _found(self) -> Iterator[str]:
+        """Yield the files that the job used, and that an earlier job has left."""
+        for path in list(self.accesses.paths.unsent):
+            name = self._name_of(path)
+            entry = self._tree.entries.get(name)
+            if entry is not None and entry.is_file and name not in self._earlier:
+                yield path
+
+    def _note_ending(self, ending: Ending) -> None:
+        tree = self._tree
+        for text in tree.job.record.notes:
+            self._note_short(text)
+        used = {self._name_of(path) for path in list(self.accesses.paths.opened)}
+        groups = {
+            _SHARED_INPUT: tree.disturbed & used,
+            _SHARED_OUTPUT: tree.unkept if self._has_shared_outputs() else (),
+            _CONTESTED: ending.contested,
+        }
+        for text, names in groups.items():
+            if shown := list(filter(is_reported, self._relative(names))):
+                self.job.note(text.format(some(shown)))
+        for why, failed in names_by_reason(ending.problems).items():
+            shown = self._relative(failed)
+            self.job.note(f"later jobs may not find this job's version of {some(shown)} ({why})")
+
+    def _has_shared_outputs(self) -> bool:
+        return bool(self._tree.unkept) and self._tree.job.company.exists()
+
+    def _stored_report(self, top: Path, names: Iterable[str]) -> WorkspaceReport:
+        """Store the job's files from a version of the projects. Return the report of all its changes."""
+        folder = top / self._own_name
+        files = _files_among(top, names)
+        if files:
+            with contextlib.suppress(OSError):  # only names that begin with ".." need it
+                folder.mkdir(parents=True, exist_ok=True)
+        written = store_all(folder, files, self.job.store, is_only_way=True)
+        changes = self._tree.job.record.changes
+        removed = self._relative(name for name, change in changes.items() if change.kind == "removed")
+        created = self._relative(name for name, change in changes.items() if change.kind == "folder")
+        touched = {*removed, *(file.name for file in written)}
+        return WorkspaceReport(
+            written=list(map(list, written)),
+            removed=list(filter(is_reported, removed)),
+            created=list(filter(is_reported, created)),
+            sent={name: content for name, content in self.copies.sent_contents().items() if name in touched},
+            is_shared=self._has_shared_outputs(),
+        )
+
+
+def _files_among(top: Path, names: Iterable[str]) -> dict[str, os.stat_result]:
+    files = {}
+    for path in map(top.joinpath, names):
+        with contextlib.suppress(OSError):  # it has been removed
+            found = path.stat()
+            if stat.S_ISREG(found.st_mode):
+                files[str(path)] = found
+    return files
+
+
+@contextlib.contextmanager
+def _explained(action: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise TransportError(
+            f"the job could not {action}: {error}. Check that the worker's LAKESHORE_HOME has free space."
+        ) from error
