@@ -365,3 +365,25 @@ def test_pruning_frees_the_tree_of_a_killed_job(member):
     subprocess.run([*CLI, "prune", "--files", "--yes"], env=env, check=True)
     assert not list(home.rglob("killed.pt"))
     assert member.call("1") == 1
+
+
+@pytest.mark.long
+def test_a_cell_starts_again_with_a_file_that_was_not_sent(member):
+    (member.project / "big.bin").write_bytes(bytes(LARGE))
+    assert member.kernel.literal(f"{RUN}\nn = len(Path('nib.gib'[::-1]).read_bytes())", "n") == LARGE
+
+
+@pytest.mark.long
+def test_a_sweep_merges_its_rows_and_is_not_repeated(member):
+    cell = """n = 0
+assert not Path("model.txt").exists()
+Path("model.txt").write_text(str(n))
+with open("rows.txt", "a") as file:
+    file.write(f"{n}\\n")
+print(f"val_loss={n}")"""
+    n_before = len(member.queue.plane.invocations(limit=1000))
+    for _ in range(2):
+        member.kernel.ok(f"{RUN} --grid n=[1,2,3]\n{cell}", "%lakeshore load --allow-pickled")
+    assert len(member.queue.plane.invocations(limit=1000)) == n_before + 3
+    assert (member.project / "model.txt").read_text() == "1"
+    assert sorted(member.call("read('rows.txt')").split()) == ["1", "2", "3"]

@@ -234,6 +234,7 @@ class TreeWorkspace(Workspace):
                 with self._attempt.turn():
                     ending = self._attempt.leave(tree, has_succeeded=has_succeeded)
                     self._ending = ending._replace(sources=shared | ending.sources)
+                    descriptors.park(self._projects)
                     self._keep_versions(self._ending.sources)
             except OSError as error:  # such as a full disk. The next job finishes for this one
                 self._ending = self._attempt.abandon(tree, error)
