@@ -13,7 +13,7 @@ from typing import Final
 from lakeshore import daemon
 from lakeshore.base.retry import poll_until
 from lakeshore.cli import output
-from lakeshore.errors import DispatchError
+from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.notebook import detached_workers
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import open_plane
@@ -37,16 +37,18 @@ def detach(sharing: Sharing, arguments: Sequence[str]) -> None:
         If the workers exit, or other detached workers are running for the queue.
     """
     flags, environment, _ = daemon.parse(arguments)
-    words = [*sharing._replace(fair=flags.fair).flags(), *(word for word in arguments if word != "--fair")]
-    plane = (
-        open_plane(environment) if flags.file is None else daemon.open_file(flags.file, environment.namespace)
-    )
+    wanted = sharing._replace(fair=flags.fair).flags()
+    words = [*wanted, *(word for word in arguments if word != "--fair")]
+    if flags.file is None:
+        plane = open_plane(environment)
+    else:
+        plane = daemon.open_file(flags.file, environment.namespace)
     with contextlib.closing(plane):
         stop = f"lakeshore worker stop {shlex.quote(flags.queue)}"
         began = time.time()
         process = detached_workers.start(plane, flags.queue, root=None, allow_pickled=False, supervised=words)
         if process.record.started_at < began:
-            if process.sharing != sharing._replace(fair=flags.fair).flags():
+            if process.sharing != wanted:
                 raise DispatchError(
                     f"detached workers with other options are running for queue {flags.queue!r}. To replace "
                     f"them, first run: {stop}"
@@ -63,8 +65,11 @@ def _wait_until_up(plane: Plane, queue: str, process: detached_workers.DetachedP
     def is_over() -> bool:
         return not process.running or process.has_asked(plane.workers(queue))
 
-    if not poll_until(is_over, time.monotonic() + _START_SECONDS, _LOOK_SECONDS):
-        output.note(f"no worker has asked for a job within {_START_SECONDS:g} s")
+    try:
+        if not poll_until(is_over, time.monotonic() + _START_SECONDS, _LOOK_SECONDS):
+            output.note(f"no worker has asked for a job within {_START_SECONDS:g} s")
+    except PlaneUnavailable:
+        output.note("the store or control plane is unavailable, so the workers are waiting for it")
     if not process.running:
         raise DispatchError(
             f"the workers have exited: {record.last_output(process.log)[-1]} (see {process.log})"

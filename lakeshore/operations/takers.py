@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from lakeshore.operations.status import is_present
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.default import agent_url
 from lakeshore.planes.hosted import Destination
 from lakeshore.planes.personal import allows_personal_workers, member_of, own_worker_advice, owner_of_worker
 from lakeshore.planes.requirements import worker_advice
@@ -32,8 +33,9 @@ class Takers(NamedTuple):
 
     @classmethod
     def of(cls, plane: Plane, queue: str, owner: str | None) -> Takers:
-        """Ask a plane for the takers. Only a control plane has personal workers."""
-        return cls.among(() if capabilities(plane).remote is None else plane.workers(queue), owner)
+        """Ask a plane for the takers. Only a control plane has personal workers, unless it is an agent."""
+        has_members = capabilities(plane).remote is not None and agent_url(plane) is None
+        return cls.among(plane.workers(queue) if has_members else (), owner)
 
     def include(self, worker_id: str) -> bool:
         """Return whether a worker takes the owner's jobs."""

@@ -98,9 +98,9 @@ class Why:
     cause : str
         One of ``waits`` (for a dependency), ``paused``, ``later``, ``retry``, ``limit``, ``rate``,
         ``no_worker``, ``own_workers`` (the job needs its owner's workers, which are not running),
-        ``turn`` (the workers are busy with other jobs), ``gpu`` (something else uses their
-        GPUs), ``running``, ``space`` (its result waits for disk space) and ``lost`` (the job's worker is
-        gone), or the state of a finished job.
+        ``turn`` (the workers are busy with other jobs), ``gpu`` (something else uses their GPUs),
+        ``running``, ``space`` (its result waits for disk space) and ``lost`` (the job's worker is gone), or
+        the state of a finished job.
     text : str
         The cause as a sentence.
     command : str
@@ -211,9 +211,10 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
                 text += ", while it was waiting for disk space"
         else:
             text += "gone"
-        if tie := own_workers.absence_of(plane, row, Takers.of(plane, row["queue"], row.get("owner"))):
+        takers = Takers.of(plane, row["queue"], row.get("owner"))
+        if tie := own_workers.absence_of(plane, row, takers):
             return Why("lost", f"{text}, and {tie}")
-        if _is_served(plane, row) or host_of(plane).worker_note(row["queue"]) is not None:
+        if _is_served(plane, row, takers) or host_of(plane).worker_note(row["queue"]) is not None:
             return Why("lost", f"{text}. Another worker will run the job again")
         text += ", and no other worker is available"
         return _needing_worker(plane, "lost", text, row["queue"])
@@ -323,7 +324,7 @@ def _of_queued(plane: Plane, row: Mapping[str, Any], takers: Takers) -> Iterator
     note = host_of(plane).worker_note(queue)
     if note is not None and note.is_stuck:
         yield Why("no_worker", note.text)
-    if note is None and not _is_served(plane, row):
+    if note is None and not _is_served(plane, row, takers):
         text = (
             f"no worker of queue {queue!r} accepts this job. Workers that a notebook started automatically "
             "only run cells from that notebook's Python environment. Workers that stop when the notebook's "
@@ -456,8 +457,7 @@ def _serving(plane: Plane, queue: str) -> Iterator[str]:
             yield holder
 
 
-def _is_served(plane: Plane, row: Mapping[str, Any]) -> bool:
+def _is_served(plane: Plane, row: Mapping[str, Any], takers: Takers) -> bool:
     """Return whether any worker of the job's queue would accept the job."""
-    takers = Takers.of(plane, row["queue"], row.get("owner"))
     serving = filter(takers.include, _serving(plane, row["queue"]))
     return any(capabilities(plane).would_take(id, row["id"]) for id in serving)

@@ -9,6 +9,7 @@ import pytest
 from released import stores
 from released.releases import unpacked
 from support.team import Lab
+from support.waiting import wait_until
 
 from lakeshore import Dispatch, Submission, thunk
 from lakeshore.planes.owners import user_of
@@ -77,3 +78,18 @@ def test_a_released_store_takes_owners_and_its_own_jobs_have_none(folder, restor
         assert store.claim("lab", "w", kind="fair").owner == "a"
         after = [(row["id"], row["state"], row.get("owner")) for row in store.invocations(limit=10_000)]
     assert before and after == [("owned", "running", "a"), *before]
+
+
+def test_workers_and_clients_of_0_5_work_beside_personal_workers(lab):
+    release = {"PYTHONPATH": str(unpacked("6808327e", lab.home("release"), "lakeshore"))}
+    lab.start("service", "worker", "start", "--queue", "gpu", "--allow-pickled", "--fair", env=release)
+    lab.start("a", "worker", "start", "gpu", "--fair")
+    wait_until(lambda: len(lab.plane("b").workers()) == 2, 120)
+    client = """import lakeshore, os
+q = lakeshore.SyncQueue("gpu")
+print(q.result(q.submit(lakeshore.thunk(lambda: os.environ["USER"])), timeout=200), len(q.workers()))"""
+    for name, account in (("a", b"a"), ("b", b"service")):
+        for version in (release, {}):
+            env = os.environ | lab.env(name) | version
+            printed = subprocess.check_output([sys.executable, "-c", client], env=env, cwd=lab.home(name))
+            assert printed.split() == [account, b"2"]

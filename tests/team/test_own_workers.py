@@ -150,7 +150,7 @@ def test_personal_and_shared_workers_take_turns_although_they_are_killed(lab, se
 @pytest.mark.long
 def test_a_server_of_the_last_release_is_named_as_the_obstacle(tmp_path, home, monkeypatch):
     with contextlib.closing(Lab(tmp_path, monkeypatch)) as lab:
-        lab.serve(env={"PYTHONPATH": str(unpacked("6808327e", tmp_path / "release", "lakeshore"))})
+        lab.serve(env={"PYTHONPATH": str(unpacked("6808327e", lab.home("release"), "lakeshore"))})
         for detach in ([], ["--detach"]):
             refused = lab.shell("alice", "worker", "start", "gpu", *detach)
             assert refused.returncode and "upgrade" in refused.stderr
