@@ -171,6 +171,8 @@ class Manifest:
         Whether the submitter's directory finds a file under any spelling, as that of a Mac does.
     discarded : dict
         What the user has discarded of the files that came back from a control plane.
+    in_place : dict
+        The fields of a `lakeshore.shipping.linked_data.Link` for each path that the worker can read itself.
     """
 
     files: dict[str, SentFile] = field(default_factory=dict)
@@ -188,6 +190,7 @@ class Manifest:
     ignores_case: bool = False
     links: dict[str, str] = field(default_factory=dict)
     discarded: dict[str, Discarded] = field(default_factory=dict)
+    in_place: dict[str, Sequence[Any]] = field(default_factory=dict)
 
     @classmethod
     def read(cls, option: Option, open_content: OpenContent) -> Self:
@@ -213,6 +216,7 @@ class Manifest:
             ignores_case=stored.get("ignores_case", False),
             links=stored.get("links", {}),
             discarded={name: Discarded(*fields) for name, fields in stored.get("discarded", {}).items()},
+            in_place=stored.get("in_place", {}),
         )
 
     def packed(self) -> bytes:
@@ -235,6 +239,7 @@ class Manifest:
             "ignores_case": self.ignores_case,
             "links": self.links,
             "discarded": {name: list(each) for name, each in self.discarded.items()},
+            "in_place": self.in_place,
         }
         stored |= {key: value for key, value in optional.items() if value and value != "."}
         return wire.pack(stored, limit=2 * JOB_BYTES)
@@ -265,6 +270,7 @@ class Manifest:
             ignores_case=self.ignores_case,
             links=self.links | later.links,
             discarded=self.discarded,
+            in_place=self.in_place | later.in_place,
         )
 
 
