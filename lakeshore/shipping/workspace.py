@@ -136,6 +136,7 @@ class Workspace:
         self.prefix = ""
         self.will_continue = False
         self.manifest, self._import_owner = _read(job)
+        self._adapt_manifest()
         self._state = job.root / STATE
         self._state.mkdir(exist_ok=True)
         changed = traces.changed_copies(job.remembered())
@@ -149,6 +150,9 @@ class Workspace:
         )
         self._own: JobFolder | None = None
         self._tracer: Tracer | None = None
+
+    def _adapt_manifest(self) -> None:
+        """Remove the entries that `copies` must not provide."""
 
     @contextlib.contextmanager
     def provided(self) -> Iterator[MoveCall]:

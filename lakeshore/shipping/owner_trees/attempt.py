@@ -27,10 +27,11 @@ from lakeshore.shipping.owner_trees.tree import OwnerTree, PlacedJob
 
 
 class Start(NamedTuple):
-    """The entries that a job would start with, and the names of those that were sent with it."""
+    """The entries that a job would start with, the names of those that were sent, and its links to data."""
 
     entries: dict[str, Entry]
     sent: set[str]
+    links: dict[str, Entry]
 
 
 class Ending(NamedTuple):
@@ -97,6 +98,7 @@ class Attempt:
         job = self._placed(job, remembered)
         present = start()
         baseline = _renewed(job, present) if self._swept is None else _of_sweep(job, present)
+        job.record.sent |= present.links  # not in the baseline, which the jobs of a sweep share
         if self._swept is not None and job.record.state == "new":
             job.record.undone = _undone(self._swept, OwnerTree(job, baseline).entries)
         tree = OwnerTree(job, baseline)

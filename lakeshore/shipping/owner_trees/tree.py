@@ -12,8 +12,9 @@ from lakeshore.shipping.own_folders.appends import Use
 from lakeshore.shipping.own_folders.baseline import Baseline, Entry
 from lakeshore.shipping.own_folders.layout import Area, Change, JobFolder, Record, read_data, write_data
 from lakeshore.shipping.own_folders.tree import Tree
+from lakeshore.shipping.owner_trees.in_place import without_covered
 from lakeshore.shipping.placed_files import adopt_written
-from lakeshore.shipping.returned import free_name
+from lakeshore.shipping.returned import free_name, state_of
 from lakeshore.tracking.accesses import OWN_TREE
 
 
@@ -89,6 +90,7 @@ class OwnerTree(Tree):
 
     def __init__(self, job: PlacedJob, baseline: Baseline) -> None:
         super().__init__(job, baseline)
+        self.entries = without_covered(self.entries)
         self.opened: set[str] | None = None
         self.disturbed: set[str] = set()
 
@@ -109,6 +111,14 @@ class OwnerTree(Tree):
                 shared.rename(free_name(shared))
                 copying.put(Path(self.baseline.source_of(entry)), shared)
         super().link_to_project(name, use)
+
+    def is_linked(self, name: str) -> bool:
+        """Return whether a file is still a link, to the project's or to data that the job reads in place."""
+        entry = self.entries.get(name)
+        if entry is not None and entry.kind == "symlink" and name in self.job.record.sent:
+            path = self.job.own / name
+            return state_of(path) == entry.source and path.is_file()
+        return super().is_linked(name)
 
     def _parents(self) -> Iterator[tuple[Path, Path]]:
         return iter(())  # no relative path of a submitter leads out of the projects

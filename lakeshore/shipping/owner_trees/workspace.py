@@ -24,9 +24,10 @@ from lakeshore.shipping.own_folders.paths import SWEEP_PATCHES, own_move
 from lakeshore.shipping.own_folders.running import OwnFolder, SweptJob
 from lakeshore.shipping.own_folders.sharing import Sharing
 from lakeshore.shipping.owner_copies import OwnerCopies
-from lakeshore.shipping.owner_trees import descriptors, listing, programs
+from lakeshore.shipping.owner_trees import descriptors, in_place, listing, programs
 from lakeshore.shipping.owner_trees.attempt import Attempt, Ending, Start
 from lakeshore.shipping.owner_trees.links import OwnerWrites, noting_opened
+from lakeshore.shipping.owner_trees.places import NearTreeMove
 from lakeshore.shipping.returned import names_by_reason
 from lakeshore.shipping.workspace import HostedJob, Workspace
 from lakeshore.shipping.written_files import is_reported, store_all
@@ -96,6 +97,10 @@ class TreeWorkspace(Workspace):
         self._has_returned = False
         self._ending: Ending | None = None
         self._direct: set[str] = set()  # the paths that Python has written, which may lead out of the tree
+
+    def _adapt_manifest(self) -> None:
+        is_near = self.job.move is NearTreeMove
+        self._links = in_place.take_links(self.manifest, self.job.note, is_near=is_near)
 
     @property
     def _is_reported(self) -> bool:
@@ -175,7 +180,10 @@ class TreeWorkspace(Workspace):
                 {name: entries[name] for name in given} | inherited | {name: entries[name] for name in own}
             )
         created = self._inputs()
-        return Start(dict(sorted(entries.items())), created | listing.folders_of(created))
+        links = {os.path.normpath(f"{self._own_name}/{name}"): link for name, link in self._links.items()}
+        linked = in_place.entries_for(links, entries, self.job.note)
+        folders = listing.folders_of([*created, *linked])
+        return Start(dict(sorted(entries.items())), created | folders, linked)
 
     def _watch(self) -> contextlib.AbstractContextManager[None]:
         traces.current.set(None)  # its own files outlast an attempt
