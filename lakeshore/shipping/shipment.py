@@ -8,8 +8,10 @@ from which `lakeshore.shipping.workspace` provides them on the worker.
 from __future__ import annotations
 
 import copy
+import functools
 import os
 import posixpath
+import sys
 import time
 from collections.abc import Iterable, Sequence
 from itertools import filterfalse
@@ -23,6 +25,7 @@ from lakeshore.planes.contract import Plane
 from lakeshore.shipping.file_choice import Choice, FileChooser, relative_to
 from lakeshore.shipping.file_versions import LocalFile, read_file
 from lakeshore.shipping.hidden import INCLUDE_FILE, HiddenFiles, is_hidden
+from lakeshore.shipping.linked_data import LinkChooser, add_links
 from lakeshore.shipping.manifest import (
     FILE_BYTES,
     HIDDEN,
@@ -137,6 +140,10 @@ class Shipment:
         self._hidden = HiddenFiles(folder, excludes_any=self._is_uploaded)
         search = PathSearch(folder, self._hidden, self._limits.n_files)
         self._chooser = FileChooser(search, self._wanted, history, self._is_notebook, self._is_uploaded)
+        self._links: LinkChooser | None = None
+        accounts = getattr(standby, "accounts", None)  # pip may have replaced the files of an older process
+        if accounts is not None and hasattr(Manifest, "in_place") and sys.platform == "linux":
+            self._links = LinkChooser(folder, self._hidden, accounts, Returned(folder).results)
         self._earlier = Manifest()  # what the job gets from the shipment that this one continues
         mentions = Mentions(folder, has_packages=standby is None, is_separate=self._is_notebook)
         mentions.add_values(values)
@@ -161,6 +168,7 @@ class Shipment:
             return None
         more = copy.copy(self)
         more._chooser = self._chooser.continued()
+        more._links = None if self._links is None else self._links.continued()
         more._earlier = self.manifest
         more._collect(mentions, has_project=False)
         if more.manifest.is_empty:
@@ -175,6 +183,10 @@ class Shipment:
         named = self._chooser.choose(mentions)
         self.manifest.root = named.root
         self.manifest.links = named.links
+        links = {}
+        if self._links is not None:
+            is_on_the_way = functools.partial(self._is_on_the_way, named)
+            links = self._links.choose(named, self._limits.n_files, is_on_the_way)
         for name in sorted(named.files, key=lambda name: (self._size(name), name)):
             if not self._take([name], self._limits):
                 self._leave(name, self.too_large)
@@ -201,6 +213,7 @@ class Shipment:
                 name for name in sorted(named.folders - complete) if self._is_partial(name, named)
             ]
         self._read_files()
+        add_links(self.manifest, links)
 
     @property
     def too_large(self) -> str:
@@ -222,7 +235,10 @@ class Shipment:
             return 0
 
     def _has(self, name: str) -> bool:
-        return name in self._sizes or name in self._earlier.files
+        return name in self._sizes or name in self._earlier.files or self._is_linked(name)
+
+    def _is_linked(self, name: str) -> bool:
+        return self._links is not None and self._links.covers(name)
 
     def _has_file_in(self, folder: str) -> bool:
         return any(name.startswith(f"{folder}/") for name in self._sizes)
@@ -231,16 +247,21 @@ class Shipment:
         """Add the directories and patterns that fit, smallest first. Return the directories they cover."""
         complete: set[str] = set()
         for group in sorted(named.groups, key=lambda group: (len(named.groups[group]), group)):
+            if self._is_linked(group):
+                continue
             names = named.groups[group]
             is_folder = group in named.folders
-            # In Path("data") / "a.csv", the directory is only named on the way to the file.
-            is_on_the_way = is_folder and not self._wanted.needs_all_of(group) and named.has_part_of(group)
+            is_on_the_way = self._is_on_the_way(named, group)
             if self._take(names, self._modest if is_on_the_way else self._limits):
                 start = group if is_folder else posixpath.dirname(group.partition("*")[0])
                 complete.update(folder or "." for folder in (start, *map(posixpath.dirname, names)))
             elif not is_on_the_way:
                 self._leave(group, self.too_large)
         return complete
+
+    def _is_on_the_way(self, named: Choice, group: str) -> bool:
+        """Return whether a directory is only named on the way to a file, as in ``Path("data") / "a.csv"``."""
+        return group in named.folders and not self._wanted.needs_all_of(group) and named.has_part_of(group)
 
     def _take(self, names: list[str], limits: _Limits) -> bool:
         """Add all of these files, or none of them if they exceed a limit."""
@@ -397,7 +418,7 @@ class Shipment:
     def identity(self) -> SentFiles:
         """Return what tells whether a later shipment has the same files and modules."""
         manifest = self.manifest
-        files = self._contents()
+        files = ({} if self._links is None else self._links.versions) | self._contents()
         modules = {module.file for module in manifest.modules.values()}
         unnamed = {name: "" for name in (*manifest.listed, *manifest.unlisted) if name not in modules}
         for name in manifest.unnamed:

@@ -18,6 +18,7 @@ from lakeshore.planes.own_jobs import OwnWorkers
 from lakeshore.planes.owners import user_of
 from lakeshore.planes.workers import is_gone, local_pid
 from lakeshore.shipping.manifest import MODEST_FILES, MOST_BYTES, MOST_FILES
+from lakeshore.shipping.readers import Account, accounts_of
 
 
 class StandbyLimits(NamedTuple):
@@ -28,6 +29,8 @@ class StandbyLimits(NamedTuple):
     condition: str = ""
     has_own_workers: bool = False
     """Whether the job is for the personal workers of its owner."""
+    accounts: frozenset[Account] | None = None
+    """Those of the workers, if they are known. It is None if they cannot follow links to data."""
 
     def own_workers(self, *, has_left_files: bool) -> OwnWorkers | None:
         """Return a job's option ``own_workers``, given whether these limits have made it leave out files."""
@@ -76,7 +79,10 @@ def limits_for(plane: Plane, queue: str | None, folder: Path) -> StandbyLimits:
     room_bytes = cast(Any, plane)._client.request("content", protocol.CONTENT).body["limit"] // 2
     if room_bytes < limits.total_bytes:
         limits = StandbyLimits(limits.n_files, room_bytes, "which is half of the server's --max-content")
-    return limits._replace(has_own_workers=has_own_workers)
+    accounts: frozenset[Account] | None = frozenset()
+    if workers and not has_own_workers:  # unknown workers may take over from a member's own
+        accounts = accounts_of(workers) or None
+    return limits._replace(has_own_workers=has_own_workers, accounts=accounts)
 
 
 def _takers_among(workers: list[WorkerRow], owner: str | None) -> tuple[list[WorkerRow], bool]:

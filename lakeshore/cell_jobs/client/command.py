@@ -194,6 +194,8 @@ class Run:
             wanted.add(resend.lacked_paths(StoredFacts.of(plane, last_job)))
         may_retry = options.retries != 0
         job_options = JobOptions(options.env, may_retry, is_hosted, is_automatic, wanted=wanted)
+        if hasattr(JobOptions, "shares_files"):  # pip may have replaced the files of an older process
+            job_options = job_options._replace(shares_files=options.share_files)
         source = body if is_automatic else f"{header}\n{body}"
         place = origin(shell, number=number, source=source)
         place["account"] = account_id()

@@ -73,6 +73,8 @@ class JobOptions(NamedTuple):
         Spare variables to leave out.
     wanted : Wanted or None
         The files that the cell's earlier jobs have lacked on a host.
+    shares_files : bool
+        Whether it is one of a sweep whose jobs share a directory, which must not have links to other data.
     """
 
     allowed: Collection[str] = ()
@@ -81,6 +83,7 @@ class JobOptions(NamedTuple):
     is_automatic: bool = False
     without: frozenset[str] = frozenset()
     wanted: Wanted | None = None
+    shares_files: bool = False
 
 
 class KernelVariable(Exception):
@@ -224,7 +227,10 @@ def collect(
         if options.is_hosted:
             shipment = ship(plane=plane)
         else:
-            shipment = ship(standby=limits_for(plane, job_inputs.link.queue, Path.cwd()))
+            limits = limits_for(plane, job_inputs.link.queue, Path.cwd())
+            if options.shares_files and hasattr(limits, "accounts"):  # pip may have replaced older files
+                limits = limits._replace(accounts=None)
+            shipment = ship(standby=limits)
         identity["shipment"] = shipment.identity()
         own.ship(shipment, identity)
     if not (options.is_hosted or job_inputs.link.is_local):
