@@ -13,10 +13,9 @@ from lakeshore.errors import LakeshoreError
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.file_checks import CHECK_SECONDS
 from lakeshore.planes.health import Finding
-from lakeshore.planes.sqlite.backup_blobs import RestoredBlobs
 from lakeshore.planes.store.jobs import Store
 from lakeshore.server.blobs import blob_store_at
-from lakeshore.server.file_backups import FileBackup
+from lakeshore.server.file_backups import FileBackup, restored_blobs
 from lakeshore.server.missing_files import check_files, is_in
 from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.server.storage_place import find_place
@@ -52,7 +51,7 @@ def _findings(store: Store) -> list[Finding]:
     place = find_place(store)
     if place is None:
         return []
-    if RestoredBlobs(store).exist():
+    if restored_blobs(store):
         found = "this store is a backup, and still contains the files of its jobs"
         return [Finding("files", "note", found, "start a server, which moves them to its storage")]
     # The storage of PostgreSQL's servers may be on another machine.

@@ -9,15 +9,17 @@ import logging
 import os
 import re
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from lakeshore.planes.files import JOBS
-from lakeshore.planes.sqlite.backup_blobs import BlobWriter, RestoredBlobs, writing_blobs
+from lakeshore.planes.sqlite.backup_blobs import BLOB_PREFIX, BlobWriter, writing_blobs
+from lakeshore.planes.store.engine import RESERVED, Row, Transaction
 from lakeshore.planes.store.jobs import Store
 from lakeshore.server.blobs import BlobStore, ObjectKey, blob_store_at
 from lakeshore.server.missing_files import check_files, is_in
-from lakeshore.server.namespaces import NamespaceStore
+from lakeshore.server.namespaces import NamespaceStore, SystemStore
 from lakeshore.server.storage_place import find_place
 from lakeshore.server.tokens import EVERYWHERE, Tokens
 
@@ -63,7 +65,7 @@ class FileBackup:
         self._n_bytes = 0
         self._show: Callable[[int], object] = int
         place = find_place(engine, storage)
-        if place is None or (RestoredBlobs(engine).exist() and not os.access(place.location, os.F_OK)):
+        if place is None or (restored_blobs(engine) and not os.access(place.location, os.F_OK)):
             return
         if not is_wanted:
             self.omission = "--without-files was given"
@@ -141,21 +143,44 @@ def _read_key(blobs: BlobStore, name: str) -> _Key | None:
     return None
 
 
+def restored_blobs(engine: Store) -> list[Row]:
+    """Return the journal of each blob that a store has because it is a restored backup, by name."""
+    bounds = {"notes": RESERVED, "low": f"{BLOB_PREFIX}-", "high": f"{BLOB_PREFIX}."}  # "." follows "-"
+    return sorted(engine._read(lambda tx: tx.rows("notes_between", bounds)), key=lambda journal: journal.stem)
+
+
 def restore_files(engine: Store, blobs: BlobStore) -> None:
     """Move the files of a restored backup from the store to the storage. It is safe to repeat this.
 
     A key that the storage still has stays as it is, since it may be newer than the backup.
     """
-    restored = RestoredBlobs(engine)
     _log.warning("the store is a restored backup, so its files are being copied to the storage")
-    for name in filter(_BLOB.fullmatch, restored.names()):  # in each namespace, "contents" precedes "keys"
-        if not _is_intact(blobs, name):
+    journals = restored_blobs(engine)
+    for journal in journals:  # in each namespace, "contents" precedes "keys"
+        name = journal.stem
+        if _BLOB.fullmatch(name) and not _is_intact(blobs, name):
             with blobs.scratch() as draft:
                 with draft.open("wb") as file:
-                    file.writelines(restored.parts(name))
-                blobs.put(name, draft)
-    restored.drop()
+                    file.writelines(_parts_of(engine, name))
+                # Another server that has started at the same time may have finished, and dropped the rest.
+                if not _is_intact(blobs, name):
+                    blobs.put(name, draft)
+    for journal in journals:
+        engine._write(partial(_drop, journal), durable=False)
     engine.compact()
+
+
+def _parts_of(engine: Store, name: str) -> Iterator[bytes]:
+    rows = SystemStore(engine)
+    cursor = -1
+    while frames := rows.next_frames(f"{BLOB_PREFIX}-{name}", cursor)[0]:
+        cursor = frames[-1][0]
+        yield from (body for _, body in frames)
+
+
+def _drop(journal: Row, tx: Transaction) -> None:
+    tx.rows("prune_topic_frames", {"jid": journal.jid})
+    tx.rows("drop_note", {"jid": journal.jid})
 
 
 def _is_intact(blobs: BlobStore, name: str) -> bool:

@@ -57,6 +57,7 @@ from lakeshore.server.blobs import (
 )
 from lakeshore.server.context import PRODUCERS, Call, Routes, ServerContext, serves
 from lakeshore.server.fields import Field, Fields, choice, flag, invocation_id, text, whole
+from lakeshore.server.file_backups import restore_files, restored_blobs
 from lakeshore.server.file_notes import FileNotes
 from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json
 from lakeshore.server.namespaces import SystemStore
@@ -241,14 +242,9 @@ class FileRoutes(Routes):
     def _restore(self) -> None:
         """Put the files of a restored backup into the storage, before any request looks for them."""
         engine = self._context.engine
-        if engine.path is None:  # only SQLite has such backups
-            return
-        from lakeshore.planes.sqlite.backup_blobs import RestoredBlobs
-        from lakeshore.server.file_backups import restore_files
-
         is_restored = False
         with contextlib.suppress(DispatchError):  # each request reports an unavailable store itself
-            is_restored = RestoredBlobs(engine).exist()
+            is_restored = bool(restored_blobs(engine))
         if not is_restored:
             return
         try:

@@ -148,5 +148,6 @@ def test_earlier_servers_and_the_placeholders_of_earlier_clients(tmp_path, lab):
         assert "older version" in kernel.run(TRAIN).text
         assert earlier.shell("admin", "prune", "--older-than", "0s").stdout.startswith("0 jobs deleted")
         assert "with 1 stored file" in earlier.shell("server", "backup", str(tmp_path / "backup")).stdout
+        assert earlier.start("server", "ls", "--plane", str(tmp_path / "backup"), env=release).wait() == 0
         assert kernel.literal(READ) == N_BYTES
         assert earlier.shell("admin", "prune", "--older-than", "0s").stdout.startswith("1 job deleted")

@@ -18,24 +18,14 @@ SELECT start, body FROM content_piece WHERE ns = :ns AND name = :name ORDER BY s
 -- name: mark_received
 UPDATE content SET received = size, stored = 1 WHERE ns = :ns AND name = :name;
 
--- name: create_blobs
--- The files of a server's storage; see planes/sqlite/backup_blobs.py.
-CREATE TABLE IF NOT EXISTS lakeshore_backup_blob (name TEXT, n INTEGER, body BLOB, PRIMARY KEY (name, n));
-
--- name: has_blobs
-SELECT 1 FROM sqlite_schema WHERE name = 'lakeshore_backup_blob';
-
 -- name: drop_blob
-DELETE FROM lakeshore_backup_blob WHERE name = :name;
+-- A file of a server's storage; see planes/sqlite/backup_blobs.py.
+DELETE FROM frame WHERE jid IN (SELECT jid FROM journal WHERE ns = :ns AND id = :id);
+DELETE FROM journal WHERE ns = :ns AND id = :id;
+
+-- name: open_blob
+INSERT INTO journal (ns, id, stem, posted_at) VALUES (:ns, :id, :stem, :until);
 
 -- name: put_blob_part
-INSERT INTO lakeshore_backup_blob VALUES (:name, :n, :body);
-
--- name: blob_names
-SELECT DISTINCT name FROM lakeshore_backup_blob ORDER BY name;
-
--- name: blob_part
-SELECT body FROM lakeshore_backup_blob WHERE name = :name AND n = :n;
-
--- name: drop_blobs
-DROP TABLE IF EXISTS lakeshore_backup_blob;
+INSERT INTO frame (jid, seq, body) VALUES (:jid, :seq, :body);
+UPDATE journal SET next_seq = :seq + 1 WHERE jid = :jid;

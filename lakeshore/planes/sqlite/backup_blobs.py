@@ -1,21 +1,27 @@
-"""The table in which a backup has the blobs of a server's storage, so that the backup is a single file.
+"""Store the blobs of a server's storage in a backup, so that the backup is a single file.
 
-The table is no part of the schema. Earlier releases take it for that of another program, and leave it alone.
+Each blob is a journal in `RESERVED`, whose ``stem`` is the blob's name. That needs no new table, so earlier
+releases can open the backup, and `migrate` moves the blobs with the rest.
 """
 
 from __future__ import annotations
 
 import contextlib
-import itertools
+import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, cast
+from typing import Final
 
 import apsw
 
-from lakeshore.planes.sqlite.connection import Connection, sync_fully
+from lakeshore.planes.contract import LONGEST_SPAN
+from lakeshore.planes.sqlite.connection import sync_fully
 from lakeshore.planes.store import engine
-from lakeshore.planes.store.base import StoreBase
+
+BLOB_PREFIX: Final = "backup-blob"
+"""The id of a blob's journal is this, a hyphen and the name."""
+_FRAME_BYTES: Final = 64 * 1024
+"""SQLite reads a whole frame to compare its key, so large frames are slow."""
 
 
 class BlobWriter:
@@ -27,11 +33,17 @@ class BlobWriter:
 
     def put(self, name: str, parts: Iterable[bytes]) -> None:
         """Store a blob. If `parts` raises, the draft stays as it was."""
+        journal = {"ns": engine.RESERVED, "id": f"{BLOB_PREFIX}-{name}"}
+        starts = ((part, start) for part in parts for start in range(0, len(part), _FRAME_BYTES))
         with self._raw:
-            self._raw.execute(self._sql["create_blobs"])
-            self._raw.execute(self._sql["drop_blob"], {"name": name})
-            for n, body in enumerate(itertools.chain([b""], parts)):  # an empty blob needs a row too
-                self._raw.execute(self._sql["put_blob_part"], {"name": name, "n": n, "body": body})
+            self._raw.execute(self._sql["drop_blob"], journal)
+            self._raw.execute(
+                self._sql["open_blob"], {**journal, "stem": name, "until": time.time() + LONGEST_SPAN}
+            )
+            jid = self._raw.last_insert_rowid()
+            for seq, (part, start) in enumerate(starts):
+                frame = {"jid": jid, "seq": seq, "body": part[start : start + _FRAME_BYTES]}
+                self._raw.execute(self._sql["put_blob_part"], frame)
 
 
 @contextlib.contextmanager
@@ -41,36 +53,3 @@ def writing_blobs(draft: Path) -> Iterator[BlobWriter]:
         sync_fully(raw)
         with raw:
             yield BlobWriter(raw)
-
-
-class RestoredBlobs:
-    """The blobs in a SQLite store that is a restored backup."""
-
-    def __init__(self, store: StoreBase) -> None:
-        self._store = store
-        self._sql = engine.load("sqlite_backup.sql")
-
-    def _run(self, tx: engine.Transaction, statement: str, params: dict[str, Any]) -> list[Any]:
-        return cast(Connection, tx).execute(self._sql[statement], params).fetchall()
-
-    def _column(self, statement: str, params: dict[str, Any]) -> list[Any]:
-        return [row[0] for row in self._store._read(lambda tx: self._run(tx, statement, params))]
-
-    def exist(self) -> bool:
-        """Return whether the store has any."""
-        return self._store.path is not None and bool(self._column("has_blobs", {}))
-
-    def names(self) -> list[str]:
-        """Return their names in alphabetical order."""
-        return self._column("blob_names", {})
-
-    def parts(self, name: str) -> Iterator[bytes]:
-        """Yield the bytes of a blob."""
-        n = 0
-        while bodies := self._column("blob_part", {"name": name, "n": n}):
-            yield bodies[0]
-            n += 1
-
-    def drop(self) -> None:
-        """Delete all blobs."""
-        self._store._write(lambda tx: self._run(tx, "drop_blobs", {}))
