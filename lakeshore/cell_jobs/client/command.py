@@ -194,8 +194,9 @@ class Run:
             wanted.add(resend.lacked_paths(StoredFacts.of(plane, last_job)))
         may_retry = options.retries != 0
         job_options = JobOptions(options.env, may_retry, is_hosted, is_automatic, wanted=wanted)
-        if hasattr(JobOptions, "shares_files"):  # pip may have replaced the files of an older process
-            job_options = job_options._replace(shares_files=options.share_files)
+        # The options of `auto` have no flags of sweeps, and pip may have replaced an older process's files.
+        if getattr(options, "share_files", False) and hasattr(JobOptions, "shares_files"):
+            job_options = job_options._replace(shares_files=True)
         source = body if is_automatic else f"{header}\n{body}"
         place = origin(shell, number=number, source=source)
         place["account"] = account_id()
