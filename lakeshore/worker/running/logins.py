@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 
 from lakeshore import settings
 from lakeshore.base import posix
+from lakeshore.base.file_version import FileVersion
 from lakeshore.base.patching import tolerating
 from lakeshore.base.processes.identity import exists
 from lakeshore.base.text import some
@@ -41,6 +42,8 @@ _LOGINS: Final = re.compile(r"token|auth|login|\.(conf|cfg)$|(config|hosts|setti
 
 
 class _Version(NamedTuple):
+    """The parts of a `FileVersion` that outlast a reboot."""
+
     inode: int
     size_bytes: int
     modified_ns: int
@@ -154,7 +157,7 @@ class Logins:
                         if is_near and entry.path != str(self._ours):
                             waiting.append(f"{name}/")
                     elif _may_have_login(name, found := entry.stat()):
-                        yield name, _Version(found.st_ino, found.st_size, found.st_mtime_ns)
+                        yield name, _Version(found.st_ino, *FileVersion.of(found).portable)
 
 
 def _entries(folder: Path, *, is_home: bool) -> list[os.DirEntry[str]]:
