@@ -162,6 +162,15 @@ def test_what_cannot_be_fetched_is_explained(lab, kernel, project):
     assert "is queued" in str(kernel.run("%lakeshore fetch queued"))
 
 
+def test_the_files_of_an_earlier_job_are_not_those_of_a_running_cell(lab, kernel, project):
+    job = start(kernel, 'Path("earlier.pt").write_bytes(bytes(2**21))\nsignal("ready")')
+    lab.queue("a").result(job, timeout=120)
+    cell = "os.system('echo text > own.txt')\nsignal('saved')\nwait_for('never')"
+    kernel.ok(f"%%lakeshore run gpu --allow-pickled --background\n{cell}", "wait_for('saved')")
+    kernel.ok("%lakeshore fetch _lakeshore")
+    assert [path.name for path in project.iterdir()] == ["own.txt"]
+
+
 def test_a_job_in_the_own_directory_has_nothing_to_fetch(kernel, project):
     project.chmod(0o777)
     start(kernel, EPOCHS)
