@@ -85,7 +85,9 @@ def start(
     detach: Annotated[
         bool, Option("--detach", help="Run the workers in the background, also after you have logged out.")
     ] = False,
-    detached: Annotated[int | None, Option(hidden=True)] = None,
+    detached: Annotated[
+        int | None, Option(hidden=True, help="File descriptor of the record that --detach creates.")
+    ] = None,
 ) -> None:
     """Run workers until Ctrl-C, SIGTERM or `worker stop`. With a personal token, they run only your jobs."""
     own_record = None

@@ -7,7 +7,6 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from lakeshore.operations.status import is_present
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import agent_url
@@ -28,7 +27,7 @@ class Takers(NamedTuple):
     def among(cls, workers: Iterable[Mapping[str, Any]], owner: str | None) -> Takers:
         """Find the takers among the rows of one queue's workers."""
         personal = [(worker, name) for worker in workers if (name := owner_of_worker(worker))]
-        has_own = any(name == owner and is_present(worker, time.time()) for worker, name in personal)
+        has_own = _has_present([worker for worker, name in personal if name == owner])
         return cls(owner, {worker["worker_id"]: name for worker, name in personal}, has_own)
 
     @classmethod
@@ -47,6 +46,14 @@ class Takers(NamedTuple):
         if not self.has_own and self.owner == member_of(plane) and allows_personal_workers(plane):
             return [_shared_destination(worker, queue) for worker in workers]
         return [Destination(f"worker {each.worker_id}", each.inventory, worker_advice) for each in workers]
+
+
+def _has_present(workers: list[Mapping[str, Any]]) -> bool:
+    if not workers:
+        return False
+    from lakeshore.operations.status import is_present  # most submits do not need it
+
+    return any(is_present(worker, time.time()) for worker in workers)
 
 
 def _shared_destination(worker: DescribedWorker, queue: str) -> Destination:
