@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import re
 import shlex
 import sys
 import time
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
-from lakeshore import daemon
+from lakeshore import daemon, settings
 from lakeshore.base.retry import poll_until
 from lakeshore.cli import output
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.notebook import detached_workers
+from lakeshore.notebook.planes import impatient
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import open_plane
+from lakeshore.planes.personal import is_personal_worker
 from lakeshore.worker import record
 from lakeshore.worker.detached import Detached, cut_log
 from lakeshore.worker.options import Event
@@ -28,8 +32,10 @@ _LINE: Final = re.compile(r"[\d:]+ (\w+) (\S+)")
 """Matches a line of a daemon's log: the time, a word such as ``start``, and the id of a job or worker."""
 
 
-def detach(sharing: Sharing, arguments: Sequence[str]) -> None:
-    """Start workers that outlive this command and its terminal, and wait until one has asked for a job.
+def detach(sharing: Sharing, arguments: Sequence[str], typed: Sequence[str]) -> None:
+    """Start workers that outlive this command and its terminal, and wait until they have asked for a job.
+
+    `arguments` are those for the daemons, and `typed` those that the user has given for them.
 
     Raises
     ------
@@ -39,26 +45,44 @@ def detach(sharing: Sharing, arguments: Sequence[str]) -> None:
     flags, environment, _ = daemon.parse(arguments)
     wanted = sharing._replace(fair=flags.fair).flags()
     words = [*wanted, *(word for word in arguments if word != "--fair")]
+    stop = shlex.join(["lakeshore", "worker", "stop", flags.queue, *_plane_options(typed)])
     if flags.file is None:
         plane = open_plane(environment)
     else:
         plane = daemon.open_file(flags.file, environment.namespace)
     with contextlib.closing(plane):
-        stop = f"lakeshore worker stop {shlex.quote(flags.queue)}"
+        with contextlib.suppress(PlaneUnavailable):  # a wrong token must not leave workers that are exiting
+            is_personal_worker(impatient(plane))
         began = time.time()
         process = detached_workers.start(plane, flags.queue, root=None, allow_pickled=False, supervised=words)
-        if process.record.started_at < began:
-            if process.sharing != wanted:
-                raise DispatchError(
-                    f"detached workers with other options are running for queue {flags.queue!r}. To replace "
-                    f"them, first run: {stop}"
-                )
-            output.note(f"the workers for queue {flags.queue!r} are already running")
-            return
+        is_new = process.record.started_at >= began
+        if not is_new and process.sharing != wanted:
+            raise DispatchError(
+                f"detached workers with other options are running for queue {flags.queue!r}. To replace "
+                f"them, first run: {stop}"
+            )
         _wait_until_up(plane, flags.queue, process)
+    if is_new:
         output.note(
             f"started workers for queue {flags.queue!r}, with the log {process.log}. To stop them: {stop}"
         )
+    else:
+        output.note(f"the workers for queue {flags.queue!r} are already running")
+
+
+def _plane_options(typed: Sequence[str]) -> list[str]:
+    """Return the options with which another command reaches the same plane, without any secret."""
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    for name in ("url", "store-file", "token-file", "namespace"):
+        parser.add_argument(f"--{name}")
+    parser.add_argument("--plane", "--store", "--file")
+    parser.add_argument("--insecure", action="store_true")
+    given = vars(parser.parse_known_args(typed)[0])
+    options = ["--insecure"] if given.pop("insecure") else []
+    for name, value in given.items():
+        if value is not None:
+            options += [f"--{name.replace('_', '-')}", settings.without_password(value)]
+    return options
 
 
 def _wait_until_up(plane: Plane, queue: str, process: detached_workers.DetachedProcess) -> None:
@@ -79,7 +103,11 @@ def _wait_until_up(plane: Plane, queue: str, process: detached_workers.DetachedP
 class SupervisorRecord(Detached):
     """The record of a detached supervisor, which learns what its workers do from their log."""
 
-    def take_line(self, line: str) -> None:
+    def __init__(self, descriptor: int) -> None:
+        super().__init__(descriptor)
+        self._jobs = defaultdict[int, set[str]](set)
+
+    def take_line(self, pid: int, line: str) -> None:
         """Update the record with a line that a worker has logged."""
         with contextlib.suppress(OSError):
             cut_log(sys.stderr.fileno())
@@ -90,6 +118,13 @@ class SupervisorRecord(Detached):
         if word == "worker":
             self.come_up()
         elif word == "start":
+            self._jobs[pid].add(id)
             self.note(Event("started", id))
-        elif id in self._running:
+        elif id in self._jobs[pid]:
+            self._jobs[pid].discard(id)
+            self.note(Event("ended", id))
+
+    def take_exit(self, pid: int) -> None:
+        """Forget the jobs of a worker that has exited. One that was killed has not logged their end."""
+        for id in self._jobs.pop(pid, ()):
             self.note(Event("ended", id))

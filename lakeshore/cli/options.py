@@ -155,8 +155,8 @@ class PlaneOptions:
     def open(self, *, make: bool = False, patience: float | None = None) -> Plane:
         """Open the plane. If `make` is true, create the default file if it is missing.
 
-        A control plane has `patience` seconds to respond, by default `FIRST_TIMEOUT`. The caller must pass
-        the plane to `close`.
+        A control plane has `patience` seconds to respond, by default `FIRST_TIMEOUT`. With 0, it is not
+        asked. The caller must pass the plane to `close`.
         """
         path = self.path
         if path is not None and not path.exists():
@@ -172,7 +172,7 @@ class PlaneOptions:
             ns = self.environment.namespace
             plane = open_plane(self.environment) if path is None else Dispatch(path, ns=ns)
         remote = capabilities(plane).remote
-        if remote is not None:
+        if remote is not None and patience != 0:
             seconds = FIRST_TIMEOUT if patience is None else patience
             notice = f"the control plane is not responding; retrying for up to {exact_duration(seconds)}"
             timer = Timer(NOTICE_SECONDS, typer.echo, (f"lakeshore: {notice}",), {"err": True})
@@ -253,14 +253,16 @@ def with_made_plane(command: Callable[Concatenate[Plane, P], R]) -> Callable[P, 
     return with_plane(command, make=True)
 
 
-def with_any_plane(command: Callable[Concatenate[Plane, P], R]) -> Callable[P, R]:
+def with_any_plane(
+    command: Callable[Concatenate[Plane, P], R], *, patience: float | None = None
+) -> Callable[P, R]:
     """Like `with_plane`, but pass an empty plane if the default file does not exist. For listing commands."""
 
     @wraps(command)
     def call(options: PlaneOptions, /, *args: P.args, **kwargs: P.kwargs) -> R:
         path = options.path
         if path is None or path.exists():
-            with options.opened() as plane:
+            with options.opened(patience=patience) as plane:
                 return command(plane, *args, **kwargs)
         with Dispatch(":memory:") as plane:
             answer = command(plane, *args, **kwargs)

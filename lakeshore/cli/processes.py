@@ -199,6 +199,8 @@ class Supervisor:
             reader.join(1.0)  # a process that the daemon left behind may hold the pipe open
             with self._lock:
                 self._processes.remove(process)
+            if self._record is not None:
+                self._record.take_exit(process.pid)
             assert process.stdin is not None
             process.stdin.close()
             if code in _PERMANENT:
@@ -234,7 +236,7 @@ class Supervisor:
                     last_lines.append(line.rstrip())
                 _write(f"{label}{line}")
                 if self._record is not None:
-                    self._record.take_line(line)
+                    self._record.take_line(process.pid, line)
 
 
 def _write(text: str) -> None:

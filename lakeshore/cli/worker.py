@@ -24,12 +24,20 @@ from lakeshore.base.gpus.pool import exclusive_environments
 from lakeshore.base.text import nearest, parse_duration, plural
 from lakeshore.cli import output
 from lakeshore.cli.jobs import list_workers
-from lakeshore.cli.options import Json, PlaneOptions, Queue, default_file, read_value, with_any_plane
+from lakeshore.cli.options import (
+    FIRST_TIMEOUT,
+    Json,
+    PlaneOptions,
+    Queue,
+    default_file,
+    read_value,
+    with_any_plane,
+)
 from lakeshore.cli.output import FAILED
 from lakeshore.cli.processes import Process, Supervisor, run_once
-from lakeshore.errors import DispatchError, NotSupported
+from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Plane
+from lakeshore.planes.contract import Plane, WorkerRow
 from lakeshore.planes.default import is_postgres, open_plane
 from lakeshore.planes.owners import check_fair
 from lakeshore.planes.personal import member_of, owner_of_worker
@@ -111,7 +119,7 @@ def start(
         from lakeshore.cli import detaching  # as above
 
         sharing = Sharing(gpus, gpus_per_worker, exclusive, workers=workers if workers > 1 else None)
-        return detaching.detach(sharing, arguments)
+        return detaching.detach(sharing, arguments, context.args)
     environments *= workers
     limits = thread_limits(len(environments) * _processes_of_daemon(arguments))
     environments = [with_assignment(os.environ | limits | each) for each in environments]
@@ -150,7 +158,7 @@ worker_app.command("status")(list_workers)
 
 
 @worker_app.command()
-@with_any_plane
+@partial(with_any_plane, patience=0)  # `_stoppable` decides how long to wait for a control plane
 def stop(
     plane: Plane,
     queue: Queue = None,
@@ -162,15 +170,18 @@ def stop(
     posix.require("worker stop")
     seconds = read_value(parse_duration, timeout, "--timeout")
     host = socket.gethostname()
-    workers = sorted(plane.workers(queue), key=lambda worker: worker["seen_at"])
-    if (member := member_of(plane)) is not None:  # several members may use one account
-        workers = [worker for worker in workers if owner_of_worker(worker) in (None, member)]
+    detached = record.living(plane, queue).values()
+    workers = sorted(_stoppable(plane, queue, has_detached=bool(detached)), key=lambda row: row["seen_at"])
     latest: dict[int, Mapping[str, Any]] = {
         worker["pid"]: worker for worker in workers if worker["host"] == host
     }
-    for found in record.living(plane, queue).values():  # a starting worker is not yet known to the plane
+    for found in detached:  # the plane knows neither a starting worker nor a supervisor
         if found.pid not in latest or latest[found.pid]["seen_at"] < found.started_at:
-            starting = {"worker_id": "starting", "queue": found.queue, "pid": found.pid}
+            starting = {
+                "worker_id": "starting" if found.starts else "detached",
+                "queue": found.queue,
+                "pid": found.pid,
+            }
             latest[found.pid] = starting | {"seen_at": found.started_at}
     rows: list[dict[str, Any]] = []
     draining: list[tuple[Process, dict[str, Any]]] = []
@@ -202,6 +213,23 @@ def stop(
     output.answer(rows, partial(output.print_table, if_empty=empty), json=json)
     if any(row["outcome"] == "drains" for row in rows):
         raise typer.Exit(FAILED)
+
+
+def _stoppable(plane: Plane, queue: str | None, *, has_detached: bool) -> list[WorkerRow]:
+    """List a plane's workers. Detached ones have records, so they can be stopped while it is unavailable."""
+    remote = capabilities(plane).remote
+    if remote is not None:
+        plane = remote.with_timeout(_CHECK_SECONDS if has_detached else FIRST_TIMEOUT)
+    try:
+        member = member_of(plane)
+        workers = plane.workers(queue)
+    except PlaneUnavailable:
+        if not has_detached:
+            raise
+        output.note("the store or control plane is unavailable, so only detached workers are stopped")
+        return []
+    # Several members may use one account.
+    return [worker for worker in workers if member is None or owner_of_worker(worker) in (None, member)]
 
 
 def _daemon_arguments(arguments: list[str], command: Any = None) -> list[str]:

@@ -23,6 +23,13 @@ def train():
     Path("model.txt").write_text(str(len(Path("data.bin").read_bytes())))
     return [os.getcwd(), os.environ["USER"], os.environ["CUDA_VISIBLE_DEVICES"]]
 job = train()"""
+HELD = """%%lakeshore submit gpu -q
+def train():
+    if not Path("held").exists():
+        Path("held").touch()
+        __import__("time").sleep(600)
+    return Path("config.json").read_text()
+job = train()"""
 WITH_PACKAGE = """%%lakeshore submit gpu -q
 def train():
     import only_alice
@@ -70,6 +77,18 @@ def test_a_notebook_starts_workers_whose_jobs_run_in_place(lab, stops):
     assert "alice" in lab.shell("bob", "workers").stdout
     wait_until(lambda: re.search(r"running +3\b", alice.run("%lakeshore worker status").text), PATIENCE)
 
+    alice.ok("os.chdir('..'); Path('config.json').write_text('1')")
+    lab.queue("admin").pause()
+    alice.ok(HELD, "Path('config.json').write_text('10')")
+    lab.queue("admin").resume()
+    wait_until((home / "held").exists, PATIENCE)
+    job = alice.literal("str(job)")
+    [busy] = [row["pid"] for row in lab.plane("bob").workers() if row["running"]]
+    wait_until(lambda: "config.json has changed" in alice.run("%lakeshore logs job").text, PATIENCE)
+    psutil.Process(busy).kill()
+    assert lab.queue("alice").result(job, timeout=PATIENCE) == "10"
+    wait_until(lambda: job[-8:] not in alice.run("%lakeshore worker status").text, PATIENCE)
+
     alice.ok("%lakeshore worker stop gpu")
     later = lab.queue("alice").submit(thunk(lambda: os.environ["USER"]))
     assert lab.queue("alice").result(later, timeout=PATIENCE) == "service"
@@ -94,13 +113,17 @@ def test_whoever_lacks_a_package_is_told_a_command_that_works(lab, stops, tmp_pa
         re.search("`lakeshore (worker start .*?)`", text)[1] for text in (warning, q.status(failed)["error"])
     }
     command = command.replace("all", "0").split()
-    assert "started" in lab.shell("alice", *command).stderr
+    assert "401" in lab.shell("alice", *command, "--token", "lsk_wrong").stderr
+    started = lab.shell("alice", *command, "--url", lab.url).stderr
     assert "already running" in lab.shell("alice", *command).stderr
     assert "worker stop gpu" in lab.shell("alice", *command, "--workers", "2").stderr
     assert "only_alice" not in alice.run(WITH_PACKAGE).text
     assert q.result(alice.literal("str(job)"), timeout=PATIENCE) == "found"
 
-    assert "stopped" in lab.shell("alice", "worker", "stop").stdout
+    stop = started.partition("To stop them: lakeshore ")[2].split()
+    assert lab.url in stop
+    lab.processes[0].kill()  # the server
+    assert "stopped" in lab.shell("alice", *stop).stdout
 
 
 @pytest.mark.parametrize(
