@@ -88,6 +88,10 @@ class Folders:
                 self._state.note(_SHARED_PROCESS)
             elif rules.job_folders and (displacement := job_folder.displacement_of(self._state.envelope)):
                 return self._call_displaced(mount, displacement)
+            elif rules.job_folders and "files" in cfg and self._state.claimed.fence == 1 and not rules.rank:
+                from lakeshore.worker.running.edited_inputs import note_edited_inputs  # it loads shipping
+
+                note_edited_inputs(self._state)
         if rules.job_folders and "process" in cfg and (refusal := self._refusal_of_cell()):
             return refusal
         if rules.job_folders and (note := job_folder.why_elsewhere(self._state.envelope)):
