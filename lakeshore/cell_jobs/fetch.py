@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Callable, Collection, Iterator
 from itertools import islice
 from pathlib import Path
@@ -178,7 +179,7 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
 
     Of the versions that the jobs stored, the newest is used: a job may store another's unfinished file.
     A local file is only replaced if it is a version that the host has had, or with `force`, which keeps
-    it under another name.
+    it under another name. The rows that later jobs have appended stay, unless their file is asked for.
 
     Raises
     ------
@@ -220,8 +221,17 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
     if not chosen:
         yield f"{subject} wrote no files in the working directory"
     with unobserved():
-        lines = list(_fetch_chosen(plane, chosen, returned, force=force))
+        earlier = [each for each in chosen if is_owned and each.is_superseded(returned)]
+        shorter = [each for each in earlier if each.is_appended and not (force or each.file.name in patterns)]
+        wanted = [each for each in chosen if each not in shorter]
+        lines = list(_fetch_chosen(plane, wanted, returned, force=force))
+        replaced = [each.file.name for each in earlier if not each.is_superseded(returned)]
     yield from lines
+    if shorter:
+        names = some([each.file.name for each in shorter])
+        yield f"kept {names}, which has the rows of later jobs too. To go back to this version, add --force"
+    if replaced:
+        yield f"{some(replaced)} had the version of a later job. To get that back, fetch the later job"
     if any(each.job.stored.is_shared for each in chosen):
         yield _SHARED
 
@@ -240,6 +250,18 @@ class _Version(NamedTuple):
 
     job: JobFiles
     file: Written
+
+    @property
+    def is_appended(self) -> bool:
+        """Whether the job has only added rows. A process whose files pip has replaced does not know that."""
+        return self.file.name in getattr(self.job.stored, "appended", ())
+
+    def is_superseded(self, returned: Returned) -> bool:
+        """Return whether the local file is the version of a later job."""
+        name, origin = self.file.name, self.job.origin
+        if not returned.is_unchanged(name, on=origin.url) or not os.path.lexists(returned.project / name):
+            return False
+        return returned.results[name].origin.finished_at > origin.finished_at
 
 
 def _fetch_chosen(plane: Plane, chosen: list[_Version], returned: Returned, *, force: bool) -> Iterator[str]:
@@ -266,6 +288,9 @@ def _fetch_chosen(plane: Plane, chosen: list[_Version], returned: Returned, *, f
         yield f"your earlier version of {some(renamed)} was kept, with .changed- in front of its name"
     if own and not force:
         yield f"kept your version of {some(own)}, which differs from the job's. To replace it, add --force"
+        for job, file in (each for each in chosen if each.is_appended and each.file.name in own):
+            command = shlex.join(["lakeshore", "fetch", job.stored.id, file.name])
+            yield f"each version of {file.name} may have rows that the other lacks. To get a copy: {command}"
     for why, names in names_by_reason(problems).items():
         yield f"could not fetch {some(names)}: {why}"
 

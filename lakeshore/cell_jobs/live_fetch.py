@@ -148,6 +148,8 @@ class _Placement:
             local = self._returned.compare(file.name, None, self._sent_with(row["id"]).get(file.name))
         if local == "replaceable" and path.exists() and row.get("owner") != user_of(self._plane):
             local = "own"  # an admin's files are no earlier versions of a member's
+        if local == "replaceable" and path.exists() and self._has_arrived_since(file.name, row):
+            local = "own"  # the running job's version lacks what that job wrote
         if local == "current":
             self._current.append(file.name)
             return
@@ -157,6 +159,12 @@ class _Placement:
             live_files.download(self._plane, row["id"], file, path, partial(back_up, path, local))
             live_files.note_live(self._returned, file.name, self._plane, row["id"])
             self._fetched.append(version)
+
+    def _has_arrived_since(self, name: str, row: JobRow) -> bool:
+        """Return whether a local file is the final version of a job that ended after this one had started."""
+        latest = self._returned.results.get(name)
+        is_final = latest is not None and bool(latest.origin.folder)
+        return latest is not None and is_final and latest.origin.finished_at > (row["started_at"] or 0.0)
 
     def _lines(self) -> Iterator[str]:
         fetched = [each.file.name for each in self._fetched]

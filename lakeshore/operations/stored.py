@@ -162,6 +162,7 @@ class WorkspaceReport(TypedDict, total=False):
     written: list[list[Any]]
     removed: list[str]
     created: list[str]
+    appended: list[str]
     sent: dict[str, str]
     is_shared: bool
 
@@ -303,6 +304,8 @@ class StoredFacts:
         The files and directories that it removed there, and the directories that it created.
     has_listed_files : bool
         Whether it has reported these three. A job that was killed has not.
+    appended : list of str
+        Those of the `written` files to which it only added rows, if it ran in its own tree.
     sent : dict
         The content name of the version that was sent, for each sent file that the job wrote or removed.
     found : list of str
@@ -341,6 +344,7 @@ class StoredFacts:
     written: list[Written] = field(default_factory=list)
     removed: list[str] = field(default_factory=list)
     created: list[str] = field(default_factory=list)
+    appended: list[str] = field(default_factory=list)
     has_listed_files: bool = False
     found: list[str] = field(default_factory=list)
     sought: dict[str, int] = field(default_factory=dict)
@@ -392,6 +396,7 @@ class StoredFacts:
         self.written = []
         self.removed = []
         self.created = []
+        self.appended = []
         self.has_listed_files = False
         self.sought = {}
         self.missing = []
@@ -448,6 +453,7 @@ class StoredFacts:
             self.written = [Written(*fields) for fields in report["written"]]
             self.removed = report.get("removed", [])  # old workers omit these two
             self.created = report.get("created", [])
+            self.appended = report.get("appended", [])
             self.has_listed_files = True
             self.sent = report["sent"]
             self.is_shared = report["is_shared"]

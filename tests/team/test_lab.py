@@ -81,6 +81,24 @@ def test_fetching_one_job_does_not_replace_the_model_of_another(alice, project):
     assert (project / "big.txt").read_text() == "last epoch"
 
 
+def test_fetching_an_earlier_job_keeps_the_rows_of_later_ones(alice, project):
+    cell = """%%lakeshore submit gpu --wait
+def train(name):
+    Path("last.txt").write_text(name)
+    with open("results.csv", "a") as file:
+        file.write(f"{name}\\n")
+NAME = train("NAME")"""
+    alice.ok(cell.replace("NAME", "first"), cell.replace("NAME", "second"))
+    said = alice.run("%lakeshore fetch first").text
+    assert "kept results.csv" in said and "last.txt had the version of a later job" in said
+    alice.ok(cell.replace("NAME", "third"))
+    assert (project / "results.csv").read_text().split() == ["first", "second", "third"]
+    alice.ok("%lakeshore fetch first results.csv")
+    assert (project / "results.csv").read_text().split() == ["first"]
+    (project / "results.csv").write_text("first\nby hand\n")
+    assert "may have rows that the other lacks" in alice.run("%lakeshore fetch second").text
+
+
 def test_a_job_with_an_edited_file_does_not_wait_while_a_gpu_is_free(alice, project):
     (project / "config.txt").write_text("0.1")
     alice.ok(LONG, "wait_for('saved'); Path('config.txt').write_text('0.25')")

@@ -310,11 +310,13 @@ class TreeWorkspace(Workspace):
         changes = self._tree.job.record.changes
         removed = self._relative(name for name, change in changes.items() if change.kind == "removed")
         created = self._relative(name for name, change in changes.items() if change.kind == "folder")
+        appended = self._relative(name for name, change in changes.items() if change.kind == "appended")
         touched = {*removed, *(file.name for file in written)}
         return WorkspaceReport(
             written=list(map(list, written)),
             removed=list(filter(is_reported, removed)),
             created=list(filter(is_reported, created)),
+            appended=list(filter(is_reported, appended)),
             sent={name: content for name, content in self.copies.sent_contents().items() if name in touched},
             is_shared=self._has_shared_outputs(),
         )
