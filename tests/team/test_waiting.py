@@ -108,9 +108,9 @@ def test_a_plane_that_cannot_count_is_asked_once():
 def test_a_member_is_shown_the_queues_that_have_workers(lab):
     q = lab.queue("alice", "gpuu")
     job = q.submit(thunk(abs, 1))
-    assert "Ask an admin" in str(q.why(job))
+    assert "lakeshore worker start gpuu" in str(q.why(job))
     lab.plane("service").claim("gpu", "w")
     panel = notes_with(JobFeed(q.plane, job), "no worker")
     for text in (panel, str(q.why(job)), lab.notebook("alice").run("%lakeshore").text):
-        assert "has workers ('gpu')" in text and "worker start" not in text
+        assert "has workers ('gpu')" in text and "start your own workers" in text
     assert "worker start" in lab.queue("admin").why(job).command
