@@ -171,20 +171,12 @@ class PlaneOptions:
         else:
             ns = self.environment.namespace
             plane = open_plane(self.environment) if path is None else Dispatch(path, ns=ns)
-        remote = capabilities(plane).remote
-        if remote is not None and patience != 0:
-            seconds = FIRST_TIMEOUT if patience is None else patience
-            notice = f"the control plane is not responding; retrying for up to {exact_duration(seconds)}"
-            timer = Timer(NOTICE_SECONDS, typer.echo, (f"lakeshore: {notice}",), {"err": True})
-            if sys.stderr.isatty():
-                timer.start()
-            try:
-                remote.with_timeout(seconds).get("0")
-            except BaseException:
-                self.close(plane)
-                raise
-            finally:
-                timer.cancel()
+        try:
+            if patience != 0:
+                probe(plane, patience)
+        except BaseException:
+            self.close(plane)
+            raise
         return plane
 
     def close(self, plane: Plane) -> None:
@@ -214,6 +206,22 @@ class PlaneOptions:
         finally:
             _render.reset(token)
             self.close(plane)
+
+
+def probe(plane: Plane, patience: float | None = None) -> None:
+    """Wait until a control plane responds, or raise `PlaneUnavailable`. See `PlaneOptions.open`."""
+    remote = capabilities(plane).remote
+    if remote is None:
+        return
+    seconds = FIRST_TIMEOUT if patience is None else patience
+    notice = f"the control plane is not responding; retrying for up to {exact_duration(seconds)}"
+    timer = Timer(NOTICE_SECONDS, typer.echo, (f"lakeshore: {notice}",), {"err": True})
+    if sys.stderr.isatty():
+        timer.start()
+    try:
+        remote.with_timeout(seconds).get("0")
+    finally:
+        timer.cancel()
 
 
 def for_this_plane(why: Why) -> Why:

@@ -25,11 +25,11 @@ from lakeshore.base.text import nearest, parse_duration, plural
 from lakeshore.cli import output
 from lakeshore.cli.jobs import list_workers
 from lakeshore.cli.options import (
-    FIRST_TIMEOUT,
     Json,
     PlaneOptions,
     Queue,
     default_file,
+    probe,
     read_value,
     with_any_plane,
 )
@@ -217,10 +217,8 @@ def stop(
 
 def _stoppable(plane: Plane, queue: str | None, *, has_detached: bool) -> list[WorkerRow]:
     """List a plane's workers. Detached ones have records, so they can be stopped while it is unavailable."""
-    remote = capabilities(plane).remote
-    if remote is not None:
-        plane = remote.with_timeout(_CHECK_SECONDS if has_detached else FIRST_TIMEOUT)
     try:
+        probe(plane, _CHECK_SECONDS if has_detached else None)
         member = member_of(plane)
         workers = plane.workers(queue)
     except PlaneUnavailable:

@@ -71,7 +71,8 @@ def submitted(lab, body):
 def manifest_of(data, source, accounts=None):
     accounts = frozenset([Account.of(os.getpid())]) if accounts is None else accounts
     limits = StandbyLimits(2 * MODEST_FILES, 100 * SIZE, accounts=accounts)
-    return Shipment(data.with_name("project"), [], [source], standby=limits).manifest
+    # Unlike a cell, a notebook does not get the modules that other tests have imported.
+    return Shipment(data.with_name("project"), [], [source], kind="notebook", standby=limits).manifest
 
 
 @needs_sshd
