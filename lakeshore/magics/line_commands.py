@@ -414,7 +414,7 @@ class LineCommands:
 
     def _worker(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
         with importing():
-            from lakeshore.notebook import kernel_workers
+            from lakeshore.notebook import kernel_workers, member_workers
 
         if options.action == "start":
             known = {each.name for each in fields(kernel_workers.Options)}
@@ -423,7 +423,9 @@ class LineCommands:
                 started = kernel_workers.start(plane_of(options), options.queue, **wanted)
             if difference := kernel_workers.difference(started, kernel_workers.Options(**wanted)):
                 say([difference])
-            elif warning := kernel_workers.unshared_gpus(started):
+            elif "--exclusive" not in started.kind and (
+                warning := member_workers.ignored_turns(started.plane, started.queue)
+            ):
                 say([warning])
             return started
         select = kernel_workers.stop if options.action == "stop" else kernel_workers.workers_of

@@ -29,24 +29,22 @@ from lakeshore.base.locks import Lock
 from lakeshore.base.retry import poll_until
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import age, duration, zoned_timestamp
-from lakeshore.errors import DispatchError, PlaneUnavailable
-from lakeshore.notebook import detached_workers
+from lakeshore.errors import DispatchError
+from lakeshore.notebook import detached_workers, member_workers
 from lakeshore.notebook.detached_workers import DetachedProcess
 from lakeshore.notebook.disturbances.cancels import StopTimer
 from lakeshore.notebook.panels.displays import Display
 from lakeshore.notebook.panels.surface import UI_THREAD, surface
-from lakeshore.notebook.planes import flag, impatient, named_planes
+from lakeshore.notebook.planes import flag, named_planes
 from lakeshore.notebook.render.status_line import note_html
 from lakeshore.notebook.tables import NO_MATH, Table, say
 from lakeshore.operations.holders import holders
-from lakeshore.operations.mismatch import described_workers, inventories_of, inventory_cells
+from lakeshore.operations.mismatch import inventories_of, inventory_cells
 from lakeshore.operations.shown_workers import shown_workers
 from lakeshore.operations.summary import name_of
-from lakeshore.operations.takers import Takers
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, WorkerRow
 from lakeshore.planes.default import agent_url, default_plane, require_own_workers
-from lakeshore.planes.personal import is_personal_worker, member_of, own_worker_command
 from lakeshore.planes.place import environment_id
 from lakeshore.planes.workers import PRESENT_SECONDS, Share, is_gone, none_for
 from lakeshore.queues.sync import SyncQueue
@@ -112,7 +110,7 @@ class Options:
     fair: bool = False
 
     _fields: ClassVar = ("threads", "process", "detach", "root", "allow_pickled")
-    """The options that the parser of every release has. A kernel may be older than this module."""
+    """The options that the magic of 0.5.0 reads here, if pip has replaced the files of its kernel."""
 
     def __post_init__(self) -> None:
         if self.workers is not None and self.threads > 1:
@@ -459,7 +457,7 @@ def start(plane: Plane, queue: str, **options: Any) -> KernelWorker:
     """
     require_own_workers(plane)
     wanted = Options(**options)
-    is_personal = _is_personal(plane)
+    is_personal = member_workers.is_personal(plane)
     with _lock:
         existing = _workers.get((id(plane), queue))
         if existing is not None and existing.running and not existing.stopping:
@@ -475,33 +473,10 @@ def start(plane: Plane, queue: str, **options: Any) -> KernelWorker:
     deadline = time.monotonic() + (_AWAITED_SECONDS if worker.is_supervisor or is_personal else START_SECONDS)
     poll_until(lambda: not worker.starting, deadline, _LOOK_SECONDS)
     if is_personal:  # until the plane knows the worker, shared workers would take the member's next job
-        poll_until(lambda: _has_own_workers(plane, queue) or not worker.running, deadline, _LOOK_SECONDS)
+        poll_until(
+            lambda: member_workers.are_known(plane, queue) or not worker.running, deadline, _LOOK_SECONDS
+        )
     return worker
-
-
-def _has_own_workers(plane: Plane, queue: str) -> bool:
-    return Takers.of(plane, queue, member_of(plane)).has_own
-
-
-def _is_personal(plane: Plane) -> bool:
-    with contextlib.suppress(PlaneUnavailable):  # the worker waits for the plane
-        return is_personal_worker(impatient(plane))
-    return False
-
-
-def unshared_gpus(worker: KernelWorker) -> str | None:
-    """Return a warning if a member's worker ignores the turns that other workers take on this machine."""
-    if "--exclusive" in worker.kind or not _is_personal(worker.plane):
-        return None
-    others = described_workers(worker.plane, worker.queue)
-    if not any(each.host == socket.gethostname() and each.inventory.is_exclusive for each in others):
-        return None
-    queue = shlex.quote(worker.queue)
-    return (
-        "other workers take turns on the GPUs of this machine, but this one would use a GPU while their "
-        f"jobs do. To take turns, run %lakeshore worker stop {queue}, then "
-        f"%{own_worker_command(worker.queue, has_gpus=True)}"
-    )
 
 
 def ensure_thread(plane: Plane, queue: str) -> None:
