@@ -252,7 +252,7 @@ def test_an_update_of_one_panel_does_not_restyle_the_others(front: Front) -> Non
     expect(output.locator(".lk-stand-in")).to_have_count(3)
     browser = front.page.context.browser
     browser.start_tracing(page=front.page, categories=["devtools.timeline", "blink.user_timing"])
-    n_elements = output.locator(LIVE).last.evaluate(UPDATE)
+    n_elements = output.evaluate(UPDATE, LIVE)
     events = json.loads(browser.stop_tracing())["traceEvents"]
     began, ended = sorted(event["ts"] for event in events if event["name"] == "lk-update")
     restylings = [
@@ -261,8 +261,10 @@ def test_an_update_of_one_panel_does_not_restyle_the_others(front: Front) -> Non
     assert 0 < sum(event["args"]["elementCount"] for event in restylings) < 2 * n_elements
 
 
-UPDATE = """live => {
-    const content = live.parentNode, restyle = () => document.body.offsetHeight;
+# A panel may replace its element between two calls to the browser, so the script finds the element itself.
+UPDATE = """(output, live) => {
+    const content = [...output.querySelectorAll(live)].at(-1).parentNode;
+    const restyle = () => document.body.offsetHeight;
     restyle();
     performance.mark('lk-update');
     content.innerHTML += '';
