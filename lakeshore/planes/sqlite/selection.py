@@ -16,8 +16,8 @@ from lakeshore.errors import UnpackError
 from lakeshore.planes.schedules import NOTICE
 from lakeshore.planes.sqlite.connection import Connection
 from lakeshore.planes.store import limits
+from lakeshore.planes.store.choice import offered
 from lakeshore.planes.store.engine import Row, Transaction
-from lakeshore.planes.store.jobs import offered
 from lakeshore.planes.workers import Share
 from lakeshore.wire.envelope import stored_envelope
 

@@ -5,16 +5,11 @@
 
 from __future__ import annotations
 
-import os
-import socket
-import time
-from collections.abc import Callable, Collection, Iterator, Sequence
-from functools import cache, cached_property, partial
-from itertools import chain, groupby, islice
+from collections.abc import Callable, Collection, Sequence
+from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, Self
 
-from lakeshore.base.caching import remember
 from lakeshore.base.text import encodable
 from lakeshore.errors import (
     ClaimLost,
@@ -25,7 +20,6 @@ from lakeshore.errors import (
     UnknownInvocation,
     WaitTimeout,
 )
-from lakeshore.inventory import Inventory
 from lakeshore.planes import notifier
 from lakeshore.planes.contract import (
     PROGRESS_SUFFIX,
@@ -36,46 +30,30 @@ from lakeshore.planes.contract import (
     Ending,
     JobRow,
     Submission,
-    WorkerRow,
     check_id,
     check_name,
 )
 from lakeshore.planes.owners import FAIR, reason_to_wait
 from lakeshore.planes.space import DROPPED_TAG, variables_deleted
-from lakeshore.planes.store import checkpoints, dependencies, limits, turns
-from lakeshore.planes.store.affinity import Affinity, SeenJobs
+from lakeshore.planes.store import checkpoints, dependencies, limits
 from lakeshore.planes.store.changes import ChangeStore
-from lakeshore.planes.store.division import Division, Memory
+from lakeshore.planes.store.choice import ChoiceStore
 from lakeshore.planes.store.engine import Row, Transaction
-from lakeshore.planes.store.holders import HolderStore, QueueHolders
-from lakeshore.planes.store.inventories import Inventories
+from lakeshore.planes.store.holders import HolderStore
 from lakeshore.planes.store.journals import JournalStore
 from lakeshore.planes.store.lists import ListStore
 from lakeshore.planes.store.owners import OwnerStore
-from lakeshore.planes.store.personal_workers import PersonalWorkers
 from lakeshore.planes.store.post_mortems import PostMortemStore
 from lakeshore.planes.store.rules import RuleStore
 from lakeshore.planes.store.sentinels import BATCHED, WAITING
 from lakeshore.planes.store.space import SpaceStore
-from lakeshore.planes.workers import DescribedWorker, is_automatic, share_of
 from lakeshore.states import TERMINAL, State
-from lakeshore.version import __version__
 from lakeshore.wire.envelope import content_in
 
 INLINE_BYTES = 1024
 """Envelopes and results up to this size are stored in the job's row, and larger ones in `payload`."""
-PRESENCE_SECONDS = 10.0
-"""The minimum time between two writes of a worker's presence."""
-_FORGET_WORKERS = 86400.0
 PASSED_SECONDS = 0.25
 """The pause between a worker's claims while the only due jobs are ones that it does not accept."""
-_FIRST_PAGE: Final = 16
-_MOST_LEFT: Final = 1000
-"""How many jobs a claim looks past when it leaves them for other workers. It holds the write lock."""
-_COLDEST = 5e-324
-"""Replaces temperature 0. Every difference in priority becomes infinite, so the highest is chosen."""
-_DUE_DELAYED = 2
-"""The `kind` of a delayed row that is due, in the statements ``heads_fifo`` and ``heads_filo``."""
 _FAILURES: Final = ("nack_retry", "nack_fail")
 
 
@@ -85,8 +63,6 @@ class Vanished(DispatchError):
 
 _NEWEST_FIRST: Final = {"fifo": False, "priority": False, "filo": True}
 """The orders that `Transaction.claim_ready` supports, with their `newest`. `_next_row` supports all."""
-_HEADS: Final = {"fifo": ("heads_fifo", -1), "priority": ("heads_fifo", -1), "filo": ("heads_filo", 1)}
-"""For each order, the statement that finds the first jobs, and the sign of `seq` when ranking them."""
 
 
 class _EndingStep(NamedTuple):
@@ -106,13 +82,17 @@ class _EndingStep(NamedTuple):
 
 
 class Store(
-    JournalStore, ChangeStore, RuleStore, ListStore, HolderStore, OwnerStore, PostMortemStore, SpaceStore
+    JournalStore,
+    ChangeStore,
+    RuleStore,
+    ListStore,
+    HolderStore,
+    OwnerStore,
+    PostMortemStore,
+    SpaceStore,
+    ChoiceStore,
 ):
     """A plane that stores its jobs, workers and journals in a SQL database."""
-
-    _seen: dict[tuple[str, str], float]
-    _member: str | None = None
-    """The user whose jobs alone this object claims. Only a server sets it."""
 
     def __enter__(self) -> Self:
         return self
@@ -213,173 +193,6 @@ class Store(
         seconds = self._due_in(queue)
         return PASSED_SECONDS if seconds <= 0 and self.may_skip(queue, worker_id) else seconds
 
-    def may_skip(self, queue: str, worker_id: str) -> bool:
-        """Return whether a worker that has just tried to claim may skip some of the queue's jobs."""
-        return (
-            share_of(worker_id) is not None
-            or self._inventories.was_mixed(self._ns, queue)
-            or self._queue_holders.had_any(self._ns, queue)
-            or self._personal_workers.had_any(self._ns, queue)
-        )
-
-    @cached_property
-    def _personal_workers(self) -> PersonalWorkers:
-        return PersonalWorkers()
-
-    @cached_property
-    def _division_memory(self) -> Memory:
-        return Memory()
-
-    @cached_property
-    def _queue_holders(self) -> QueueHolders:
-        return QueueHolders()
-
-    @cached_property
-    def _seen_jobs(self) -> SeenJobs:
-        return SeenJobs()
-
-    @cached_property
-    def _inventories(self) -> Inventories:
-        return Inventories()
-
-    @property
-    def _described(self) -> dict[str, Inventory]:
-        """The inventories of the workers that claim through this object, by id."""
-        described: dict[str, Inventory] = vars(self).setdefault("_described_by_id", {})  # atomic
-        return described
-
-    def describe_worker(self, worker_id: str, inventory: Inventory | None) -> None:
-        """Store an inventory with the next claim of a worker. See `BasePlane.describe_worker`."""
-        if inventory is None:
-            self._described.pop(worker_id, None)
-            return
-        self._described[worker_id] = inventory
-        for key in [key for key in self._seen.copy() if key[0] == worker_id]:
-            self._seen.pop(key, None)
-
-    def announce_worker(self, queue: str, worker_id: str) -> None:
-        """Record a worker without a claim. See `BasePlane.announce_worker`."""
-        check_name(queue, "queue")
-        check_name(worker_id, "worker_id")
-        self._write(lambda tx: self._note_presence(tx, worker_id, queue), durable=False)
-
-    def described_workers(self, queue: str) -> list[DescribedWorker]:
-        """Return the present workers that have an inventory. See `BasePlane.described_workers`."""
-        check_name(queue, "queue")
-        params = {"ns": self._ns, "queue": queue, "now": self._now(), "mono": self._lease_clock()}
-        return self._read(lambda tx: self._inventories.present(tx, params))
-
-    def _compares(self, worker_id: str) -> bool:
-        """Return whether a worker leaves jobs for better workers. An automatic worker never does."""
-        return self._is_described(worker_id) and not is_automatic(worker_id)
-
-    def _is_described(self, worker_id: str) -> bool:
-        return worker_id in self._described
-
-    def _is_in_share(self, tx: Transaction, worker_id: str, seq: int) -> bool:
-        """Return whether a row is among the jobs that a worker accepts. See `planes.workers.Share`."""
-        return True
-
-    def _leaving(self, tx: Transaction, params: dict[str, Any]) -> Callable[[int], bool] | None:
-        """Return a function that says whether the claimant leaves a row, or None if it leaves no rows."""
-        division = self._division(tx, params)
-
-        def accepts(worker_id: str, seq: int) -> bool:
-            is_left = division is not None and division.leaves(worker_id, seq)
-            return not is_left and self._is_in_share(tx, worker_id, seq)
-
-        is_outdone = self._inventories.leaving(tx, params, accepts) if params["compares"] else None
-        if division is None:
-            return is_outdone
-        worker_id = params["worker"]
-        return lambda seq: division.leaves(worker_id, seq) or (is_outdone is not None and is_outdone(seq))
-
-    def _leaving_of(self, tx: Transaction, params: dict[str, Any]) -> Callable[[str, int], bool]:
-        """Like `_leaving`, for any worker of the claimant's queue."""
-
-        @cache
-        def leaving_of(worker_id: str) -> Callable[[int], bool] | None:
-            if worker_id == params["worker"]:
-                return self._leaving(tx, params)
-            other = {"worker": worker_id, "compares": not is_automatic(worker_id), "member": None}
-            return self._leaving(tx, params | other)
-
-        return lambda worker_id, seq: (leaves := leaving_of(worker_id)) is not None and leaves(seq)
-
-    def _division(self, tx: Transaction, params: dict[str, Any]) -> Division | None:
-        """Return how a claim respects the personal workers of its queue, or None if it has never had any."""
-        personal = self._personal_workers.present(tx, params)
-        if params["member"] is not None:  # what a member may claim must not depend on a cache
-            personal = {**(personal or {}), params["worker"]: params["member"]}
-        if personal is None:
-            return None
-        read_workers = partial(self._inventories.present, tx, params)
-        return Division(
-            tx=tx, params=params, personal=personal, memory=self._division_memory, read_workers=read_workers
-        )
-
-    def _affinity(self, tx: Transaction, params: dict[str, Any]) -> Affinity | None:
-        """Return how a claim respects the holders of its queue, or None if the queue has none."""
-        holders = self._queue_holders.find(tx, params["ns"], params["queue"], params["now"])
-        if not holders:
-            return None
-        division = self._division(tx, params)
-
-        def is_in_share(worker_id: str, seq: int) -> bool:
-            is_foreign = division is not None and division.is_foreign(worker_id, seq)
-            return not is_foreign and self._is_in_share(tx, worker_id, seq)
-
-        return Affinity(
-            tx=tx,
-            worker_id=params["worker"],
-            holders=holders,
-            jobs=self._seen_jobs,
-            read_workers=partial(self._inventories.present, tx, params),
-            is_in_share=is_in_share,
-            is_outdone=self._leaving_of(tx, params),
-        )
-
-    def _chosen(
-        self, tx: Transaction, params: dict[str, Any], seq: int | None, *, lapsed: bool = False
-    ) -> int | None:
-        """Return `seq` if the claiming worker accepts that row, and otherwise the next row that it accepts.
-
-        The next row is the oldest one with the highest priority, unless owners take turns. With `lapsed`,
-        only rows with an expired lease are considered.
-        """
-        affinity = self._affinity(tx, params)
-        leaves = self._leaving(tx, params) if affinity is None else affinity.leaves
-        if leaves is None:
-            return seq
-        if seq is None:
-            # On PostgreSQL, a holder's cell is invisible while a worker that will leave it has it locked.
-            if lapsed or affinity is None or affinity.own is None:
-                return None
-        elif not leaves(seq):
-            return seq
-
-        division = self._division(tx, params)
-        # On PostgreSQL, the workers of two owners may each have locked the row that the other wants.
-        locking = "try_claimable" if params["kind"] == FAIR or division is not None else "lock_claimable"
-
-        def first(rows: Iterator[Row]) -> Row | None:
-            for row in rows:
-                is_wanted = not leaves(row.seq) and self._is_in_share(tx, params["worker"], row.seq)
-                if is_wanted and tx.rows(locking, {**params, "seq": row.seq}):
-                    return row
-            return None
-
-        expired = first(islice(offered(tx, "offered_lapsed", params), _MOST_LEFT))
-        ready = None if lapsed else first(_ready_rows(tx, params, division))
-        if ready and division and division.gives_way(ready.seq, self._leaving_of(tx, params)):
-            ready = None
-        best = max(filter(None, (expired, ready)), key=attrgetter("priority"), default=None)
-        return None if best is None else best.seq
-
-    def _takes_first(self, tx: Transaction, params: dict[str, Any], n: int) -> bool:
-        """Return whether the claiming worker accepts all of the first `n` ready rows."""
-        return self._leaving(tx, params) is None
-
     def _claim_ready(
         self, tx: Transaction, params: dict[str, Any], n: int, *, newest: bool
     ) -> list[Row] | None:
@@ -471,23 +284,6 @@ class Store(
             drawn = None
         return [self._start_claim(tx, row, params["now"] + spec.lease) for row in rows]
 
-    def _new_claim(self, spec: ClaimSpec, worker_id: str, after: str | None) -> dict[str, Any]:
-        """Return the statement parameters for a claim at the current time."""
-        now, mono = self._now(), self._lease_clock()
-        return {
-            "ns": self._ns,
-            "queue": spec.queue,
-            "worker": worker_id,
-            "kind": spec.kind,
-            "compares": self._compares(worker_id),
-            "member": self._member,
-            "after": after,
-            "until": mono + spec.lease,
-            "boot": self._lease_epoch(),
-            "now": now,
-            "mono": mono,
-        }
-
     def _claim_next(
         self, tx: Transaction, spec: ClaimSpec, params: dict[str, Any], drawn: int | None
     ) -> int | None:
@@ -500,22 +296,6 @@ class Store(
         if seq is not None:
             tx.update("claim", {**params, "seq": seq})
         return seq
-
-    def _next_row(self, tx: Transaction, spec: ClaimSpec, params: dict[str, Any]) -> int | None:
-        """Return the row to claim: a random draw, or the better of the first ready and first expired row."""
-        if spec.kind == FAIR:
-            return turns.next_row(tx, params)
-        if spec.kind == "boltzmann":
-            tx.rows("promote", params)
-            return self._draw(tx, spec, params)
-        statement, sign = _HEADS[spec.kind]
-        heads = tx.rows(statement, params)
-        if heads and heads[-1].kind == _DUE_DELAYED:
-            tx.rows("promote", params)
-            heads = tx.rows(statement, params)
-        if len(heads) > 1:
-            heads.sort(key=lambda head: (head.priority, sign * head.seq))
-        return heads[-1].seq if heads else None
 
     def _start_claim(self, tx: Transaction, row: Row, until: float) -> Claimed:
         """Convert a claimed row to `Claimed`, and start a new attempt in the job's existing journals."""
@@ -567,49 +347,6 @@ class Store(
             return limits.due_in(tx, params, min(waits)) if waits else notifier.SAFETY
 
         return min(self._read(read), notifier.SAFETY)
-
-    def _sample(self, spec: ClaimSpec) -> int | None:
-        """Draw a row for a boltzmann claim, outside the write lock. The claim checks that it is still due."""
-        if spec.kind != "boltzmann":
-            return None
-        params = self._new_claim(spec, "", None)
-        return self._read(lambda tx: self._draw(tx, spec, params))
-
-    def _draw(self, tx: Transaction, spec: ClaimSpec, params: dict[str, Any]) -> int | None:
-        rows = tx.rows("sample", {**params, "temperature": max(spec.temperature, _COLDEST)})
-        return rows[0].seq if rows else None
-
-    def _is_present(self, worker_id: str, queue: str) -> bool:
-        """Return whether this worker's presence was written within the last `PRESENCE_SECONDS`."""
-        return self._seen.get((worker_id, queue), -1e9) > time.monotonic() - PRESENCE_SECONDS
-
-    def _note_presence(self, tx: Transaction, worker_id: str, queue: str) -> None:
-        if self._is_present(worker_id, queue):
-            return
-        now = self._now()
-        tx.rows(
-            "seen",
-            {
-                "ns": self._ns,
-                "worker": worker_id,
-                "queue": queue,
-                "host": socket.gethostname(),
-                "pid": os.getpid(),
-                "version": __version__,
-                "now": now,
-            },
-        )
-        tx.rows("forget_workers", {"ns": self._ns, "cut": now - _FORGET_WORKERS})
-        self._note_inventory(tx, worker_id, queue, self._described.get(worker_id))
-        remember(self._seen, (worker_id, queue), time.monotonic(), most=1000)
-
-    def _note_inventory(
-        self, tx: Transaction, worker_id: str, queue: str, inventory: Inventory | None
-    ) -> None:
-        if inventory is not None:
-            now = self._now()
-            params = {"ns": self._ns, "worker": worker_id, "queue": queue, "now": now}
-            self._inventories.put(tx, params, inventory, now - _FORGET_WORKERS)
 
     def _heartbeat(self, inv_id: str, worker_id: str, fence: int | None, lease: float) -> None:
         params = {**self._claim_params(inv_id, worker_id, fence), "boot": self._lease_epoch()}
@@ -879,11 +616,6 @@ class Store(
             states[row.state] = states.get(row.state, 0) + row.n
         return dict(sorted(counts.items()))
 
-    def _workers(self, queue: str | None) -> list[WorkerRow]:
-        params = {"ns": self._ns, "queue": queue}
-        rows = self._read(lambda tx: tx.rows("workers", params))
-        return [row._asdict() for row in rows]
-
 
 def _after_interrupts(tx: Transaction, steps: list[_EndingStep]) -> list[_EndingStep]:
     """Return the steps, with a cancellation instead of each failure of an attempt that was interrupted."""
@@ -900,22 +632,6 @@ def _claimed_row(tx: Transaction, params: dict[str, Any], seq: int) -> Row:
     if params["kind"] == FAIR:
         tx.rows("note_turn", {**params, "seq": seq})
     return tx.rows("claimed", {"seq": seq})[0]
-
-
-def _ready_rows(tx: Transaction, params: dict[str, Any], division: Division | None) -> Iterator[Row]:
-    """Return the ready rows that a claim considers if it has left the first one, in their order."""
-    oldest = islice(offered(tx, "offered_oldest", params), _MOST_LEFT)
-    if division is not None:
-        return division.offered() if division.is_personal else chain(division.offered(), oldest)
-    return chain(turns.offered(tx, params), oldest) if params["kind"] == FAIR else oldest
-
-
-def offered(tx: Transaction, statement: str, params: dict[str, Any]) -> Iterator[Row]:
-    """Yield the rows of one of the ``offered`` statements, which are read in growing pages."""
-    skipped, n = 0, _FIRST_PAGE
-    while rows := tx.rows(statement, {**params, "n": n, "skipped": skipped}):
-        yield from rows
-        skipped, n = skipped + n, 8 * n
 
 
 def _error_columns(error: str | dict[str, Any]) -> tuple[str, str | None]:
