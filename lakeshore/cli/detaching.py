@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import re
 import shlex
 import sys
 import time
@@ -23,13 +22,12 @@ from lakeshore.planes.default import open_plane
 from lakeshore.planes.personal import is_personal_worker
 from lakeshore.worker import record
 from lakeshore.worker.detached import Detached, cut_log
+from lakeshore.worker.logged_jobs import LoggedJobs, announces_worker
 from lakeshore.worker.options import Event
 from lakeshore.worker.supervised import Sharing
 
 _START_SECONDS: Final = 60.0
 _LOOK_SECONDS: Final = 0.1
-_LINE: Final = re.compile(r"[\d:]+ (\w+) (\S+)")
-"""Matches a line of a daemon's log: the time, a word such as ``start``, and the id of a job or worker."""
 
 
 def detach(sharing: Sharing, arguments: Sequence[str], typed: Sequence[str]) -> None:
@@ -105,26 +103,18 @@ class SupervisorRecord(Detached):
 
     def __init__(self, descriptor: int) -> None:
         super().__init__(descriptor)
-        self._jobs = defaultdict[int, set[str]](set)
+        self._jobs = defaultdict[int, LoggedJobs](LoggedJobs)
 
     def take_line(self, pid: int, line: str) -> None:
         """Update the record with a line that a worker has logged."""
         with contextlib.suppress(OSError):
             cut_log(sys.stderr.fileno())
-        match = _LINE.match(line)
-        if match is None:
-            return
-        word, id = match.groups()
-        if word == "worker":
+        if announces_worker(line):
             self.come_up()
-        elif word == "start":
-            self._jobs[pid].add(id)
-            self.note(Event("started", id))
-        elif id in self._jobs[pid]:
-            self._jobs[pid].discard(id)
-            self.note(Event("ended", id))
+        elif event := self._jobs[pid].take(line):
+            self.note(event)
 
     def take_exit(self, pid: int) -> None:
         """Forget the jobs of a worker that has exited. One that was killed has not logged their end."""
-        for id in self._jobs.pop(pid, ()):
+        for id in self._jobs.pop(pid, LoggedJobs()).running:
             self.note(Event("ended", id))

@@ -8,50 +8,35 @@ outlive the kernel and the extension.
 from __future__ import annotations
 
 import contextlib
-import html
 import os
-import re
 import shlex
 import socket
-import subprocess
 import threading
 import time
 import weakref
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar
 
-from IPython.core.getipython import get_ipython
-
-from lakeshore import settings
-from lakeshore.base import posix
 from lakeshore.base.locks import Lock
 from lakeshore.base.retry import poll_until
-from lakeshore.base.short_ids import shorten_ids
-from lakeshore.base.text import age, duration, zoned_timestamp
+from lakeshore.base.text import age
 from lakeshore.errors import DispatchError
 from lakeshore.notebook import detached_workers, member_workers
 from lakeshore.notebook.detached_workers import DetachedProcess
-from lakeshore.notebook.disturbances.cancels import StopTimer
-from lakeshore.notebook.panels.displays import Display
-from lakeshore.notebook.panels.surface import UI_THREAD, surface
+from lakeshore.notebook.panels.worker_panel import WorkerPanel, error_text, worker_line
 from lakeshore.notebook.planes import flag, named_planes
-from lakeshore.notebook.render.status_line import note_html
-from lakeshore.notebook.tables import NO_MATH, Table, say
+from lakeshore.notebook.tables import Table, say
+from lakeshore.notebook.worker_process import WorkerProcess
 from lakeshore.operations.holders import holders
 from lakeshore.operations.mismatch import inventories_of, inventory_cells
 from lakeshore.operations.shown_workers import shown_workers
-from lakeshore.operations.summary import name_of
-from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, WorkerRow
 from lakeshore.planes.default import agent_url, default_plane, require_own_workers
 from lakeshore.planes.place import environment_id
 from lakeshore.planes.workers import PRESENT_SECONDS, Share, is_gone, none_for
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.version import __version__
-from lakeshore.worker import launch
-from lakeshore.worker.notebook_names import SESSION_VARIABLE, notebook_in
-from lakeshore.worker.options import THREAD_INSTEAD
 from lakeshore.worker.supervised import Sharing
 from lakeshore.worker.thread import WorkerThread
 
@@ -64,18 +49,8 @@ START_SECONDS = 5.0
 """How long `start` waits for a process to request its first job."""
 _AWAITED_SECONDS = 60.0
 """The same for a supervisor, which first examines the GPUs, and for a member's worker."""
-UPDATE_SECONDS = 1.0
-"""Interval between updates of a worker's status line."""
-LAG_SECONDS = 1.0
-"""If a job in a thread blocks the kernel for longer than this, a hint suggests `--process`."""
 _COLUMNS = ("queue", "kind", "state", "executed", "current", "error")
 _LOOK_SECONDS = 0.05
-_LAG_TICK = 0.25
-_JOB_LINE = re.compile(r"[\d:]+ (\w+) (\w+)")
-"""Matches the daemon's log line for a job: the time, `start` or the outcome, and the job id."""
-_STYLE = (
-    "font-family:var(--jp-code-font-family,monospace);font-size:var(--jp-code-font-size,13px);padding:2px 0"
-)
 
 
 @dataclass(frozen=True)
@@ -182,7 +157,7 @@ class KernelWorker:
 
     plane: Plane
     queue: str
-    _runner: WorkerThread | _Process | DetachedProcess
+    _runner: WorkerThread | WorkerProcess | DetachedProcess
     kind: str
     root: str | None
     allow_pickled: bool
@@ -258,7 +233,7 @@ class KernelWorker:
     @property
     def error(self) -> str | None:
         """The error that ended the worker, or None."""
-        return _error_text(self._runner.error)
+        return error_text(self._runner.error)
 
     def tell_to_stop(self, *, drain: bool = True) -> None:
         """Ask the worker to stop, without waiting. If `drain` is false, a thread releases its job at once."""
@@ -277,117 +252,10 @@ class KernelWorker:
         return f"stopping: {id} did not stop and is being abandoned"
 
     def __repr__(self) -> str:
-        return _line(self, self.kind, self.current)
+        return worker_line(self, self.kind, self.current)
 
     def _ipython_display_(self) -> None:
         show_worker(self, plane=self.plane, kind=self.kind)
-
-
-def _error_text(error: BaseException | str | None) -> str | None:
-    """Describe what ended a worker. A thread reports an exception, and a process reports text."""
-    if not isinstance(error, BaseException):
-        return error
-    return f"{type(error).__name__}: {error}"
-
-
-class _Process:
-    """A worker in a child process, with the same attributes as a `WorkerThread`."""
-
-    def __init__(self, plane: Plane, queue: str, options: Options) -> None:
-        posix.require("worker start --process", THREAD_INSTEAD)
-        # The kernel holds the other end of the daemon's stdin, which closes no matter how the kernel exits.
-        daemon = launch.Daemon(
-            queue=queue,
-            file=capabilities(plane).path,
-            drain_on_eof=True,
-            no_run_cells=True,
-            root=options.root,
-            allow_pickled=options.allow_pickled,
-            arguments=detached_workers.concurrency_flags(options.workers or 1),
-        )
-        variables = _environment(plane)
-        shell = get_ipython()
-        notebook = None if shell is None else notebook_in(shell.user_ns)
-        if notebook is not None:  # panels then name this kernel
-            variables[SESSION_VARIABLE] = notebook
-        self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
-            daemon.command(),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            env=variables,
-            text=True,
-            errors="replace",
-            # Ctrl-C goes to the kernel's process group; it must stop the cell, not the worker.
-            start_new_session=True,
-        )
-        self.pid = self._process.pid
-        self._stop_called = False
-        self._last_line = "no output"
-        self.executed = 0
-        self.concurrency = options.workers or 1
-        self._running: list[str] = []
-        threading.Thread(target=self._read, name=f"lakeshore-process-{queue}", daemon=True).start()
-
-    def _read(self) -> None:
-        assert self._process.stdout is not None
-        with self._process.stdout as out:
-            for line in out:
-                self._take(line.rstrip())
-        self._process.wait()
-
-    def _take(self, line: str) -> None:
-        self._last_line = line
-        match = _JOB_LINE.match(line)
-        if match is None:
-            return
-        if match[1] == "start":
-            self._running = [*self._running, match[2]]
-        elif match[2] in self._running:
-            self.executed += 1
-            self._running = [id for id in self._running if id != match[2]]
-
-    @property
-    def current(self) -> str | None:
-        return next(iter(self._running), None)
-
-    @property
-    def running(self) -> bool:
-        return self._process.poll() is None
-
-    @property
-    def stopping(self) -> bool:
-        return self._stop_called and self.running
-
-    @property
-    def error(self) -> str | None:
-        code = self._process.poll()
-        if not code:
-            return None
-        if code < 0:  # this is how `subprocess` reports a signal
-            return f"signal {-code}: {self._last_line}"
-        return f"exit code {code}: {self._last_line}"
-
-    def stop(self, drain: bool, timeout: float) -> None:
-        """Ask the process to drain, without waiting."""
-        self._stop_called = True
-        if self._process.stdin is not None:
-            with contextlib.suppress(BrokenPipeError):  # the process has already exited
-                self._process.stdin.close()
-
-
-def _environment(plane: Plane) -> dict[str, str]:
-    """Return the environment variables that make the daemon open this plane."""
-    path = capabilities(plane).path
-    environment = settings.read()
-    if plane is default_plane() and (environment.url or path == environment.database):
-        return dict(os.environ)
-    if path is None:
-        raise DispatchError(
-            f"cannot start a worker with --process: the worker's process would be unable to open {plane!r}. "
-            "Omit --process, or keep the jobs in a SQLite file"
-        )
-    return launch.file_variables(plane)
 
 
 class _AutomaticThread(WorkerThread):
@@ -434,9 +302,10 @@ def _launch(plane: Plane, queue: str, options: Options) -> KernelWorker:
         )
         return _detached(plane, process)
     q = SyncQueue(queue, dispatch=plane)
-    runner: WorkerThread | _Process
+    runner: WorkerThread | WorkerProcess
     if options.is_process:
-        runner = _Process(plane, queue, options)
+        concurrency = options.workers or 1
+        runner = WorkerProcess(plane, queue, root=root, allow_pickled=allow_pickled, concurrency=concurrency)
     else:
         allowed = {"allow_pickled": True} if allow_pickled else {}  # the default depends on the plane
         runner = WorkerThread(q, root=root, concurrency=options.threads, **allowed).start()
@@ -693,178 +562,6 @@ def _rows_of_all(plane: Plane, queue: str | None) -> list[dict[str, Any]]:
         here = {"host": socket.gethostname(), "pid": worker.pid, "version": __version__, "seen": "not yet"}
         rows.setdefault(worker, {**here, **_row(worker)})
     return list(rows.values())
-
-
-def _line(worker: KernelWorker | WorkerThread, kind: str, job: str | None) -> str:
-    """Return the status line of a worker whose current job is `job`."""
-    line = f"worker for {worker.queue!r} ({kind}): "
-    error = worker.error
-    if error is not None and not worker.running:
-        return f"{line}ended: {_error_text(error)}"
-    note = worker.note() if isinstance(worker, KernelWorker) else None
-    now = ""
-    if job and note is None and worker.running:
-        now = f", now {job}"
-    return f"{line}{note or worker.state}, {worker.executed} executed{now}"
-
-
-class _RunningJob(NamedTuple):
-    """The job on a status line: its id, its id and name as displayed, and when it was first seen."""
-
-    id: str
-    label: str
-    since: float
-
-
-class WorkerPanel:
-    """A worker's status line in a notebook, as HTML and text, updated at most once per second.
-
-    The panel holds a weak reference, so that a display does not keep a worker alive. `plane` is used to look
-    up job names. Without a plane, only job ids are shown.
-    """
-
-    def __init__(self, worker: KernelWorker | WorkerThread, plane: Plane | None, kind: str) -> None:
-        self._worker = weakref.ref(worker)
-        self._plane = plane
-        self._kind = kind
-        self._queue = worker.queue
-        self._display = Display()
-        self.hint = ""
-        self._stop_timer = StopTimer()
-        self._job: _RunningJob | None = None
-        self._last_text = ""
-        self._next = 0.0
-        self._over = threading.Event()
-        self._lag_thread: threading.Thread | None = None
-
-    @property
-    def over(self) -> bool:
-        """Whether the UI thread can stop updating this panel."""
-        return self._over.is_set()
-
-    def show(self) -> None:
-        """Display the line, and keep it updated while the worker runs if there is a front end."""
-        self._display.show(self._render(self.text()))
-        worker = self._worker()
-        if worker is None or not worker.running or not surface().live:
-            return
-        self._over.clear()
-        UI_THREAD.add(self)
-        if "thread" in self._kind and (self._lag_thread is None or not self._lag_thread.is_alive()):
-            self._lag_thread = threading.Thread(target=self._watch_lag, name="lakeshore-lag", daemon=True)
-            self._lag_thread.start()
-
-    def is_late(self, since: float) -> bool:
-        """Return whether the line is older than `since`. If so, the next tick updates it."""
-        if self._next < since + UPDATE_SECONDS:
-            self._next = 0.0
-        return not self._next
-
-    def tick(self, now: float) -> int:
-        """Update the line if it has changed, and return the number of messages. Called by the UI thread."""
-        worker = self._worker()
-        ended = worker is None or not worker.running
-        if now < self._next and not ended:
-            return 0
-        text = self.text()
-        has_changed = text != self._last_text
-        if has_changed:
-            self._display.replace(self._render(text))
-        self._next = now + UPDATE_SECONDS
-        if ended:
-            self._over.set()
-        return int(has_changed)
-
-    def close(self) -> None:
-        """Stop updating the display. Called when the kernel exits or the extension is unloaded."""
-        self._over.set()
-
-    def text(self) -> str:
-        """Return the status line, followed by the hint if there is one."""
-        worker = self._worker()
-        if worker is None:
-            return f"worker for {self._queue!r} ({self._kind}): stopped"
-        line = _line(worker, self._kind, self._describe_job(worker.current))
-        hint = self._stop_timer.note(worker.current) or self.hint
-        if hint and worker.running:
-            return f"{line}\n{hint}"
-        return line
-
-    def _describe_job(self, id: str | None) -> str | None:
-        if id is None:
-            self._job = None
-            return None
-        if self._job is None or self._job.id != id:
-            self._job = _RunningJob(id, self._label_of(id), time.monotonic())
-        job = self._job
-        seconds = time.monotonic() - job.since
-        if seconds < 1:
-            return job.label
-        return f"{job.label} for {duration(seconds)}"
-
-    def _label_of(self, id: str) -> str:
-        if self._plane is not None:
-            with contextlib.suppress(DispatchError):  # the id is enough if the plane is unavailable
-                if name := name_of(self._plane, id):
-                    return f"{name} ({shorten_ids(id)})"
-        return shorten_ids(id)
-
-    def _render(self, text: str) -> dict[str, str]:
-        self._last_text = text
-        return {"text/html": self._html(text), "text/plain": text}
-
-    def _html(self, text: str) -> str:
-        worker = self._worker()
-        symbol = "○"
-        as_of = ""
-        lifetime = ""
-        warning = ""
-        if worker is not None and worker.running:
-            symbol = "●"
-            if self._job is not None:
-                as_of = f", as of {zoned_timestamp(time.time())}"
-            if not (isinstance(worker, KernelWorker) and worker.is_detached):
-                lifetime = " · stops with this kernel"
-            text, _, hint = text.partition("\n")
-            if hint:
-                warning = note_html(hint)
-        return (
-            f'<div class="lakeshore-worker {NO_MATH}" role="status" style="{_STYLE}">'
-            f"{symbol} {html.escape(text)}{as_of}{lifetime}{warning}</div>"
-        )
-
-    def _watch_lag(self) -> None:
-        """Detect a job that holds the GIL by measuring how late this thread wakes from a sleep."""
-        while True:
-            worker = self._worker()
-            if worker is None or not worker.running:
-                return
-            executed = worker.executed
-            job = worker.current
-            del worker  # this thread must not keep the worker alive while it sleeps
-            began = time.monotonic()
-            if self._over.wait(_LAG_TICK):
-                return
-            late = time.monotonic() - began - _LAG_TICK
-            if late > LAG_SECONDS and hasattr(os, "fork"):  # Windows has no --process
-                self._explain_lag(late, job, executed)
-
-    def _explain_lag(self, seconds: float, job_before: str | None, executed_before: int) -> None:
-        """Set the hint if the worker ran a job while the kernel was blocked."""
-        worker = self._worker()
-        if worker is None:
-            return
-        job = job_before or worker.current
-        if not job:
-            if worker.executed == executed_before:
-                return
-            job = "a job"  # it started and finished during the sleep
-        self.hint = (
-            f"the kernel was blocked for {duration(seconds)} because {job} held the GIL. To keep "
-            f"the notebook responsive, run %lakeshore worker stop {self._queue}, then "
-            f"%lakeshore worker start {self._queue} --process"
-        )
-        self._next = 0.0
 
 
 _panels: weakref.WeakKeyDictionary[Any, WorkerPanel] = weakref.WeakKeyDictionary()

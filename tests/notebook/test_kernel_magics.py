@@ -138,7 +138,7 @@ def test_interrupt_ends_the_wait_and_not_the_worker(kernels: Callable[[], Kernel
 @pytest.mark.parametrize("end", ["shutdown", "kill"])
 def test_a_process_ends_with_its_kernel(kernels: Callable[[], Kernel], plane: Dispatch, end: str) -> None:
     kernel = kernels()
-    kernel.run("import lakeshore.notebook.kernel_workers\nlakeshore.notebook.worker.START_SECONDS = 60")
+    kernel.run("from lakeshore.notebook import kernel_workers\nkernel_workers.START_SECONDS = 60")
     kernel.run("w = %lakeshore worker start gpu --process")
     assert [row["pid"] for row in plane.workers("gpu")] == [kernel.value("w._runner.pid")]
     pid = int(kernel.value("w._runner.pid"))

@@ -13,8 +13,10 @@ from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
 from lakeshore import Dispatch, SyncQueue
-from lakeshore.notebook.kernel_workers import WorkerPanel, show_worker
+from lakeshore.notebook.kernel_workers import show_worker
 from lakeshore.notebook.panels import displays
+from lakeshore.notebook.panels.worker_panel import WorkerPanel
+from lakeshore.worker.logged_jobs import LoggedJobs
 from tests.unit.notebook.conftest import Notebook
 
 
@@ -85,7 +87,7 @@ def test_the_panel_keeps_no_worker_alive(sent: list[tuple[str, bool]]) -> None:
 def test_a_blocked_kernel_suggests_process(
     sent: list[tuple[str, bool]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("lakeshore.notebook.kernel_workers.LAG_SECONDS", 0.1)
+    monkeypatch.setattr("lakeshore.notebook.panels.worker_panel.LAG_SECONDS", 0.1)
     worker = Fake()
     worker.current = "01JOB"
     panel = WorkerPanel(worker, None, "thread")
@@ -155,16 +157,15 @@ def test_a_worker_that_ended_says_so(nb: Notebook) -> None:
     assert "stopped" in nb.run("w").out
 
 
-def test_the_end_of_a_process_is_counted() -> None:
-    from lakeshore.notebook.kernel_workers import _Process
-
-    daemon = _Process.__new__(_Process)
-    daemon.executed, daemon._running = 0, []
-    daemon._take("01:28:21 start 01JOB pow attempt 1")
-    assert (daemon.executed, daemon.current) == (0, "01JOB")
-    daemon._take("01:28:21 retry 01JOB pow after 0.00 s: ValueError: math")
-    daemon._take("not a line of the daemon's")
-    assert (daemon.executed, daemon.current) == (1, None)
+def test_the_jobs_of_a_process_are_read_from_its_log() -> None:
+    jobs = LoggedJobs()
+    assert jobs.take("01:28:21 start 01JOB pow attempt 1").kind == "started"
+    jobs.take("01:28:21 start 01JOB-b pow attempt 1")
+    assert jobs.running == ("01JOB", "01JOB-b")
+    assert jobs.take("01:28:21 retry 01JOB pow after 0.00 s: ValueError: math").kind == "ended"
+    assert jobs.take("not a line of the daemon's") is None
+    assert jobs.take("01:28:22 plane unavailable: timed out") is None
+    assert jobs.running == ("01JOB-b",)
 
 
 def test_a_worker_shown_without_a_kernel_is_text_once(sent: list[tuple[str, bool]], nb: Notebook) -> None:
