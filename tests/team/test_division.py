@@ -101,6 +101,23 @@ def test_each_worker_finds_its_jobs_behind_those_of_others(team, kind):
     assert [id.partition("-")[0] for id in own] == ["alice"] * 4
 
 
+@pytest.mark.parametrize("kind", ["fifo", "fair"])
+def test_jobs_that_no_worker_takes_are_not_ahead(team, kind):
+    team.announce("alice")
+    team.announce("carol")
+    team.submit("carol")
+    assert team.run("carol", kind=kind)
+    for name, priority in (("bob", 1), ("bob", 0), ("nobody", 0), ("carol", 1), ("alice", 0), ("carol", 0)):
+        team.submit(name, priority=priority)
+    job = team.submit("alice")
+    assert team["alice"].jobs_ahead(job) == 3
+    team.announce("shared")
+    assert team["alice"].jobs_ahead(job) == 6
+    team.kill("shared")
+    team.kill("carol")
+    assert team["alice"].jobs_ahead(job) == 1
+
+
 def test_a_long_sweep_of_one_member_hides_no_job(team):
     team.announce("alice")
     SyncQueue("gpu", dispatch=team["alice"]).submit_many(range(1200), priority=1)

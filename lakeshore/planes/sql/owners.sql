@@ -115,6 +115,12 @@ SELECT count(*) AS n FROM invocation WHERE ns = :ns AND queue = :queue AND state
 -- include: count_ready
     AND priority = :priority AND seq < :seq;
 
+-- name: higher_by_owner
+SELECT owned_by, count(*) AS n FROM invocation
+WHERE ns = :ns AND queue = :queue AND state = 'queued' AND coalesce(not_before, -1) < 0 AND priority > :priority
+    AND owned_by > ''
+GROUP BY owned_by;
+
 -- name: level_by_owner
 -- For each owner, the ready jobs of one priority, and those of them that are older than the row :seq.
 SELECT owned_by, count(*) AS n, count(CASE WHEN seq < :seq THEN 1 END) AS n_older, min(seq) AS first_seq FROM invocation

@@ -10,6 +10,7 @@ from lakeshore.planes.owners import OwnerCount
 from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.engine import Transaction
 from lakeshore.planes.store.lists import ALL
+from lakeshore.planes.store.personal_workers import only_members_served
 
 
 class _Waiting(NamedTuple):
@@ -45,23 +46,44 @@ def _count_ahead(tx: Transaction, params: dict[str, Any]) -> int | None:
     if not jobs:
         return None
     params = params | jobs[0]._asdict()
-    n_higher = int(tx.rows("count_higher", params)[0].n)
-    n_older = int(tx.rows("count_older", params)[0].n)
     served = {row.owned_by: row.served_at for row in tx.rows("turns", params)}
     # The workers count as fair if a turn was taken since the oldest running job started.
-    if not served or max(served.values()) < (tx.rows("first_start", params)[0].started_at or 0):
-        return n_higher + n_older
-    return n_higher + _count_turns(tx, params, served, n_older)
+    is_fair = bool(served) and max(served.values()) >= (tx.rows("first_start", params)[0].started_at or 0)
+    members = only_members_served(tx, params) if params["owned_by"] else None
+    if members is None:
+        n_higher = int(tx.rows("count_higher", params)[0].n)
+        n_older = int(tx.rows("count_older", params)[0].n)
+        if not is_fair:
+            return n_higher + n_older
+        return n_higher + _count_turns(tx, params, served, _with_unowned(tx, params, n_older))
+
+    members.add(params["owned_by"])  # the job's owner may be about to start workers
+    n_higher = sum(row.n for row in tx.rows("higher_by_owner", params) if row.owned_by in members)
+    waiting = {owner: each for owner, each in _waiting_by_owner(tx, params).items() if owner in members}
+    if not is_fair:
+        return n_higher + sum(each.n_older for each in waiting.values())
+    return n_higher + _count_turns(tx, params, served, waiting)
 
 
-def _count_turns(tx: Transaction, params: dict[str, Any], served: dict[str, float], n_older: int) -> int:
-    """Count the jobs of the same priority that start first, if each owner starts one job per round."""
+def _waiting_by_owner(tx: Transaction, params: dict[str, Any]) -> dict[str, _Waiting]:
     rows = tx.rows("level_by_owner", params)
-    waiting = {row.owned_by: _Waiting(row.n, row.n_older, row.first_seq) for row in rows}
+    return {row.owned_by: _Waiting(row.n, row.n_older, row.first_seq) for row in rows}
+
+
+def _with_unowned(tx: Transaction, params: dict[str, Any], n_older: int) -> dict[str, _Waiting]:
+    """Like `_waiting_by_owner`, but also with the jobs without an owner, under the name ""."""
+    waiting = _waiting_by_owner(tx, params)
     n_all = tx.rows("count_older", {**params, "seq": ALL})[0].n
-    n_unowned = max(0, n_all - sum(row.n for row in rows))
-    n_older_unowned = max(0, n_older - sum(row.n_older for row in rows))
+    n_unowned = max(0, n_all - sum(each.n for each in waiting.values()))
+    n_older_unowned = max(0, n_older - sum(each.n_older for each in waiting.values()))
     waiting[""] = _Waiting(n_unowned, n_older_unowned, 0 if n_older_unowned else params["seq"])
+    return waiting
+
+
+def _count_turns(
+    tx: Transaction, params: dict[str, Any], served: dict[str, float], waiting: dict[str, _Waiting]
+) -> int:
+    """Count the jobs of the same priority that start first, if each owner starts one job per round."""
     running = {row.owned_by: row.n for row in tx.rows("running_by_owner", params)}
 
     def rank(owner: str) -> tuple[int, float, int]:

@@ -55,6 +55,18 @@ def all_owners(tx: Transaction, ns: str) -> dict[str, str]:
     return {row.worker_id: row.stem for row in rows}
 
 
+def only_members_served(tx: Transaction, params: dict[str, Any]) -> set[str] | None:
+    """Return the members who have workers for a queue, or None if it has none or also a shared worker."""
+    if not tx.rows("note", _mark(params)):
+        return None
+    owners = _read_present(tx, params)
+    for row in tx.rows("workers", params):
+        is_active = row.running or row.seen_at > params["now"] - PRESENT_SECONDS
+        if row.worker_id not in owners and is_active and not is_gone(row._asdict()):
+            return None
+    return set(owners.values()) or None
+
+
 class PersonalWorkers:
     """Writes the records of one store, and caches what claims need."""
 
