@@ -10,7 +10,6 @@ from typing import Final
 from lakeshore.base.gpu_reports import Condition
 from lakeshore.base.retry import JITTER, poll_until
 from lakeshore.planes.contract import Claimed
-from lakeshore.planes.workers import absence
 from lakeshore.states import State
 from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.exclusive.idle_first import IdleFirst
@@ -120,7 +119,7 @@ class Admission:
         plane, queue = self._status.plane, self._status.queue
         if plane.invocations(queue, state=State.QUEUED, limit=1):
             return True
-        return any(absence(row, time.time()) for row in plane.invocations(queue, state=State.RUNNING))
+        return bool(self._status.abandoned_jobs())
 
     def _claim_alone(self, claim: Callable[[], Claimed | None]) -> Claimed | None:
         """Claim while no other worker of the command does, since that worker's job may need this GPU too."""

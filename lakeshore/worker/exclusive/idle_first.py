@@ -17,6 +17,8 @@ from lakeshore.worker.outcome import Failed, read_job
 OFFER_SECONDS: Final = 5.0
 """How long the other workers have to claim a job. One of them may first wait for its turn on its GPU."""
 _MOST_LISTED: Final = 20
+_UNLISTED: Final = ""
+"""Stands for the jobs that are older than the listed ones."""
 
 
 class IdleFirst:
@@ -32,35 +34,39 @@ class IdleFirst:
         self._own = [gpu.id for gpu in status.pool.own]
         self._obstacles = Locks("job"), Locks("wanted")
         self._rivals: list[set[str]] = []  # the GPUs of each worker of the queue
-        self._rivals_at = -math.inf
-        self._queued: dict[str, bool] = {}  # whether each of the newest jobs is due
-        self._offered_at = math.inf  # since when the others have had the chance to claim all of these
-        self._held_at = math.inf  # since when this slot has not claimed
+        self._abandoned: list[str] = []  # the running jobs that have lost their workers
+        self._surveyed_at = -math.inf
+        self._due: set[str] = set()
+        self._offered_at: dict[str, float] = {}  # since when the others could have claimed each job
 
     def gives_way(self) -> bool:
         """Return whether the slot must not claim now."""
         gauge = self._status.gauge
         if gauge.used.isdisjoint(self._own) or not gauge.idle:
             return self._stop_giving_way()
-        arrivals = self._arrivals()
-        now = time.monotonic()
-        if arrivals or now >= self._rivals_at + OFFER_SECONDS:
+        if time.monotonic() >= self._surveyed_at + OFFER_SECONDS:
+            self._survey()
+        had_free_rival = self._has_free_rival()  # afterwards, that worker may be busy with a listed job
+        jobs = self._jobs()
+        due = {id for id, is_due in jobs.items() if is_due}
+        arrivals = due - self._due
+        self._due = due
+        if arrivals:
             self._find_rivals()
-        # Without a job in sight, a claim could get one that arrives just after an idle GPU has become free.
-        has_job = any(self._queued.values())
-        if (has_job and not self._has_free_rival()) or any(map(self._continues_notebook, arrivals)):
+        has_rival = had_free_rival or self._has_free_rival()
+        if (due and not has_rival) or any(map(self._continues_notebook, arrivals)):
             return self._stop_giving_way()
-        self._offered_at = now if arrivals else min(self._offered_at, now)
-        self._held_at = min(self._held_at, now)
-        # A stream of new jobs must not hold up an earlier one for ever.
-        if now < min(self._offered_at + OFFER_SECONDS, self._held_at + 2 * OFFER_SECONDS):
+        now = time.monotonic()
+        self._offered_at = {id: now if id in arrivals else self._offered_at.get(id, now) for id in jobs}
+        times = self._offered_at.values()
+        if not times:  # a claim could only get a job that arrives just now
             return True
-        self._held_at = math.inf
-        return False
+        # A stream of new jobs must not hold up an earlier one for ever.
+        return now < min(max(times) + OFFER_SECONDS, min(times) + 2 * OFFER_SECONDS)
 
     def note_no_job(self) -> None:
         """Record that a claim has found nothing, so that the next one does not race the other workers."""
-        self._offered_at = math.inf
+        self._offered_at = {}
 
     def has_alternative(self) -> bool:
         """Return whether a worker of the queue has idle GPUs without a job."""
@@ -68,7 +74,7 @@ class IdleFirst:
         return self._has_free_rival()
 
     def _stop_giving_way(self) -> bool:
-        self._offered_at = self._held_at = math.inf
+        self._offered_at = {}
         return False
 
     def _has_free_rival(self) -> bool:
@@ -84,14 +90,22 @@ class IdleFirst:
         for worker in described_workers(status.plane, status.queue):
             if reports := worker.inventory.gpu_reports:
                 self._rivals.append({report.id for report in reports})
-        self._rivals_at = time.monotonic()
 
-    def _arrivals(self) -> list[str]:
-        """Return the jobs that were queued, or have become due, since the last call."""
+    def _survey(self) -> None:
+        self._find_rivals()
+        self._abandoned = self._status.abandoned_jobs()
+        self._surveyed_at = time.monotonic()
+
+    def _jobs(self) -> dict[str, bool]:
+        """Return the newest jobs that a claim might get, and whether each is due.
+
+        The others count too, because only a claim releases a job that a limit has held.
+        """
         rows = self._status.plane.invocations(self._status.queue, state=State.QUEUED, limit=_MOST_LISTED)
-        before = self._queued
-        self._queued = {row["id"]: (row.get("not_before") or 0.0) <= time.time() for row in rows}
-        return [id for id, is_due in self._queued.items() if is_due and not before.get(id)]
+        jobs = {row["id"]: (row.get("not_before") or 0.0) <= time.time() for row in rows}
+        if len(rows) == _MOST_LISTED:
+            jobs[_UNLISTED] = False
+        return dict.fromkeys(self._abandoned, True) | jobs
 
     def _continues_notebook(self, id: str) -> bool:
         """Return whether a job is a cell for this slot's kept process. The other workers leave it alone."""

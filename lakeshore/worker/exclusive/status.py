@@ -6,6 +6,7 @@ import contextlib
 import logging
 import socket
 import threading
+import time
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final
@@ -19,6 +20,7 @@ from lakeshore.inventory import Inventory, current_inventory
 from lakeshore.operations.gpus import NOTES, gpu_states
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.planes.workers import absence
 from lakeshore.states import State
 from lakeshore.worker.exclusive.gauge import Gauge
 from lakeshore.worker.exclusive.locks import Locks
@@ -78,6 +80,11 @@ class Status:
             running = {row["id"] for row in rows if row["state"] == State.RUNNING}
             self.parents = {number: job for number, job in self.parents.items() if job in running}
         self._log_changes()
+
+    def abandoned_jobs(self) -> list[str]:
+        """Return the ids of the queue's running jobs whose workers have died or do not respond."""
+        rows = self.plane.invocations(self.queue, state=State.RUNNING)
+        return [row["id"] for row in rows if absence(row, time.time())]
 
     def find_parents(self, waiting: str) -> None:
         """Find the jobs that would never finish if they wait for a child that the job `waiting` holds up."""
