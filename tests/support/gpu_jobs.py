@@ -8,9 +8,25 @@ import time
 from lakeshore import thunk
 from lakeshore.base.processes.identity import exists
 from lakeshore.operations.gpus import gpu_wait
+from lakeshore.worker.exclusive.idle_first import OFFER_SECONDS
 from support.waiting import wait_until
 
 PATIENCE = 180
+
+
+def check_idle_gpu_goes_first(q, n, **options):
+    """Run jobs one by one until `n` have had the idle GPU 1, while another program uses GPU 0.
+
+    On a busy machine, the worker of GPU 1 may leave a job for so long that GPU 0 rightly gets it.
+    """
+    gpus = []
+    while gpus.count("1") < n:
+        assert len(gpus) < n + 12, gpus
+        job = q.submit(thunk(lambda: os.environ["CUDA_VISIBLE_DEVICES"]).with_options(**options))
+        gpus.append(q.result(job, timeout=PATIENCE))
+        row = q.plane.get(job)
+        has_waited = row["started_at"] - row["submitted_at"] >= OFFER_SECONDS
+        assert gpus[-1] == "1" or (gpus[-1] == "0" and has_waited), gpus
 
 
 class Jobs:

@@ -10,7 +10,7 @@ import time
 import psutil
 import pytest
 from released.releases import unpacked
-from support.gpu_jobs import PATIENCE, Jobs
+from support.gpu_jobs import PATIENCE, Jobs, check_idle_gpu_goes_first
 from support.team import Lab
 from support.waiting import wait_until
 
@@ -63,9 +63,11 @@ def test_an_idle_gpu_goes_first_and_a_lost_one_gets_no_job(lab, jobs):
     jobs.submit("never due", delay=3600)
     assert jobs.gpus_of(jobs.submit("large", ranks=2)) == "12"
     (lab.root / "lost2").touch()
-    assert [jobs.gpus_of(jobs.submit(f"small{n}")) for n in range(3)] == ["1"] * 3
-    jobs.hold("held")
-    assert jobs.gpus_of(jobs.submit("beside")) == "0"
+    check_idle_gpu_goes_first(jobs.q, 3)
+    held = jobs.hold("held")
+    beside = jobs.gpus_of(jobs.submit("beside"))
+    jobs.end("held")
+    assert {jobs.gpus_of(held), beside} == {"0", "1"}
 
 
 @pytest.mark.long
@@ -77,7 +79,7 @@ def test_a_job_is_left_for_the_idle_gpu_of_another_command_only_while_it_may_run
     assert jobs.gpus_of(jobs.submit("alone")) == "0"
     supervisor = lab.workers("--gpus", "1")
     wait_for_workers(jobs, 3)
-    assert [jobs.gpus_of(jobs.submit(f"small{n}")) for n in range(6)] == ["1"] * 6
+    check_idle_gpu_goes_first(jobs.q, 6)
     (worker,) = psutil.Process(supervisor.pid).children()
     worker.suspend()
     try:
@@ -92,7 +94,7 @@ def test_a_gpu_that_another_program_has_just_begun_to_use_passes_its_job_on(lab,
     wait_for_workers(jobs, 2)
     jobs.gpus_of(jobs.submit("first"))
     (lab.root / "used0").touch()
-    assert {jobs.gpus_of(jobs.submit(f"small{n}", retries=0)) for n in range(6)} == {"1"}
+    check_idle_gpu_goes_first(jobs.q, 6, retries=0)
 
 
 @pytest.mark.long
@@ -107,7 +109,7 @@ def test_a_notebook_stays_with_its_process_on_a_used_gpu(lab, jobs):
     jobs.end("held")
     assert jobs.gpus_of(held) == "1"
     assert kernel.ok(cell, "pid") == pid
-    assert {jobs.gpus_of(jobs.submit(f"small{n}")) for n in range(4)} == {"1"}
+    check_idle_gpu_goes_first(jobs.q, 4)
 
 
 def test_a_killed_worker_frees_its_gpu_for_another_store_once_its_programs_have_exited(lab, jobs):

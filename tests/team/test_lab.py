@@ -10,6 +10,7 @@ import sys
 import pytest
 from packaging.requirements import Requirement
 from support.closed_lab import ClosedLab, needs_setpriv
+from support.gpu_jobs import check_idle_gpu_goes_first
 from support.team import CLI
 from support.waiting import wait_until
 
@@ -143,17 +144,28 @@ def test_pruning_does_not_take_a_model_out_of_a_members_project(lab, alice, proj
     assert alice.literal("len(open('final.pt', 'rb').read())") == 30_000_000
 
 
-@pytest.mark.parametrize(("fault", "logged"), [("used0", "program uses GPU 0"), ("lost0", "GPU 0 is")])
-def test_a_job_gets_the_idle_gpu_instead_of_a_used_or_lost_one(lab, project, fault, logged):
-    q, log = lab.queue("alice"), lab.root / "service.log"
+@contextlib.contextmanager
+def noticed_fault(lab, fault, logged):
+    log = lab.root / "service.log"
     start = len(log.read_text())
     (lab.root / fault).touch()
     try:
         wait_until(lambda: logged in log.read_text()[start:], 120)
-        calls = (q.submit(thunk(lambda: os.environ["CUDA_VISIBLE_DEVICES"])) for _ in range(4))
-        assert {q.result(job, timeout=120) for job in calls} == {"1"}
+        yield
     finally:
         (lab.root / fault).unlink()
+
+
+def test_a_job_gets_the_idle_gpu_instead_of_a_used_one(lab, project):
+    with noticed_fault(lab, "used0", "program uses GPU 0"):
+        check_idle_gpu_goes_first(lab.queue("alice"), 4)
+
+
+def test_a_lost_gpu_gets_no_job(lab, project):
+    q = lab.queue("alice")
+    with noticed_fault(lab, "lost0", "GPU 0 is"):
+        calls = (q.submit(thunk(lambda: os.environ["CUDA_VISIBLE_DEVICES"])) for _ in range(4))
+        assert {q.result(job, timeout=120) for job in calls} == {"1"}
 
 
 def test_the_requirements_exclude_an_httpx_without_the_names_that_we_use():
