@@ -48,7 +48,7 @@ class IdleFirst:
             self._survey()
         had_free_rival = self._has_free_rival()  # afterwards, that worker may be busy with a listed job
         jobs = self._jobs()
-        due = {id for id, is_due in jobs.items() if is_due}
+        due = jobs - {_UNLISTED}
         arrivals = due - self._due
         self._due = due
         if arrivals:
@@ -96,16 +96,13 @@ class IdleFirst:
         self._abandoned = self._status.abandoned_jobs()
         self._surveyed_at = time.monotonic()
 
-    def _jobs(self) -> dict[str, bool]:
-        """Return the newest jobs that a claim might get, and whether each is due.
-
-        The others count too, because only a claim releases a job that a limit has held.
-        """
+    def _jobs(self) -> set[str]:
+        """Return the newest jobs that a claim might get."""
         rows = self._status.plane.invocations(self._status.queue, state=State.QUEUED, limit=_MOST_LISTED)
-        jobs = {row["id"]: (row.get("not_before") or 0.0) <= time.time() for row in rows}
+        jobs = {row["id"] for row in rows if (row.get("not_before") or 0.0) <= time.time()}
         if len(rows) == _MOST_LISTED:
-            jobs[_UNLISTED] = False
-        return dict.fromkeys(self._abandoned, True) | jobs
+            jobs.add(_UNLISTED)
+        return jobs.union(self._abandoned)
 
     def _continues_notebook(self, id: str) -> bool:
         """Return whether a job is a cell for this slot's kept process. The other workers leave it alone."""

@@ -51,7 +51,9 @@ def slot(monkeypatch):
         yield slot
 
 
-def test_it_does_not_claim_from_an_empty_queue(slot):
+def test_it_does_not_claim_while_no_job_is_due(slot):
+    assert slot.seconds_until_claim() is None
+    slot.plane.submit("gpu", b"", id=new_id(), delay=3600)
     assert slot.seconds_until_claim() is None
 
 
