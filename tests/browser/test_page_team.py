@@ -74,7 +74,14 @@ def test_the_page_of_a_lab(page, lab, tmp_path):
         page.screenshot(path=tmp_path / f"overview-{scheme}-{width}.png")
         assert page.evaluate("document.documentElement.scrollWidth") <= width
     page.locator("#pause").click()
-    wait_until(lambda: not axe.Axe().run(page).response["violations"], 120)  # a refresh may be under way
+
+    def is_accessible():
+        results = axe.Axe().run(page)
+        if results.violations_count:
+            print(results.generate_report())  # pytest shows it if the wait fails
+        return not results.violations_count
+
+    wait_until(is_accessible, 120)  # a refresh may be under way
 
     page.locator("#own-jobs").click()
     assert page.locator("#owner").input_value() == "bob"
