@@ -202,7 +202,7 @@ def test_queues_and_schedules_are_changed_by_their_buttons(plane: Dispatch, page
             ("Pause queue a/b & c", "Paused."),
             ("Resume queue a/b & c", "Resumed."),
             ("Pause queue a/b & c", "Paused."),
-            ("Run each/night now", "Submitted."),
+            ("Run now: each/night", "Submitted."),
             ("Pause each/night", "Paused."),
             ("Resume each/night", "Resumed."),
         ):
