@@ -35,6 +35,7 @@ from lakeshore.notebook.syntax_errors import restore_syntax_errors, show_syntax_
 from lakeshore.notebook.tables import say
 from lakeshore.operations import connect
 from lakeshore.planes.default import default_plane
+from lakeshore.planes.outage_notice import announcing_outages
 
 
 @magics_class
@@ -88,10 +89,11 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
                 connect.block_local_plane()
             raise
         written = f"%lakeshore {line}" if cell is None else f"%%lakeshore {line}\n{cell}"
-        if options.notebook is not None:
-            return self._submit_notebook(options, written)
-        if command == "submit":
-            return self._submit(options, f"%%lakeshore {line}", "pass" if cell is None else cell, written)
+        with announcing_outages(_say_outage):
+            if options.notebook is not None:
+                return self._submit_notebook(options, written)
+            if command == "submit":
+                return self._submit(options, f"%%lakeshore {line}", "pass" if cell is None else cell, written)
         if command == "run":
             return self._run_cell(options, f"%%lakeshore {line}", cell or "")
         if command == "local":  # only as a call or within another magic; see `auto.local.without_header`
@@ -198,6 +200,10 @@ class _Raised:
     """The error of a cell that ran as a job. Unlike lakeshore's own errors, it is raised unshortened."""
 
     error: BaseException
+
+
+def _say_outage(message: str) -> None:
+    say([f"{message}. To stop waiting, interrupt the kernel"])
 
 
 def _start_worker_early(options: argparse.Namespace) -> None:

@@ -28,6 +28,7 @@ from lakeshore.planes.http.connection import (
     media_type,
     run,
 )
+from lakeshore.planes.outage_notice import note_retry
 from lakeshore.planes.owned_job import is_in_owned_job
 from lakeshore.planes.protocol import BODY_LIMIT, HEADER, MSGPACK, TRY_AGAIN, Route, field
 
@@ -226,6 +227,7 @@ class HttpClient:
             if error.maybe_applied and not maybe_applied:
                 maybe_applied = True
                 content = content if retry_body is None else protocol.pack(retry_body)
+            note_retry(self.address.url, self.timeout - backoff.seconds_left)
             return error.retry_after
 
         try:
