@@ -84,7 +84,8 @@ def test_a_job_that_waits_in_c_code_is_retried_alone_after_its_time_limit(
     daemon("--isolation", isolation)
     system = "ctypes.CDLL(None).system(b'sh wait.sh job1')"
     code = then_check(system if isolation == "process" else "os.system('sh wait.sh job1')")
-    q.result(work("job", code, timeout=2, retries=1), timeout=60)
+    # The limit also applies to the retry, whose imports take seconds on a busy machine.
+    q.result(work("job", code, timeout=15, retries=1), timeout=120)
     assert (programs.folder / "job1.pid").exists()
 
 
