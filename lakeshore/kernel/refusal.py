@@ -23,3 +23,9 @@ class _Refusing(IPythonKernel):  # type: ignore[misc]
 def main(*arguments: str) -> None:
     """Serve a front end until it shuts the kernel down."""
     IPKernelApp.launch_instance(list(arguments), kernel_class=_Refusing)
+    # At exit, ipykernel closes IOPub before it joins the control thread. That thread would block for ever
+    # if it were still publishing its last status.
+    control = IPKernelApp.instance().control_thread
+    if control.is_alive():
+        control.stop()
+        control.join()
