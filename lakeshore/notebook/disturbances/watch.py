@@ -100,6 +100,9 @@ class Watch:
                     self._compare_for_jobs()
             finally:
                 self._jobs.pop(thread, None)
+                # Another thread's comparison holds the job's objects, which the worker is about to free.
+                with self._lock:
+                    pass
 
     def _before_chdir(self) -> None:
         """Notice an earlier change of the working directory, which may be about to be undone."""
