@@ -14,6 +14,7 @@ from lakeshore.base.text import duration, plural, size, some
 from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.inventory import current_inventory
 from lakeshore.operations.mismatch import described_workers, mismatch
+from lakeshore.operations.own_workers import absence_of
 from lakeshore.operations.served_queues import advice_for_member
 from lakeshore.operations.status import limits_of
 from lakeshore.operations.takers import Takers
@@ -271,7 +272,7 @@ def _unfit(plane: Plane, queue: str, waiting: int) -> Finding | None:
 
     for row in plane.invocations(queue, state=State.QUEUED, limit=_COMPARED_JOBS):
         places = places_of(row.get("owner"))
-        if not places:
+        if not places or absence_of(plane, row, Takers.among(rows, row.get("owner"))):
             found = f"{waiting} queued, and no worker takes job {row['id']}"
             return Finding(f"queue {queue}", "note", found, why(plane, row).text)
         if (text := mismatch(Requirements.in_envelope(plane.envelope(row["id"])), places)) is not None:

@@ -69,10 +69,8 @@ def update_holds(plane: Plane, pending: Iterable[HostFile] | None = None) -> lis
     holds = _Holds(remote.with_timeout(min(remote.timeout, _PATIENCE_SECONDS)), remote.url)
     try:
         return holds.update(read_pending().values() if pending is None else pending)
-    except (
-        OSError,
-        ValueError,
-    ):  # another process is releasing the same job, or the disk is full; the next call retries
+    except (OSError, ValueError):
+        # Another process is releasing the same job, or the disk is full. The next call tries again.
         return []
 
 

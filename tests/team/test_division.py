@@ -173,6 +173,8 @@ def test_shared_workers_take_over_what_they_can_run(team):
         why = team.why("alice", job)
         assert why.cause == "own_workers" and reason in why.text and "worker start gpu" in why.text
         assert "worker start" not in team.why("bob", job).text
+    [finding] = doctor.queue_checks(team["alice"], team["alice"].queues(), str)
+    assert finding.state == "note" and "waiting for the workers of alice" in finding.fix
     team.announce("alice", WITH_EINOPS)
     assert list(iter(lambda: team.run("alice"), None)) == list(tied)
 
