@@ -221,15 +221,17 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
     if not chosen:
         yield f"{subject} wrote no files in the working directory"
     with unobserved():
-        earlier = [each for each in chosen if is_owned and each.is_superseded(returned)]
+        earlier = [each for each in chosen if is_owned and each.is_superseded()]
         shorter = [each for each in earlier if each.is_appended and not (force or each.file.name in patterns)]
         wanted = [each for each in chosen if each not in shorter]
         lines = list(_fetch_chosen(plane, wanted, returned, force=force))
-        replaced = [each.file.name for each in earlier if not each.is_superseded(returned)]
+        replaced = [each.file.name for each in earlier if not each.is_superseded()]
+        diverged = [each for each in shorter if each.has_missing_rows()]
     yield from lines
     if shorter:
         names = some([each.file.name for each in shorter])
-        yield f"kept {names}, which has the rows of later jobs too. To go back to this version, add --force"
+        yield f"kept {names}, to which later jobs have added rows. To go back to this version, add --force"
+        yield from (each.advice_on_rows() for each in diverged)
     if replaced:
         yield f"{some(replaced)} had the version of a later job. To get that back, fetch the later job"
     if any(each.job.stored.is_shared for each in chosen):
@@ -253,15 +255,23 @@ class _Version(NamedTuple):
 
     @property
     def is_appended(self) -> bool:
-        """Whether the job has only added rows. A process whose files pip has replaced does not know that."""
-        return self.file.name in getattr(self.job.stored, "appended", ())
+        """Whether the job has only added rows."""
+        return self.job.is_appended(self.file.name)
 
-    def is_superseded(self, returned: Returned) -> bool:
+    def is_superseded(self) -> bool:
         """Return whether the local file is the version of a later job."""
-        name, origin = self.file.name, self.job.origin
-        if not returned.is_unchanged(name, on=origin.url) or not os.path.lexists(returned.project / name):
-            return False
-        return returned.results[name].origin.finished_at > origin.finished_at
+        return self.job.is_superseded(self.file.name)
+
+    def has_missing_rows(self) -> bool:
+        """Return whether the local file is known to lack some rows of this version."""
+        found = self.job.compare_rows(self.file)
+        return found is not None and not found.local_has_all
+
+    def advice_on_rows(self) -> str:
+        """Return the line for a version that was not fetched, although it may have other rows."""
+        name = self.file.name
+        command = shlex.join(["lakeshore", "fetch", self.job.stored.id, name])
+        return f"each version of {name} may have rows that the other lacks. To get a copy: {command}"
 
 
 def _fetch_chosen(plane: Plane, chosen: list[_Version], returned: Returned, *, force: bool) -> Iterator[str]:
@@ -288,9 +298,7 @@ def _fetch_chosen(plane: Plane, chosen: list[_Version], returned: Returned, *, f
         yield f"your earlier version of {some(renamed)} was kept, with .changed- in front of its name"
     if own and not force:
         yield f"kept your version of {some(own)}, which differs from the job's. To replace it, add --force"
-        for job, file in (each for each in chosen if each.is_appended and each.file.name in own):
-            command = shlex.join(["lakeshore", "fetch", job.stored.id, file.name])
-            yield f"each version of {file.name} may have rows that the other lacks. To get a copy: {command}"
+        yield from (each.advice_on_rows() for each in chosen if each.is_appended and each.file.name in own)
     for why, names in names_by_reason(problems).items():
         yield f"could not fetch {some(names)}: {why}"
 

@@ -10,8 +10,10 @@ from typing import Final, NamedTuple, cast
 
 from lakeshore.base.text import some
 from lakeshore.cell_jobs.fetch import fetch
+from lakeshore.cell_jobs.returned.stored_rows import has_rows
 from lakeshore.keys import KeyNotFound
 from lakeshore.operations.stored import StoredFacts, Written
+from lakeshore.outputs import rows
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.content.progress import Bar
 from lakeshore.planes.contract import JobRow, Plane
@@ -21,7 +23,7 @@ from lakeshore.planes.remote import RemotePlane
 from lakeshore.shipping import live_files
 from lakeshore.shipping.conflicts import back_up
 from lakeshore.shipping.manifest import FileOptions, Manifest
-from lakeshore.shipping.returned import Returned, names_by_reason, noting_problem
+from lakeshore.shipping.returned import SMALL_BYTES, Returned, free_name, names_by_reason, noting_problem
 from lakeshore.shipping.standby import is_control_plane
 from lakeshore.states import TERMINAL
 from lakeshore.tracking.accesses import unobserved
@@ -45,8 +47,8 @@ def fetch_now(plane: Plane, ids: list[str], patterns: list[str], *, force: bool)
     KeyNotFound
         If no job has any of the files at present.
     """
-    rows = [existing_row(plane, id, "fetch") for id in ids] if is_control_plane(plane) else []
-    unfinished = [row for row in rows if row["state"] not in TERMINAL and row.get("owner")]
+    jobs = [existing_row(plane, id, "fetch") for id in ids] if is_control_plane(plane) else []
+    unfinished = [row for row in jobs if row["state"] not in TERMINAL and row.get("owner")]
     present = _PresentFiles(cast(RemotePlane, plane), patterns)
     for row in unfinished:
         present.ask(row)
@@ -125,6 +127,7 @@ class _Placement:
         self._fetched: list[_Version] = []
         self._current: list[str] = []
         self._own: list[str] = []
+        self._renamed: list[str] = []
         self._problems: dict[str, str] = {}
         self._sent_with = cache(partial(_sent_contents, plane))
 
@@ -156,9 +159,31 @@ class _Placement:
         if local == "own":
             self._own.append(file.name)
         if local == "replaceable" or self._force:
-            live_files.download(self._plane, row["id"], file, path, partial(back_up, path, local))
+            if local == "replaceable" and self._may_have_other_rows(version):
+                self._replace_table(version, path)
+            else:
+                live_files.download(self._plane, row["id"], file, path, partial(back_up, path, local))
             live_files.note_live(self._returned, file.name, self._plane, row["id"])
             self._fetched.append(version)
+
+    def _may_have_other_rows(self, version: _Version) -> bool:
+        """Return whether the local file is a small table that has not come from this very job."""
+        row, file = version
+        path = self._returned.project / file.name
+        if not rows.has_suffix(file.name, rows.ROWS) or not path.is_file():
+            return False
+        latest = self._returned.results.get(file.name)
+        is_of_this_job = latest is not None and latest.origin.job.startswith(row["id"])
+        return not is_of_this_job and max(file.size_bytes, path.stat().st_size) <= SMALL_BYTES
+
+    def _replace_table(self, version: _Version, path: Path) -> None:
+        """Download a table, and keep the local one under another name if that has other rows."""
+        earlier = free_name(path)
+        live_files.download(self._plane, version.row["id"], version.file, path, partial(path.rename, earlier))
+        if has_rows(path.read_bytes(), earlier.read_bytes()):
+            earlier.unlink()
+        else:
+            self._renamed.append(version.file.name)
 
     def _has_arrived_since(self, name: str, row: JobRow) -> bool:
         """Return whether a local file is the final version of a job that ended after this one had started."""
@@ -175,7 +200,7 @@ class _Placement:
             yield text
         if self._current:
             yield f"up to date for now: {some(self._current)}"
-        if renamed := sorted(set(self._own).intersection(fetched)):
+        if renamed := sorted({*self._own, *self._renamed}.intersection(fetched)):
             yield f"your earlier version of {some(renamed)} was kept, with .changed- in front of its name"
         if self._own and not self._force:
             own = some(self._own)
@@ -194,4 +219,4 @@ def _sent_contents(plane: Plane, id: str) -> dict[str, str]:
     sent: dict[str, str] = {}
     for option in filter(None, (options.get("files"), options.get("argument_files"))):
         sent |= {name: file.content for name, file in Manifest.read(option, store.load).files.items()}
-    return sent
+    return sent | StoredFacts.of(plane, id).sent

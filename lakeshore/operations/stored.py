@@ -308,6 +308,7 @@ class StoredFacts:
         Those of the `written` files to which it only added rows, if it ran in its own tree.
     sent : dict
         The content name of the version that was sent, for each sent file that the job wrote or removed.
+        It is empty for a file of which the job has used an unrelated version. Its start reports those too.
     found : list of str
         The files that it used there although they were not sent, because earlier jobs wrote them.
     sought : dict
@@ -441,6 +442,7 @@ class StoredFacts:
     def _take_workspace(self, report: WorkspaceReport) -> None:
         if "folder" in report:
             self.folder = os.fsdecode(report["folder"])
+            self.sent = report.get("sent", {})
         elif "area" in report:
             self.area = os.fsdecode(report["area"])
         elif "missing" in report:

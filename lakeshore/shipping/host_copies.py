@@ -129,6 +129,7 @@ class Copies:
         self._unnamed = set(map(self._path_of, manifest.unnamed))
         self.unusable: set[str] = set()
         self.lacking: list[str] = []
+        self._ignored: set[str] = set()  # the job uses a version that was not made from the sent one
         # What exceeds the limits can only be provided by the user.
         left = tuple(f"{name}/" for name in manifest.left if os.path.lexists(self._path_of(name)))
         self.unlisted = {self._path_of(name) for name in manifest.unlisted if not f"{name}/".startswith(left)}
@@ -177,9 +178,18 @@ class Copies:
 
     def sent_contents(self) -> dict[str, str]:
         """Return the content names of the files that the job got, by their relative paths."""
-        return {
+        usable = {
             self._names[path]: file.content for path, file in self._files.items() if path not in self.unusable
         }
+        return usable | self.ignored_contents()
+
+    def ignored_contents(self) -> dict[str, str]:
+        """Return an empty content name for each sent file that the job's version must not simply replace."""
+        return {self._names[path]: "" for path in self._ignored}
+
+    def _origins(self) -> dict[str, Copy]:
+        """Return the sent versions from which the job's files are made."""
+        return {path: copy for path, copy in self._copies.items() if path not in self._ignored}
 
     def adopt_written(self) -> None:
         """Replace the placeholders to which programs have written with those files."""
@@ -192,7 +202,7 @@ class Copies:
         if self.is_users and files:
             with self._locked():
                 versions = HostVersions(self._state, self._folder, is_users=True)
-                versions.note_written(files, self._copies)
+                versions.note_written(files, self._origins())
                 versions.save()
 
     def tell_first_rank(self, written: Iterable[str]) -> None:
@@ -327,6 +337,7 @@ class Copies:
             if self._named(busy):
                 return self._named(busy)
             self._announce(use, others)
+            self._ignored = self._find_ignored(paths, ledger)
             of_jobs = {path for path in paths["sent"] if os.path.lexists(path) and not self.is_copy(path)}
             self.unusable = busy.union(paths["conflict"])
             if self.is_users:  # a job's file there is not renamed for a job that may not need it
@@ -373,6 +384,14 @@ class Copies:
                 paths["sent" if is_outdated else verdict].append(path)
         versions.save()
         return paths
+
+    def _find_ignored(self, paths: Mapping[Verdict, list[str]], ledger: _Ledger) -> set[str]:
+        """Return the files of which the job gets the host's version, although that lacks the user's edit."""
+        kept = self._copies.keys() - {*paths["same"], *paths["sent"], *paths["conflict"]}
+        if not kept:
+            return set()
+        versions = HostVersions(self._state, self._folder, is_users=self.is_users)
+        return {path for path in kept if not versions.has_had(path, self._copies[path], ledger.get(path))}
 
     def _compare_listed(self) -> list[str]:
         """Return the listed files that the host lacks, and note those that may be outdated there."""

@@ -64,6 +64,12 @@ class HostVersions:
             return "conflict"
         return "host's" if found.st_mtime > sent.modified_at else "sent"
 
+    def has_had(self, path: str, sent: Copy, placed: Copy | None) -> bool:
+        """Return whether the host's file was made from the content that was sent."""
+        return any(
+            each is not None and each.content == sent.content for each in (placed, self._seen.get(path))
+        )
+
     def note_written(self, files: Mapping[str, os.stat_result], sent: Mapping[str, Copy]) -> None:
         """Record the files that a job has written, given the versions that were sent with it."""
         for path, found in files.items():

@@ -95,13 +95,17 @@ class OwnerCopies(Copies):
         if not self._is_lent:
             super().adopt_written()
 
+    def note_first_versions(self, source_of: Callable[[str], str]) -> None:
+        """Learn which file each path was when the job first started. A retry continues with its own files."""
+        self._ignored = {path for path in self._ignored if not self._copies[path].is_at(source_of(path))}
+
     def note_left(self, files: Mapping[str, os.stat_result]) -> None:
         """Record that the job has changed sent files, which are then newer whatever the clocks say."""
         changed = {path: found for path, found in files.items() if path in self._copies}
         if changed:
             with self._locked():
                 versions = HostVersions(self._state, self._folder, is_users=False)
-                versions.note_written(changed, self._copies)
+                versions.note_written(changed, self._origins())
                 versions.save()
 
     def _announce(self, use: IO[str], others: Uses) -> None:

@@ -207,11 +207,17 @@ class Workspace:
             self._watch_in(tree.move.tree)
         # Many calls run in one directory at once, and each would store the files of all the others.
         if job.stores_all or not job.options.get("is_call"):
-            job.report(WorkspaceReport(folder=os.fsencode(self.folder)))
+            self._report_start()
             near = (f"{self.folder}{os.sep}", f"{job.notebook_folders.resolve()}{os.sep}")
             self._tracer = Tracer(Snapshot(self.folder), near, copies, self.accesses.paths, job.remember)
         traces.current.set(self._tracer if self._own is None else None)  # its own files outlast an attempt
         return context
+
+    def _report_start(self) -> None:
+        report = WorkspaceReport(folder=os.fsencode(self.folder))
+        if ignored := self.copies.ignored_contents():  # the job may be fetched before it ends, or be killed
+            report["sent"] = ignored
+        self.job.report(report)
 
     @contextlib.contextmanager
     def _explaining(self, context: contextlib.AbstractContextManager[None]) -> Iterator[None]:

@@ -11,6 +11,7 @@ from typing import Final
 
 from lakeshore.base.text import some
 from lakeshore.cell_jobs.returned.download import download
+from lakeshore.cell_jobs.returned.stored_rows import Coverage, coverage
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.notes import Remark
@@ -47,7 +48,7 @@ _REMARKS: Final[dict[Outcome, str]] = {
 }
 _WARNINGS: Final[dict[Outcome, str]] = {
     "renamed": (
-        "the job replaced {names}, of which it had not been sent your version. That version was kept, with "
+        "the job replaced {names}, but had not started with your version. That version was kept, with "
         ".changed- in front of its name"
     ),
     "kept": (
@@ -138,7 +139,33 @@ class JobFiles:
         """Compare a local path with the file that the job has left, or with None if it removed the file."""
         local = self.returned.compare(name, file, self.sent.get(name))
         is_taken = local == "replaceable" and os.path.lexists(self.returned.project / name)
-        return "own" if is_taken and self.is_of_other_owner else local
+        if is_taken and (self.is_of_other_owner or self._lacks_local_rows(file)):
+            return "own"
+        return local
+
+    def is_appended(self, name: str) -> bool:
+        """Return whether the job has only added rows to a file."""
+        return name in getattr(self.stored, "appended", ())  # pip may have replaced an older process's files
+
+    def is_superseded(self, name: str) -> bool:
+        """Return whether a local file is the version of a later job."""
+        returned = self.returned
+        if not returned.is_unchanged(name, on=self.origin.url) or not os.path.lexists(
+            returned.project / name
+        ):
+            return False
+        return returned.results[name].origin.finished_at > self.origin.finished_at
+
+    def compare_rows(self, file: Written) -> Coverage | None:
+        """Compare the rows of a file with those of its local version, if that is possible."""
+        return coverage(self.stored.plane, self.stored.id, file, self.returned.project / file.name)
+
+    def _lacks_local_rows(self, file: Written | None) -> bool:
+        """Return whether a job that has only appended would take rows away. Going back is meant to."""
+        if file is None or not self.is_appended(file.name) or self.is_superseded(file.name):
+            return False
+        found = self.compare_rows(file)
+        return found is not None and not found.job_has_all
 
 
 def _is_outside(name: str) -> bool:

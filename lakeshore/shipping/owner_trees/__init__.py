@@ -8,5 +8,6 @@ The owner's *projects* on the worker have only what jobs have left when they end
 4. When the job ends, `leaving` applies its changes to the projects. If it is killed, the next job does that.
 
 `attempt` connects these steps, and `workspace` stores and reports the job's files. `programs` finds the rows
-that other processes append, and `descriptors` follows the files that stay open between jobs.
+that other processes append, `early_rows` merges those that the owner has fetched from a running job, and
+`descriptors` follows the files that stay open between jobs.
 """

@@ -21,7 +21,7 @@ from lakeshore.shipping.own_folders.appends import Appends
 from lakeshore.shipping.own_folders.baseline import Baseline, Entry, _created_by, _leave_out
 from lakeshore.shipping.own_folders.layout import KEPT_DAYS, Area, Record, discard
 from lakeshore.shipping.own_folders.running import SweptJob, _undone
-from lakeshore.shipping.owner_trees import listing, places
+from lakeshore.shipping.owner_trees import listing, places, programs
 from lakeshore.shipping.owner_trees.leaving import Leaving
 from lakeshore.shipping.owner_trees.tree import OwnerTree, PlacedJob
 
@@ -75,6 +75,7 @@ class Attempt:
             job = PlacedJob.read(self.area, file.name)
             if job is not None and job.record.state != "new":
                 tree = OwnerTree(job, Baseline.read(job.baseline))
+                programs.note_uses_so_far(tree)
                 self._finish(tree, has_succeeded=False)
                 _shrink(tree)
             file.unlink()
@@ -193,8 +194,9 @@ class Attempt:
             appended = (name for name in sources if job.record.changes[name].kind == "appended")
             return Ending(sources | {name: job.project / name for name in appended}, problems, [])
         target = self._folder_of(job.parent)
-        leaving = Leaving(tree, target, self._owners.path / "discarded" / job.id)
-        leaving.run()
+        job.reload_left()
+        leaving = Leaving(tree, target)
+        leaving.run(self._owners.path / "discarded" / job.id)
         job.save_facts()
         sources |= {name: target / name for name in leaving.merged}
         return Ending(sources, leaving.problems, leaving.contested)

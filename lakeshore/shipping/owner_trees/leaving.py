@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import copy
 import os
+import re
 from pathlib import Path
+from typing import Final
 
 from lakeshore.base import copying
 from lakeshore.outputs import rows
@@ -15,11 +17,12 @@ from lakeshore.shipping.own_folders.publishing import is_vacant
 from lakeshore.shipping.owner_trees.tree import OwnerTree
 from lakeshore.shipping.returned import free_name, noting_problem, state_of
 
+_COMPLETE_ROWS: Final = re.compile(rb".*\n\x00?", re.DOTALL)
+"""In UTF-16, a zero byte may complete the line break."""
+
 
 class Leaving:
     """Applies one attempt to `target`, which is the owner's projects or the tree of the job's parent.
-
-    `discarded` gets the shared directories that the job has removed.
 
     Attributes
     ----------
@@ -31,31 +34,39 @@ class Leaving:
         The files whose version in `target` has the job's rows.
     """
 
-    def __init__(self, tree: OwnerTree, target: Path, discarded: Path) -> None:
+    def __init__(self, tree: OwnerTree, target: Path) -> None:
         self.problems: dict[str, str] = {}
         self.contested: list[str] = []
         self.merged: set[str] = set()
         self._tree = tree
         self._job = tree.job
         self._target = target
-        self._discarded = discarded
         in_target = copy.copy(tree.job)
         in_target.project = target
         self._appends = Appends(in_target)
 
-    def run(self) -> None:
-        """Apply all changes."""
+    def run(self, discarded: Path) -> None:
+        """Apply all changes. `discarded` gets the shared directories that the job has removed."""
         changes = self._job.record.changes
         for name in sorted(self._job.left.keys() - changes.keys(), reverse=True):
             with noting_problem(self.problems, name):
                 self._take_back(name)
-        moved = self._move_large()
+        moved = self._move_large(discarded)
         for name in sorted(changes, reverse=True):  # files come before their directory
             with noting_problem(self.problems, name):
                 self._make_room(name, changes[name])
         for name in sorted(changes.keys() - moved):
             with noting_problem(self.problems, name):
                 self._apply(name, changes[name])
+
+    def merge_so_far(self, name: str) -> None:
+        """Merge the complete rows that a running job has appended to a file. The rest follows at its end."""
+        own = self._job.own / name
+        if self._has_same_start(name, own):
+            complete = _COMPLETE_ROWS.match(self._added(name, own))
+            self._merge(name, own, b"" if complete is None else complete[0])
+            (self._target / name).touch()  # it must count as newer than any copy of these rows
+            self._job.left[name] = state_of(self._target / name)
 
     def _is_as_job_knows_it(self, name: str, change: Change) -> bool:
         state = state_of(self._target / name)
@@ -73,7 +84,7 @@ class Leaving:
         elif is_intact and entry is not None and entry.is_file:
             copying.put(Path(self._tree.baseline.source_of(entry)), path, may_link=True)
 
-    def _move_large(self) -> set[str]:
+    def _move_large(self, discarded: Path) -> set[str]:
         """Follow the job's renaming or removal of links to shared directories. Return their new names."""
         changes = self._job.record.changes
         new_names = {change.after: name for name, change in changes.items() if change.kind == "written"}
@@ -84,7 +95,7 @@ class Leaving:
             if entry is None or entry.kind != "large" or entry.source != str(real):
                 continue
             new_name = new_names.get(self._tree.move.to_submitter(change.before))
-            place = self._discarded / name if new_name is None else self._target / new_name
+            place = discarded / name if new_name is None else self._target / new_name
             with noting_problem(self.problems, name), contextlib.suppress(FileNotFoundError):
                 place.parent.mkdir(parents=True, exist_ok=True)
                 real.rename(free_name(place) if os.path.lexists(place) else place)
@@ -103,6 +114,7 @@ class Leaving:
 
     def _apply(self, name: str, change: Change) -> None:
         path = self._target / name
+        own = self._job.kept / name
         if change.kind == "folder":
             path.mkdir(parents=True, exist_ok=True)
         elif change.kind == "removed":
@@ -111,29 +123,30 @@ class Leaving:
             if path.resolve() != (self._job.project / name).resolve():
                 copying.put(self._job.project / name, path)
             self.merged.add(name)
-        elif change.kind == "appended" and self._has_same_start(name):
-            self._merge(name)
+        elif change.kind == "appended" and self._has_same_start(name, own):
+            self._merge(name, own, self._added(name, own))
         else:
             self._replace(name, change)
 
-    def _has_same_start(self, name: str) -> bool:
+    def _has_same_start(self, name: str, own: Path) -> bool:
         """Return False if the other jobs have appended to another version, as after the user's edit."""
         path = self._target / name
         first_bytes = self._tree.first_size(name)
-        return not path.exists() or rows.have_same_start(self._job.kept / name, path, first_bytes)
+        return not path.exists() or rows.have_same_start(own, path, first_bytes)
 
-    def _merge(self, name: str) -> None:
+    def _added(self, name: str, own: Path) -> bytes:
+        with own.open("rb") as file:
+            file.seek(self._tree.first_size(name))
+            return file.read()
+
+    def _merge(self, name: str, own: Path, added: bytes) -> None:
         path = self._target / name
-        own = self._job.kept / name
         first_bytes = self._tree.first_size(name)
         if not path.exists():  # the copy of a sent file is gone
             path.unlink(missing_ok=True)
             self._appends.merge(name, b"", is_new=False)
             copying.put(own, path)
             os.truncate(path, first_bytes)
-        with own.open("rb") as file:
-            file.seek(first_bytes)
-            added = file.read()
         self._appends.merge(name, added, is_new=first_bytes == 0)
         self._job.left[name] = state_of(path)
         self.merged.add(name)

@@ -64,6 +64,10 @@ class PlacedJob(JobFolder):
         """A file that exists if other jobs of the owner have run at the same time."""
         return self.path / "company"
 
+    def reload_left(self) -> None:
+        """Take account of the rows that another job has merged for this one. See `early_rows`."""
+        self.left = read_data(self.path / "facts").get("left", self.left)
+
     def save_facts(self) -> None:
         """Store what the record lacks."""
         write_data(self.path / "facts", {"parent": self.parent, "left": self.left})

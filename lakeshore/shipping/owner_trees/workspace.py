@@ -26,6 +26,7 @@ from lakeshore.shipping.own_folders.sharing import Sharing
 from lakeshore.shipping.owner_copies import OwnerCopies
 from lakeshore.shipping.owner_trees import descriptors, in_place, listing, programs
 from lakeshore.shipping.owner_trees.attempt import Attempt, Ending, Start
+from lakeshore.shipping.owner_trees.early_rows import merge_fetched_rows
 from lakeshore.shipping.owner_trees.links import OwnerWrites, noting_opened
 from lakeshore.shipping.owner_trees.places import NearTreeMove
 from lakeshore.shipping.returned import names_by_reason
@@ -112,6 +113,15 @@ class TreeWorkspace(Workspace):
         inside = f"{self._projects}{os.sep}"
         return path.removeprefix(inside) if path.startswith(inside) else ""
 
+    def _in_projects(self, name: str) -> str:
+        """Return a path of the job's directory relative to the projects."""
+        return os.path.normpath(f"{self._own_name}/{name}")
+
+    def _first_version_of(self, path: str) -> str:
+        """Return the file that has the job's first version of a path, or an empty string."""
+        entry = self._tree.entries.get(self._name_of(path))
+        return self._tree.baseline.source_of(entry) if entry is not None and entry.is_file else ""
+
     def _relative(self, names: Iterable[str]) -> list[str]:
         return sorted(os.path.relpath(self._projects / name, self.folder) for name in names)
 
@@ -138,10 +148,13 @@ class TreeWorkspace(Workspace):
             accesses.unobserved(),
             _explained(f"create its own version of {self.folder}"),
             self._attempt.turn(),
-            self.copies.lent(job.open_content, job.note),
         ):
-            self._note_left()
-            self._tree = self._attempt.build(self._start, remembered)
+            sent = {self._in_projects(name): content for name, content in self.copies.sent_contents().items()}
+            merge_fetched_rows(self._attempt.area, sent)
+            with self.copies.lent(job.open_content, job.note):
+                self._note_left()
+                self._tree = self._attempt.build(self._start, remembered)
+            self.copies.note_first_versions(self._first_version_of)
         self._earlier = set(self._tree.job.record.changes)
         self.prefix = str(self._tree.job.tree)
         own_move.set(self._tree.move)
@@ -180,7 +193,7 @@ class TreeWorkspace(Workspace):
                 {name: entries[name] for name in given} | inherited | {name: entries[name] for name in own}
             )
         created = self._inputs()
-        links = {os.path.normpath(f"{self._own_name}/{name}"): link for name, link in self._links.items()}
+        links = {self._in_projects(name): link for name, link in self._links.items()}
         linked = in_place.entries_for(links, entries, self.job.note)
         folders = listing.folders_of([*created, *linked])
         return Start(dict(sorted(entries.items())), created | folders, linked)
@@ -188,7 +201,7 @@ class TreeWorkspace(Workspace):
     def _watch(self) -> contextlib.AbstractContextManager[None]:
         traces.current.set(None)  # its own files outlast an attempt
         if self._is_reported:
-            self.job.report(WorkspaceReport(folder=os.fsencode(self.folder)))
+            self._report_start()
         if self.job.swept is not None:
             # Earlier releases take a report without `found` for that of the written files.
             self.job.report(WorkspaceReport(found=[], area=os.fsencode(self._attempt.area.path)))
@@ -207,6 +220,7 @@ class TreeWorkspace(Workspace):
         with (
             descriptors.carried_over(tree, self._direct),
             contextlib.nullcontext() if is_cell else programs.noting_uses(tree, self._direct),
+            programs.sharing_reports(tree),
             noting_opened(tree),
             patched(SWEEP_PATCHES),
             accesses.watching_events(sharing.on_event),

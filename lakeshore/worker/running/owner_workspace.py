@@ -48,6 +48,7 @@ class OwnerWorkspace:
             has_only_waited.set(self._earlier.n_waits == state.claimed.fence - 1)
             self._earlier = None
         self._record = self._earlier or JobRecord(state.claimed.id, state.rules.store, time.time(), {})
+        self._has_news = False
         self._unsent: list[WorkspaceReport] = []
 
     @property
@@ -171,7 +172,8 @@ class OwnerWorkspace:
             self._owners.save(self._record)
         self._unsent.append(facts)
         # Each report is a request, and most calls leave no trace.
-        if not job.options.get("is_call") or any(map(facts.get, ("written", "removed", "created"))):
+        self._has_news |= any(map(facts.get, ("written", "removed", "created", "sent")))
+        if self._has_news or not job.options.get("is_call"):
             while self._unsent:
                 job.report(self._unsent.pop(0))
         if not self._state.cancel.stopping() and "process" not in self._state.envelope.cfg:
