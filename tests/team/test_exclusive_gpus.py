@@ -146,7 +146,8 @@ def test_no_jobs_overlap_and_all_finish_although_workers_are_killed(lab, jobs, s
         for n in range(n_jobs)
     ]
     for n in sorted(chance.sample(range(1, n_jobs), 2)):  # a job that loses three workers is not retried
-        wait_until(lambda n=n: len(jobs.started()) >= n, PATIENCE)
+        for n_started in range(1, n + 1):  # the patience is for one job
+            wait_until(lambda least=n_started: len(jobs.started()) >= least, PATIENCE)
         busy = {worker["pid"] for worker in jobs.plane.workers() if worker["running"]}
         for supervisor in supervisors:
             for worker in psutil.Process(supervisor.pid).children():

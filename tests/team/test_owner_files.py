@@ -344,7 +344,7 @@ def test_the_checkpoint_of_a_cancelled_job_can_be_fetched(shared, member):
     kernel, project = member("a")
     code = 'import time\ndef f():\n    Path("last.pt").write_text("x")\n    time.sleep(600)\njob = f()'
     job = eval(kernel.ok(f"{SUBMIT}\n{code}", "job"))
-    wait_until(lambda: any(path.read_text() for path in shared.home("service").rglob("last.pt")), 120)
+    wait_until(lambda: shared.shell("a", "fetch", job, "last.pt").returncode == 0, 120)
     shared.plane("a").cancel(job)
     kernel.ok("%lakeshore fetch job")
     assert (project / "last.pt").read_text() == "x"

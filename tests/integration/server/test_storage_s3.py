@@ -45,11 +45,13 @@ class S3:
         self.make("lake")
 
     def make(self, bucket: str) -> None:
-        assert httpx.put(f"{self.url}/{bucket}").status_code == 200
+        # The first request imports moto's S3, which takes longer than httpx waits by default.
+        assert httpx.put(f"{self.url}/{bucket}", timeout=120).status_code == 200
 
     def take_anyone(self, so_often: int) -> None:
         """Start verifying credentials after this many more requests."""
-        assert httpx.post(f"{self.url}/moto-api/reset-auth", content=str(so_often)).status_code == 200
+        response = httpx.post(f"{self.url}/moto-api/reset-auth", content=str(so_often), timeout=120)
+        assert response.status_code == 200
 
     def stop(self) -> None:
         self._server.stop()

@@ -127,9 +127,11 @@ def test_servers_of_the_release_before_run_on_while_it_is_migrated_and_after(
             plane.journal_append("n", None, b"mine")
             plane.ack("n", "w", result=b"r", frame=b"end")
         for process in (running, started):
-            out, err = process.communicate("", timeout=60)
-            assert process.returncode == 0, err
-            done += out.split()
+            # `communicate` would lose the lines that `readline` has already buffered.
+            process.stdin.close()
+            process.stdin = None
+            done += process.stdout.read().split()
+            assert process.wait(60) == 0, process.stderr.read()
     finally:
         for process in (running, started):
             if process is not None:
