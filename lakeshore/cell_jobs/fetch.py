@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-import shlex
+import sys
 from collections.abc import Callable, Collection, Iterator
 from itertools import islice
 from pathlib import Path
@@ -18,6 +18,7 @@ from lakeshore.cells.stored import Stored
 from lakeshore.errors import LakeshoreError, NotSupported
 from lakeshore.keys import KeyNotFound
 from lakeshore.notebook.notes import Remark
+from lakeshore.operations.members import Members
 from lakeshore.operations.stored import Written
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.default import agent_url
@@ -126,14 +127,34 @@ def load_files(plane: Plane, id: str, check_trust: Callable[[], None], *, is_wan
         note = f"the job's version of {some(loaded.unloaded)} is only loaded together with all variables"
         return [note] if loaded.unloaded else []
     notes = load_notes(loaded, is_here=stored.folder is None or _is_here(stored))
-    return [*_bring_back_here(row, stored, loaded), *notes]
+    of_job = _bring_back_here(row, stored, loaded)
+    return list(dict.fromkeys([*of_job, *_bring_back_later_rows(stored), *notes]))
 
 
-def _finished(plane: Plane, ids: list[str]) -> list[tuple[JobRow, Stored]]:
-    """Return the rows and the journals of the finished jobs, in the order in which they finished."""
+def _bring_back_later_rows(stored: Stored) -> Iterator[str]:
+    """Get the last versions of the files to which a sweep's job has appended. Its own lack the later rows."""
+    names = getattr(stored, "appended", ())  # pip may have replaced the files of an older process
+    members = Members.of(_envelope_if_from_here(stored)) if names else None
+    if members is None:
+        return
+    others = [id for id in members.reused + members.ids() if id != stored.id]
+    jobs = _finished(stored.plane, others, most=_MOST_JOBS)
+    files = [file for _, other in jobs for file in other.written if file.name in other.appended]
+    files.sort(key=lambda file: (file.modified_ns, file.size_bytes))
+    last = {file.name: file for file in files if file.name in names}
+    for row, other in jobs:
+        other.written = [file for file in other.written if file is last.get(file.name)]
+        other.created = []
+        other.found = []
+        if other.written:
+            yield from _bring_back_here(row, other)
+
+
+def _finished(plane: Plane, ids: list[str], *, most: int = sys.maxsize) -> list[tuple[JobRow, Stored]]:
+    """Return the rows and the journals of the last finished jobs, in the order in which they finished."""
     rows = [row for row in map(plane.get, ids) if row is not None and row["state"] in TERMINAL]
     jobs = []
-    for row in sorted(rows, key=lambda row: row["finished_at"] or 0.0):
+    for row in sorted(rows, key=lambda row: row["finished_at"] or 0.0)[-most:]:
         stored = Stored.of(plane, row["id"])
         if stored.folder is not None and not stored.has_listed_files:
             stored.read_all(row)
@@ -226,12 +247,12 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
         wanted = [each for each in chosen if each not in shorter]
         lines = list(_fetch_chosen(plane, wanted, returned, force=force))
         replaced = [each.file.name for each in earlier if not each.is_superseded()]
-        diverged = [each for each in shorter if each.has_missing_rows()]
+        diverged = [job.advice_on_rows(file.name) for job, file in shorter if job.has_missing_rows(file)]
     yield from lines
     if shorter:
         names = some([each.file.name for each in shorter])
-        yield f"kept {names}, to which later jobs have added rows. To go back to this version, add --force"
-        yield from (each.advice_on_rows() for each in diverged)
+        yield f"kept {names}, which has the version of a later job. To go back to this one, add --force"
+        yield from diverged
     if replaced:
         yield f"{some(replaced)} had the version of a later job. To get that back, fetch the later job"
     if any(each.job.stored.is_shared for each in chosen):
@@ -260,18 +281,7 @@ class _Version(NamedTuple):
 
     def is_superseded(self) -> bool:
         """Return whether the local file is the version of a later job."""
-        return self.job.is_superseded(self.file.name)
-
-    def has_missing_rows(self) -> bool:
-        """Return whether the local file is known to lack some rows of this version."""
-        found = self.job.compare_rows(self.file)
-        return found is not None and not found.local_has_all
-
-    def advice_on_rows(self) -> str:
-        """Return the line for a version that was not fetched, although it may have other rows."""
-        name = self.file.name
-        command = shlex.join(["lakeshore", "fetch", self.job.stored.id, name])
-        return f"each version of {name} may have rows that the other lacks. To get a copy: {command}"
+        return self.job.is_superseded(self.file)
 
 
 def _fetch_chosen(plane: Plane, chosen: list[_Version], returned: Returned, *, force: bool) -> Iterator[str]:
@@ -298,7 +308,9 @@ def _fetch_chosen(plane: Plane, chosen: list[_Version], returned: Returned, *, f
         yield f"your earlier version of {some(renamed)} was kept, with .changed- in front of its name"
     if own and not force:
         yield f"kept your version of {some(own)}, which differs from the job's. To replace it, add --force"
-        yield from (each.advice_on_rows() for each in chosen if each.is_appended and each.file.name in own)
+        for job, file in chosen:
+            if file.name in own and job.is_appended(file.name):
+                yield job.advice_on_rows(file.name)
     for why, names in names_by_reason(problems).items():
         yield f"could not fetch {some(names)}: {why}"
 

@@ -1,7 +1,11 @@
 """No row and no edit is lost if a file changes both in a member's project and on the shared workers."""
 
+import contextlib
 import random
+import re
+import time
 
+import apsw
 import pytest
 from support.closed_lab import closed_lab, needs_setpriv
 
@@ -153,6 +157,70 @@ def test_the_rows_that_the_program_of_a_killed_job_has_appended_are_merged(membe
     assert member.rows() == ["name,n", *rows_of("b", "a", "c")]
 
 
+RESUMED = """%%lakeshore submit gpu -q --resume
+def again():
+    append("a-first")
+    for step in range(2):
+        append(f"a-{step}-{lakeshore.run.attempt}"), step and lakeshore.run.attempt == 1 and crash()
+a = again()"""
+CRASH = "def crash():\n    signal('a'); os.system(f'until [ -e {END} ]; do sleep 0.1; done'); os._exit(1)"
+
+
+@pytest.mark.parametrize("every", ["0", "60"])
+def test_rows_that_a_resumed_job_takes_back_do_not_cost_later_ones(member, every):
+    member.table.write_text("name,n\n")
+    end = member.project.parent / f"end-{every}"
+    member.kernel.ok(f"END = {str(end)!r}", CRASH, f"%env LAKESHORE_SNAPSHOT_EVERY={every}")
+    member.kernel.ok(RESUMED, "del os.environ['LAKESHORE_SNAPSHOT_EVERY']", "wait_for('a')")
+    member.kernel.ok("%lakeshore fetch a")
+    member.start("b")
+    end.touch()
+    member.end("a")
+    assert "kept" not in member.say("fetch a")
+    assert "trees/running" not in member.say("show a")  # the worker's own files are no changes of the job
+    member.end("b")
+    member.kernel.ok("%lakeshore fetch b")
+    first_step = "a-0-1" if every == "0" else "a-0-2"
+    assert member.rows() == ["name,n", "a-first", first_step, "a-1-2", *rows_of("b")]
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_loading_a_job_of_a_sweep_brings_the_rows_of_all_jobs(member, is_new):
+    if not is_new:
+        member.table.write_text("name,n\n")
+    cell = "n = 0\nn == 3 and wait_for('2')\nappend(n)\nsignal(str(n))\nprint(f'val_loss={n}')"
+    member.kernel.ok(f"%%lakeshore run gpu --allow-pickled --grid n=[1,2,3]\n{cell}")
+    said = member.say("load --allow-pickled")
+    assert sorted(member.rows()) == ["1", "2", "3", "name,n"] and "changed" not in said
+    member.run("a")
+    best = re.search(r"from job (\w+)", said)[1]
+    member.kernel.ok("%lakeshore wait a", f"%lakeshore load {best} --allow-pickled")
+    assert sorted(member.rows()) == sorted(["1", "2", "3", "name,n", *rows_of("a")])
+
+
+def test_waiting_brings_all_rows_although_the_jobs_finish_in_another_order(member):
+    member.run("a")
+    member.run("b")
+    with contextlib.closing(apsw.Connection(str(member.lab.home("server") / "dispatch.sqlite"))) as store:
+        store.set_busy_timeout(60_000)
+        slow_upload = "UPDATE invocation SET finished_at = ? WHERE id = ?"
+        store.execute(slow_upload, (time.time(), member.kernel.literal("str(a)")))
+    said = member.say("wait a") + member.say("wait b") + member.say("wait a")
+    assert member.rows() == ["name,n", *rows_of("a", "b")]
+    assert "kept" not in said and "may have rows" not in said
+
+
+def test_rows_are_added_to_a_version_that_was_edited_meanwhile(member):
+    member.run("a")
+    member.kernel.ok("%lakeshore wait a")
+    member.start("b")
+    member.table.write_text("name,n\nmine,1\n")
+    member.run("c")
+    member.end("b")
+    member.kernel.ok("%lakeshore fetch c", "%lakeshore fetch b")
+    assert member.rows() == ["name,n", "mine", *rows_of("c", "b")]
+
+
 def test_a_version_with_other_rows_replaces_none(member):
     member.table.write_text("name,n\nbad,1\n")
     member.start("a")
@@ -171,6 +239,7 @@ def test_fetch_says_if_a_later_version_lacks_the_rows_of_a_job(member):
     member.run("b")
     member.kernel.ok("%lakeshore wait b")
     assert "may have rows that the other lacks" in member.say("fetch a")
+    assert "may have rows that the other lacks" in member.say("wait a")
 
 
 @pytest.mark.parametrize("has_edits", [False, True])

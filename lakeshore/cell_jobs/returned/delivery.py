@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
+import shlex
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
+from lakeshore.base.file_version import FileVersion
 from lakeshore.base.text import some
 from lakeshore.cell_jobs.returned.download import download
 from lakeshore.cell_jobs.returned.stored_rows import Coverage, coverage
@@ -125,8 +127,9 @@ class JobFiles:
         self._is_loaded = is_loaded
 
     def has_arrived(self, name: str) -> bool:
-        """Return whether a path needs no update. The loaded job of a sweep also overrides later ones."""
-        return not self._is_loaded and self.returned.has_seen(name, self.origin)
+        """Return whether a path needs no update. The loaded job of a sweep overrides later versions."""
+        overrides = self._is_loaded and not self.is_appended(name)
+        return not overrides and self.returned.has_seen(name, self.origin)
 
     def host_file(self, file: Written) -> HostFile:
         """Return what is needed to download a file."""
@@ -147,24 +150,54 @@ class JobFiles:
         """Return whether the job has only added rows to a file."""
         return name in getattr(self.stored, "appended", ())  # pip may have replaced an older process's files
 
-    def is_superseded(self, name: str) -> bool:
+    def is_superseded(self, file: Written) -> bool:
         """Return whether a local file is the version of a later job."""
-        returned = self.returned
-        if not returned.is_unchanged(name, on=self.origin.url) or not os.path.lexists(
-            returned.project / name
-        ):
+        path = self.returned.project / file.name
+        if not self.returned.is_unchanged(file.name, on=self.origin.url) or not os.path.lexists(path):
             return False
-        return returned.results[name].origin.finished_at > self.origin.finished_at
+        if self._continues_local(file.name):
+            local = FileVersion.of(path.stat()).portable
+            return (local.modified_ns, local.size_bytes) > (file.modified_ns, file.size_bytes)
+        return self.returned.results[file.name].origin.finished_at > self.origin.finished_at
 
-    def compare_rows(self, file: Written) -> Coverage | None:
+    def is_needed(self, file: Written) -> bool:
+        """Return whether neither a file nor a later version has arrived."""
+        if self._continues_local(file.name):
+            return not self.is_superseded(file)
+        return not self.has_arrived(file.name)
+
+    def _continues_local(self, name: str) -> bool:
+        """Return whether the job has appended to a file whose local version is that of a finished job.
+
+        Only the files' times show the order, since a job may finish after one that merged its rows later.
+        """
+        returned = self.returned
+        if not (self.is_appended(name) and returned.is_unchanged(name, on=self.origin.url)):
+            return False
+        return bool(returned.results[name].origin.folder) and (returned.project / name).is_file()
+
+    def has_missing_rows(self, file: Written) -> bool:
+        """Return whether the local version of a later job is known to lack rows that this job has."""
+        found = self._compare_rows(file) if self.is_appended(file.name) and self.is_superseded(file) else None
+        return found is not None and not found.local_has_all
+
+    def advice_on_rows(self, name: str) -> str:
+        """Return the line for a version that was not fetched, although it may have other rows."""
+        command = shlex.join(["lakeshore", "fetch", self.stored.id, name])
+        return f"each version of {name} may have rows that the other lacks. To get a copy: {command}"
+
+    def _compare_rows(self, file: Written) -> Coverage | None:
         """Compare the rows of a file with those of its local version, if that is possible."""
         return coverage(self.stored.plane, self.stored.id, file, self.returned.project / file.name)
 
     def _lacks_local_rows(self, file: Written | None) -> bool:
         """Return whether a job that has only appended would take rows away. Going back is meant to."""
-        if file is None or not self.is_appended(file.name) or self.is_superseded(file.name):
+        if file is None or not self.is_appended(file.name) or self.is_superseded(file):
             return False
-        found = self.compare_rows(file)
+        latest = self.returned.results.get(file.name)
+        if latest is not None and latest.origin.job == f"{self.origin.job} (running)":
+            return False  # a resumed job has taken those rows back
+        found = self._compare_rows(file)
         return found is not None and not found.job_has_all
 
 
@@ -187,6 +220,7 @@ class Delivery:
         self._submitted_at = submitted_at
         self._update = LocalUpdate(job.returned.project, job.origin.job)
         self._problems: dict[str, str] = {}
+        self._diverged: list[str] = []
         self._names_in = functools.cache(lambda start: by_folded_name(job.returned.project / start))
 
     def run(self) -> list[str]:
@@ -253,7 +287,9 @@ class Delivery:
         """Clear a file's local place, and return True, unless what is there should stay."""
         name = file.name
         path = self._returned.project / name
-        if self._job.has_arrived(name):
+        if not self._job.is_needed(file):
+            if self._job.has_missing_rows(file):
+                self._diverged.append(name)
             return False
         local = self._local(name, file)
         if local == "current":
@@ -296,5 +332,6 @@ class Delivery:
             if names := self._update.names[outcome]:
                 note = text.format(names=some(names), id=id, update=self._update)
                 yield Remark(note) if outcome in _REMARKS else note
+        yield from map(self._job.advice_on_rows, self._diverged)
         for why, names in names_by_reason(self._problems).items():
             yield _FAILED.format(names=some(names), why=why.removesuffix("."), id=id)

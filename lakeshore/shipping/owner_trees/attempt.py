@@ -10,10 +10,11 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import IO, NamedTuple
 
+from lakeshore.outputs import rows
 from lakeshore.outputs.location import hashed
 from lakeshore.outputs.owner_folders import OwnerFolder
 from lakeshore.outputs.tree_area import TreeArea
-from lakeshore.planes.place import is_this_machine, machine_id
+from lakeshore.planes.place import is_this_machine
 from lakeshore.shipping.own_folders import publishing
 from lakeshore.shipping.own_folders.appends import Appends
 
@@ -69,10 +70,11 @@ class Attempt:
 
     def _finish_if_killed(self, file: Path) -> None:
         with file.open("r+") as claim:
-            # The locks of another machine may not be visible here.
-            if not _is_only_holder(claim) or not is_this_machine(claim.read()):
+            if not _is_only_holder(claim):
                 return
             job = PlacedJob.read(self.area, file.name)
+            if job is not None and not is_this_machine(job.machine):  # its locks may not be visible here
+                return
             if job is not None and job.record.state != "new":
                 tree = OwnerTree(job, Baseline.read(job.baseline))
                 programs.note_uses_so_far(tree)
@@ -99,6 +101,8 @@ class Attempt:
         job = self._placed(job, remembered)
         present = start()
         baseline = _renewed(job, present) if self._swept is None else _of_sweep(job, present)
+        unchanged = present.sent - job.record.changes.keys()
+        job.inputs |= {name for name in unchanged if rows.has_suffix(name, rows.LOGS)}
         job.record.sent |= present.links  # not in the baseline, which the jobs of a sweep share
         if self._swept is not None and job.record.state == "new":
             job.record.undone = _undone(self._swept, OwnerTree(job, baseline).entries)
@@ -124,6 +128,7 @@ class Attempt:
         job = PlacedJob(self.area, self._name, earlier.record, place, self._parent)
         job.record.state = "stopped"
         job.left = earlier.left
+        job.inputs = earlier.inputs & earlier.record.changes.keys()  # it gets the present others
         return job
 
     def _new_record(self) -> Record:
@@ -140,10 +145,9 @@ class Attempt:
         for name in [*names, self._name] if names else ():
             with contextlib.suppress(FileNotFoundError):  # it has been pruned
                 (self.area.jobs / name / "company").touch()
+        # It stays empty, since a resumed job takes any open file with new data for its earlier attempt's.
         self._claim = (self.area.running / self._name).open("w")
         fcntl.flock(self._claim, fcntl.LOCK_SH)
-        self._claim.write(machine_id())
-        self._claim.flush()
 
     def _discard_old(self) -> None:
         running = filter(None, (PlacedJob.read(self.area, file.name) for file in self.area.running.iterdir()))

@@ -62,7 +62,7 @@ class Leaving:
     def merge_so_far(self, name: str) -> None:
         """Merge the complete rows that a running job has appended to a file. The rest follows at its end."""
         own = self._job.own / name
-        if self._has_same_start(name, own):
+        if self._can_merge(name, own):
             complete = _COMPLETE_ROWS.match(self._added(name, own))
             self._merge(name, own, b"" if complete is None else complete[0])
             (self._target / name).touch()  # it must count as newer than any copy of these rows
@@ -123,13 +123,15 @@ class Leaving:
             if path.resolve() != (self._job.project / name).resolve():
                 copying.put(self._job.project / name, path)
             self.merged.add(name)
-        elif change.kind == "appended" and self._has_same_start(name, own):
+        elif change.kind == "appended" and self._can_merge(name, own):
             self._merge(name, own, self._added(name, own))
         else:
             self._replace(name, change)
 
-    def _has_same_start(self, name: str, own: Path) -> bool:
-        """Return False if the other jobs have appended to another version, as after the user's edit."""
+    def _can_merge(self, name: str, own: Path) -> bool:
+        """Return False if the job's version may have an edit that the target's lacks."""
+        if rows.has_suffix(name, rows.LOGS) and name not in self._job.inputs:
+            return True  # any difference is a later change, such as that of a resumed job that took rows back
         path = self._target / name
         first_bytes = self._tree.first_size(name)
         return not path.exists() or rows.have_same_start(own, path, first_bytes)

@@ -8,6 +8,7 @@ from pathlib import Path
 from lakeshore.base import copying
 from lakeshore.base.file_version import FileVersion
 from lakeshore.outputs.tree_area import TreeArea
+from lakeshore.planes.place import machine_id
 from lakeshore.shipping.own_folders.appends import Use
 from lakeshore.shipping.own_folders.baseline import Baseline, Entry
 from lakeshore.shipping.own_folders.layout import Area, Change, JobFolder, Record, read_data, write_data
@@ -25,17 +26,23 @@ class PlacedJob(JobFolder):
     ----------
     parent : str or None
         The job that has submitted it.
+    machine : str
+        The machine of its last attempt.
     left : dict
         The `state_of` each path that its attempts have changed in the projects.
+    inputs : set of str
+        The logs and tables whose first version was sent with it, and was not that of the projects.
     """
 
     def __init__(self, area: TreeArea, name: str, record: Record, place: Path, parent: str | None) -> None:
         super().__init__(Area(area.path), name, record)
         self.place = place
         self.parent = parent
+        self.machine = machine_id()
         self.tree = place / OWN_TREE
         self.own = Path(f"{self.tree}{record.project}")
         self.left: dict[str, str] = {}
+        self.inputs: set[str] = set()
 
     @classmethod
     def read(cls, area: TreeArea, name: str) -> PlacedJob | None:
@@ -46,7 +53,9 @@ class PlacedJob(JobFolder):
             return None
         facts = read_data(found.path / "facts")
         job = cls(area, name, found.record, place, facts.get("parent"))
+        job.machine = facts.get("machine", job.machine)
         job.left = facts.get("left", {})
+        job.inputs = set(facts.get("inputs", ()))
         return job
 
     @property
@@ -70,7 +79,8 @@ class PlacedJob(JobFolder):
 
     def save_facts(self) -> None:
         """Store what the record lacks."""
-        write_data(self.path / "facts", {"parent": self.parent, "left": self.left})
+        facts = {"parent": self.parent, "machine": self.machine, "left": self.left}
+        write_data(self.path / "facts", {**facts, "inputs": sorted(self.inputs)})
         draft = self.path / "place.new"
         draft.unlink(missing_ok=True)
         draft.symlink_to(self.place)
