@@ -20,6 +20,7 @@ from lakeshore.worker import used_folders
 from lakeshore.worker.used_folders import UsedFolder
 
 _MOST_RECORDS: Final = 200
+"""How many of the most recently used directories are candidates for the former place of a project."""
 _MOST_FOLDERS: Final = 7
 """A control plane answers eight listings in one request."""
 
