@@ -36,7 +36,7 @@ _MOST_SINGLE: Final = 2
 """A job that has lacked more files of one kind is going through all of them."""
 _OF_TOOLS: Final = frozenset({"node_modules", *CLUTTER})
 _PERSONAL: Final = ("Desktop", "Documents", "Downloads")
-"""These are no projects in the home directory, or at the top of a cloud drive."""
+"""In the home directory or at the top of a cloud drive, these hold unrelated files, and are no projects."""
 _DRIVES: Final = re.compile(
     r"(.+ )?Dropbox( \(.+\))?|OneDrive( - .+)?|(.+ - )?Google Drive|My Drive \(.+\)|Box( Sync)?|iCloud ?Drive"
 )

@@ -1,7 +1,8 @@
 """Find out what ``--python`` names on a host: an interpreter, or a wrapper that starts one.
 
 A wrapper may load a module or enter a container. Each worker is started through it, and the worker's
-descendants, which include kernels, are then inside it too.
+descendants, which include kernels, are then inside it too. The agent stays outside with a Python of its own,
+so that it can call ``sbatch``.
 """
 
 from __future__ import annotations
