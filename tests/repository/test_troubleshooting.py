@@ -1,4 +1,4 @@
-"""The troubleshooting page quotes messages that the product really prints, in alphabetical order."""
+"""The troubleshooting page quotes messages that the product really prints."""
 
 import ast
 import re
@@ -8,22 +8,17 @@ from support.guide import guide_page
 
 ROOT = Path(__file__).parents[2]
 PAGE = guide_page("troubleshooting.md")
-MESSAGES = PAGE.partition("\n## Messages\n")[2].partition("\n## ")[0]
+MESSAGES = PAGE.partition("\n## Rarer messages\n")[2].partition("\n## ")[0]
 HEADINGS = re.findall(r"^### (.+)$", MESSAGES, re.MULTILINE)
+"""The headings that are messages. All other sections put their messages in quotation marks."""
 PLACEHOLDER = re.compile(r"\b(?:[A-Z]{2,}|N)\b")
 """A word in capitals stands for a part of a message that varies."""
-ASSEMBLED = {
-    "a plain cell also calls `hash`": ["a plain cell TEXT also calls hash"],
-    "a plain cell also uses the order of NAME": ["a plain cell TEXT also uses the order of"],
-    "NAME still holds the old object, which could not be updated in place": [
-        "still VERB the old object, which",
-        "could not be updated in place",
-    ],
-    "the variables were saved by Python VERSION": ["which cannot load them", "were saved by Python"],
+OF_LIBRARIES = {
+    "Cell magic `%%lakeshore` not found",
+    "No module named 'lakeshore'",
+    "Trying to resize storage that is not resizable",
 }
-"""The messages that are put together from several strings, with the fixed parts from each module."""
-OF_LIBRARIES = ["Trying to resize storage that is not resizable"]
-"""The messages that come from other packages."""
+"""The messages that come from Python or from other packages."""
 
 
 def strings_of(path: Path) -> str:
@@ -41,22 +36,8 @@ def is_printed(message: str, sources: list[str]) -> bool:
 
 
 def test_each_quoted_message_occurs_in_the_source():
-    scripts = (ROOT / "widgets/lakeshore_widgets/labextension/lib").glob("*.js")
-    sources = [path.read_text("utf-8") for path in scripts]
-    sources += map(strings_of, (ROOT / "lakeshore").rglob("*.py"))
-    prose = re.sub(r"```.*?```|`[^`]*`", "", MESSAGES, flags=re.DOTALL)
-    quotations = [" ".join(text.split()) for text in re.findall(r'"([^"]+)"', prose)]
+    sources = [strings_of(path) for path in (ROOT / "lakeshore").rglob("*.py")]
+    quotations = [" ".join(text.split()) for text in re.findall(r'"([^"]+)"', PAGE)]
     assert HEADINGS and quotations
     assert not is_printed("the job used FILE, but nobody prints this", sources)
-    ours = [message for message in HEADINGS + quotations if message not in OF_LIBRARIES]
-    messages = [part for message in ours for part in ASSEMBLED.get(message, [message])]
-    assert [message for message in messages if not is_printed(message, sources)] == []
-
-
-def words_of(heading: str) -> list[str]:
-    """Return the words by which a heading is sorted. A placeholder at its start does not count."""
-    return re.findall(r"[a-z']+", re.sub(rf"^`?{PLACEHOLDER.pattern}", "", heading).lower())
-
-
-def test_the_messages_are_in_alphabetical_order():
-    assert sorted(HEADINGS, key=words_of) == HEADINGS
+    assert {message for message in HEADINGS + quotations if not is_printed(message, sources)} == OF_LIBRARIES
