@@ -143,7 +143,7 @@ def test_run_gives_what_the_kernel_gives(k):
 
 
 def test_the_run_example_of_the_guide(k):
-    page = (ROOT / "docs/run.md").read_text("utf-8")
+    page = (ROOT / "docs/guide/run.md").read_text("utf-8")
     setup, cell = re.findall(r"```ipython\n(.*?)```", page, re.DOTALL)[1:3]
     k.ok(setup)
     assert "epoch 40/40" in k.run(cell).text
