@@ -10,6 +10,7 @@ from pathlib import Path
 import nbformat
 import pytest
 from support.firefox import firefox, free_port, program, serving
+from support.guide import RUN_CELL
 from support.processes import processes_of, stop_workers
 from support.waiting import wait_until
 
@@ -94,6 +95,7 @@ def voila(page, project, tmp_path, home):
 
 def test_the_examples_of_the_readme(page, lab, project):
     cells = re.findall(r"```ipython\n(.*?)```", README.read_text("utf-8"), re.DOTALL)
+    cells.insert(-1, RUN_CELL)
     promised = {n: match[1] for n, cell in enumerate(cells) if (match := re.search(r"# → (.+)", cell))}
     with_panels = [n for n, cell in enumerate(cells) if re.search(r"%%lakeshore submit|q\.stream", cell)]
     (durable,) = [n for n, cell in enumerate(cells) if cell.startswith("%%lakeshore run")]

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect
+from support.guide import RUN_CELL
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
@@ -22,9 +23,9 @@ IS_UNCOVERED = """() => {
         return !box.width || root.elementFromPoint(box.left + 1, box.top + box.height / 2) === element }) }"""
 
 
-def test_the_examples_of_the_readme(lab):
+def test_the_examples_of_the_readme_and_a_run_cell(lab):
     cells = re.findall(r"```ipython\n(.*?)```", README.read_text("utf-8"), re.DOTALL)
-    lab.write("readme.ipynb", *cells)
+    lab.write("readme.ipynb", *cells[:-1], RUN_CELL, "round(weight, 1)", cells[-1])
     lab.open("readme.ipynb")
     lab.run_all()
     for index in (1, 2):

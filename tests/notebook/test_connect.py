@@ -194,10 +194,12 @@ def test_a_call_on_a_host_is_displayed_inspected_interrupted_and_debugged(notebo
     assert "8642" in kernel.wait(request).text
 
 
-@pytest.mark.long
-def test_the_examples_of_the_guide_run(notebook):
+@pytest.mark.parametrize(
+    "page", ["guide/other-machine.md", pytest.param("lab-machine.md", marks=pytest.mark.long)]
+)
+def test_the_examples_of_the_guide_run(notebook, page):
     kernel = notebook()
-    for cell in blocks(ROOT / "docs" / "lab-machine.md", "python", "ipython"):
+    for cell in blocks(ROOT / "docs" / page, "python", "ipython"):
         ok(kernel, checked(cell))
 
 

@@ -1,8 +1,10 @@
 """Run the code blocks of the README and the guide in a real kernel, with one kernel per page.
 
 ``python`` and ``ipython`` blocks run as cells, in order. A line ``expression  # → value`` must produce that
-value. The commands and flags in ``bash`` blocks must exist. Other blocks are not run. The blocks below
-``<!-- kernel: lakeshore -->`` run in a durable kernel instead.
+value. The commands and flags in ``bash`` blocks must exist. The blocks below ``<!-- kernel: lakeshore -->``
+run in a durable kernel instead.
+
+The pages about ``submit`` also run their ``lakeshore`` commands, and replay their sessions of the debugger.
 
 The generated tables must have every magic, command, flag and environment variable. The names of the
 Python API are checked by test_public_names.py.
@@ -13,6 +15,7 @@ import ast
 import contextlib
 import functools
 import io
+import os
 import re
 import shlex
 import subprocess
@@ -38,6 +41,11 @@ _FENCE = re.compile(r"^```\{?(\w+)[^\n]*\n(.*?)^```\s*$", re.MULTILINE | re.DOTA
 _MAGIC = re.compile(r"(\w+ = )?[%!]")
 _ARROW = re.compile(r"\s# → (?P<value>.+)$")
 _DURABLE = "<!-- kernel: lakeshore -->"
+TASKS = [
+    ROOT / f"docs/guide/{name}.md"
+    for name in ("install", "submit", "watch", "debug", "stop", "sweep", "come-back", "clean-up")
+]
+"""The pages about `submit` that need no other machine."""
 
 
 def fenced(text, *languages):
@@ -82,12 +90,9 @@ def kernel(tmp_path, home):
 
 def with_cells():
     """Return the pages to run. Those that need other machines or accounts have their own tests."""
-    elsewhere = ("lab-machine.md", "sharing.md", "slurm.md")
-    pages = [page for page in PAGES if page.is_file() and page.name not in elsewhere]
-    runnable = [page for page in pages if cells(page)]
-    return [
-        pytest.param(page, marks=[pytest.mark.quick] if page.name == "start.md" else []) for page in runnable
-    ]
+    elsewhere = ("lab-machine.md", "other-machine.md", "sharing.md", "slurm.md")
+    pages = [page for page in PAGES if page.is_file() and page.name not in elsewhere and page not in TASKS]
+    return [page for page in pages if cells(page)]
 
 
 @pytest.mark.slow
@@ -100,11 +105,49 @@ def test_the_python_blocks_of_the_guide_run(page, kernel):
         assert seen.status == "ok", f"{page.name}, block {number}:\n{cell}\n{seen.error}: {seen.text}"
 
 
+def replay_debugger(kernel, session):
+    """Wait for the last job as a reader would, type the commands of a session, and expect its answers."""
+    kernel.ok("%lakeshore stream _lakeshore --wait")
+    cell, *exchanges = session.split("ipdb> ")
+    request = kernel.send(cell, allow_stdin=True)
+    for exchange in exchanges:
+        kernel.answer(exchange.splitlines()[0])
+    printed = kernel.wait(request).text.splitlines()
+    answers = [line for exchange in exchanges for line in exchange.splitlines()[1:]]
+    assert answers and set(answers) <= set(printed), printed
+
+
+def run_commands(block, folder, home):
+    """Run the `lakeshore` commands of a block, as the user of a terminal whose home is `folder`."""
+    env = {**os.environ, "LAKESHORE_HOME": str(home), "JUPYTER_DATA_DIR": str(folder / "jupyter")}
+    for line in block.splitlines():
+        if line.startswith("lakeshore "):
+            command = [sys.executable, "-m", *shlex.split(line)]
+            done = subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, timeout=120)
+            assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "page",
+    [pytest.param(page, marks=[pytest.mark.quick] if page.stem == "install" else []) for page in TASKS],
+    ids=lambda page: page.name,
+)
+def test_the_tasks_of_the_guide_work(page, kernel, tmp_path, home):
+    for language, block in _FENCE.findall(page.read_text("utf-8")):
+        if language == "bash":
+            run_commands(block, tmp_path, home)
+        elif language == "text":
+            replay_debugger(kernel, block)
+        else:
+            kernel.ok(checked(block))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "page",
     [page for page in PAGES if page.is_file() and cells(page, durable=True)],
-    ids=lambda page: page.name,
+    ids=lambda page: page.relative_to(ROOT).as_posix(),
 )
 def test_the_blocks_for_the_durable_kernel_run(page, tmp_path, home, monkeypatch):
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path / "ipython"))
@@ -158,9 +201,10 @@ def test_an_arrow_becomes_an_assertion():
     assert checked("x = 1  # a plain comment") == "x = 1  # a plain comment"
 
 
-def test_the_readme_opens_with_its_two_commands():
-    text = (ROOT / "README.md").read_text("utf-8")
-    assert re.findall(r"```bash\n(.*?)\n```", text, re.DOTALL)[:2] == [
+def test_the_readme_opens_with_the_installation_and_its_two_commands():
+    opening = (ROOT / "README.md").read_text("utf-8").partition("\n## ")[0]
+    assert "".join(fenced(opening, "bash")).splitlines() == [
+        "pip install git+REPOSITORY",
         "python3 tasks.py demo",
         "python3 tasks.py test",
     ]
@@ -185,9 +229,10 @@ def test_the_links_of_the_guide_lead_to_files_and_headings():
     assert not broken
 
 
-def test_the_readme_links_to_every_page_of_the_guide():
-    linked = set(re.findall(r"\]\(docs/([\w-]+\.md)\)", (ROOT / "README.md").read_text("utf-8")))
-    assert {page.name for page in (ROOT / "docs").glob("*.md")} - linked == {"index.md"}
+def test_the_front_page_links_to_every_page():
+    linked = set(re.findall(r"\]\(([\w/-]+\.md)\)", guide_page("index.md")))
+    pages = {page.relative_to(ROOT / "docs").as_posix() for page in (ROOT / "docs").rglob("*.md")}
+    assert pages - linked == {"index.md"}
 
 
 def documented_flags(page, command):

@@ -130,9 +130,9 @@ def test_the_first_tutorial_starts_with_the_example_of_the_readme():
 def test_the_index_links_to_every_page_of_its_sidebar():
     """GitHub shows the directives of Sphinx as plain text."""
     links, _, sidebar = (FOLDER.parent / "docs/index.md").read_text("utf-8").partition("```{toctree}")
-    pages = re.findall(r"^[\w-]+$", sidebar, re.MULTILINE)
+    pages = re.findall(r"^(?:guide/)?[\w-]+$", sidebar, re.MULTILINE)
     assert "tutorials" in pages
-    assert re.findall(r"^- \[.*\]\(([\w-]+)\.md\)$", links, re.MULTILINE) == pages
+    assert re.findall(r"^- \[.*\]\(([\w/-]+)\.md\)", links, re.MULTILINE) == pages
 
 
 def test_the_guide_lists_them_in_order():

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from support import simulated_macos
 from support.cells import RUN
+from support.guide import RUN_CELL
 from support.notebook import notebooks
 from support.projects import project
 from support.resuming import ALWAYS
@@ -46,6 +47,7 @@ def test_the_examples_of_the_readme(user):
         kernel = start()
         assert kernel.ok("from lakeshore.tracking import inotify", "inotify.of_process() is None") == "True"
         kernel.ok(*map(checked, cells(ROOT / "README.md")))
+        assert kernel.literal(RUN_CELL, "round(weight, 1)") == 3.0
 
 
 @pytest.mark.long

@@ -34,8 +34,8 @@ def kernel(folder):
         yield kernel
 
 
-def test_the_quickstart_runs_until_its_first_run_cell(kernel):
-    page = guide_page("start.md").partition("## Run a cell as a job")[0]
+def test_the_first_job_of_the_guide_runs(kernel):
+    page = guide_page("guide/install.md").partition("\n## ")[0]
     cells = re.findall(r"```ipython\n(.*?)```", page, re.DOTALL)
     assert any(cell.startswith("%%lakeshore submit\n") for cell in cells)
     assert kernel.literal(*cells) == 3.0
