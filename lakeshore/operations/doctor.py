@@ -186,7 +186,7 @@ def versions() -> Iterator[Finding]:
         yield Finding(
             "ipykernel", "fault", f"{kernel} loses output printed by threads", "pip install -U ipykernel"
         )
-    elif kernel.startswith("7.4."):
+    elif kernel.startswith("6."):  # it has no thread that receives requests during a cell
         yield Finding(
             "ipykernel",
             "note",

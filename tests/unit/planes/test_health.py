@@ -55,8 +55,8 @@ def test_all_is_well_with_a_new_plane(plane):
     ("package", "version", "state"),
     [
         ("ipykernel", "7.0.1", "fault"),
-        ("ipykernel", "7.4.0", "note"),
-        ("ipykernel", "7.1.0", "ok"),
+        ("ipykernel", "6.31.0", "note"),
+        ("ipykernel", "7.4.0", "ok"),
         ("ipykernel", None, "note"),
         ("ipywidgets", None, "note"),
         ("ipywidgets", "8.1.5", "ok"),
