@@ -14,6 +14,7 @@ from typing import Final
 
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.errors import NotSupported, UnknownInvocation
+from lakeshore.planes import minimal
 from lakeshore.planes.contract import Plane
 
 _SHORT_ID: Final = re.compile("[0-9A-HJKMNP-TV-Z]{8}")
@@ -45,6 +46,7 @@ def full_ids(plane: Plane, ids: Iterable[str], *, exhaustive: bool = False) -> l
     short = {id for id in given if is_short(id) and plane.get(id) is None}
     if not short:
         return given
+    minimal.require(plane, "finding a job by a short id", "invocations")
     found = {}
     for id, matches in _matches(plane, short, exhaustive=exhaustive).items():
         if len(matches) > 1:

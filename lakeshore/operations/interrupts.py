@@ -14,6 +14,7 @@ from lakeshore.base.interrupts import listeners
 from lakeshore.base.switches import quick_switches
 from lakeshore.errors import NotSupported
 from lakeshore.operations.actions import cancel
+from lakeshore.planes import minimal
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.kernel_queues import kernel_of
@@ -94,6 +95,7 @@ def _interrupt(plane: Plane, id: str) -> Interrupt:
             if plane.cancel(id):
                 return Interrupt(True, was_queued=True)
             continue
+        minimal.require(plane, "an interrupt", "interrupt")
         try:
             obstacle = _obstacle_of(plane, row)
             if obstacle is not None:

@@ -371,7 +371,7 @@ class AsyncTopic:
 
     def __init__(self, name: str, *, dispatch: Plane) -> None:
         self.sync = Topic(name, dispatch=dispatch)
-        self.name, self.plane = self.sync.name, dispatch
+        self.name, self.plane = self.sync.name, self.sync.plane
 
     def __repr__(self) -> str:
         return f"AsyncTopic({self.name!r})"

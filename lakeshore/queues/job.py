@@ -18,6 +18,7 @@ from lakeshore.base.stored_code import before_code, check_python
 from lakeshore.context import active_context
 from lakeshore.errors import ClaimLost, LakeshoreError, PackError, UnpackError
 from lakeshore.ids import new_id
+from lakeshore.planes import minimal
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, Plane, Submission, check_tags, ids_of, invocation_of
 from lakeshore.queues.batch import Batch
@@ -112,6 +113,7 @@ class Job:
 
     def release(self) -> None:
         """Return the job to its queue without counting this attempt."""
+        minimal.require(self._plane, "returning a job without counting the attempt", "release")
         self._plane.release(self.id, self._worker_id, fence=self.fence)
         self.ended = True
 

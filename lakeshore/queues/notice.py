@@ -21,6 +21,7 @@ from lakeshore.base.warning import warn_user
 from lakeshore.context import active_context
 from lakeshore.errors import UnpackError
 from lakeshore.ids import new_id
+from lakeshore.planes import minimal
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, Submission
 from lakeshore.planes.limits import name_in
@@ -59,6 +60,7 @@ def submit_with_notice(
     address = read_address(notify)
     if not items or notify is False:
         return plane.submit_many(queue, items)
+    minimal.require(plane, "a notification", "submit", "after_any")
     if address is None and not has_page:
         _check_variable(plane)
     if all(item.key is None for item in items):

@@ -21,6 +21,7 @@ from lakeshore.operations.full_ids import full_id
 from lakeshore.operations.rewinds import Repeats, is_rewind
 from lakeshore.operations.wait import Watch, warn
 from lakeshore.planes.contract import LOG_SUFFIX, Plane, check_name, linked
+from lakeshore.planes.minimal import as_plane
 from lakeshore.queues import failures
 from lakeshore.queues.job import load
 from lakeshore.states import State
@@ -75,7 +76,7 @@ class Stream:
         raises: bool = True,
         can_redraw: bool = False,
     ) -> None:
-        self.plane, self.id, self.timeout = plane, id, timeout
+        self.plane, self.id, self.timeout = as_plane(plane), id, timeout
         self.cursor, self.attempt, self.run, self.gap = since, 1, -1, 0
         self._journal = journal or id
         self._of_row, self._raises = of_row, raises
@@ -85,7 +86,7 @@ class Stream:
         self._error: wire.Event | None = None
         self._finished = False
         self._exists = not of_row
-        self._watch = Watch(plane) if of_row and timeout is None else None
+        self._watch = Watch(self.plane) if of_row and timeout is None else None
         self._is_log = journal == id + LOG_SUFFIX
         # A reader of a log that can redraw handles a resumed job itself. See `lakeshore.operations.rewinds`.
         self._repeats = Repeats() if self._is_log and not can_redraw else None
@@ -246,7 +247,7 @@ class Topic:
 
     def __init__(self, name: str, *, dispatch: Plane) -> None:
         self.name = check_name(name, "topic")
-        self.plane = dispatch
+        self.plane = as_plane(dispatch)
 
     def __repr__(self) -> str:
         return f"Topic({self.name!r})"

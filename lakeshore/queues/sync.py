@@ -34,6 +34,7 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.planes.default import default_plane
 from lakeshore.planes.limits import Limits
+from lakeshore.planes.minimal import as_plane, require_logs
 from lakeshore.planes.schedules import Schedule
 from lakeshore.planes.workers import new_worker_id
 from lakeshore.queues import failures
@@ -85,7 +86,7 @@ class SyncQueue:
     ) -> None:
         check_spec(ClaimSpec(check_name(name, "queue"), kind, temperature))
         self.name, self.kind, self.temperature = name, kind, temperature
-        self.plane = default_plane() if dispatch is None else dispatch
+        self.plane = default_plane() if dispatch is None else as_plane(dispatch)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.name!r}, dispatch={self.plane!r})"
@@ -351,6 +352,7 @@ class SyncQueue:
 
         The stream stops when the job finishes. It does not raise an error if the job failed.
         """
+        require_logs(self.plane, "logs()")
         stream = Stream(
             self.plane, check_id(id), since=since, timeout=timeout, journal=f"{id}.log", raises=False
         )
@@ -535,6 +537,7 @@ class SyncQueue:
         """
         from lakeshore.operations.tables import curves  # other methods do not need it
 
+        require_logs(self.plane, "curves()")
         return curves(self.plane, ids)
 
     def why(self, id: str) -> Why:

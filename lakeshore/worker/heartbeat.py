@@ -20,7 +20,7 @@ from typing import Final, Protocol, TypeVar
 from lakeshore.base import interrupts
 from lakeshore.base.locks import Lock
 from lakeshore.base.retry import Backoff, retry
-from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable, StoreMoved
+from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable, StoreMoved
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.states import State
@@ -301,6 +301,8 @@ class Heartbeat(threading.Thread):
         except ClaimLost:
             job.renew_at = math.inf
             self._check_row(job, now, lost=True)
+        except NotSupported:  # a plane without leases, on which a claim lasts until the job ends
+            job.renew_at = job.lease_until = math.inf
         except DispatchError as exc:
             if now < job.lease_until:
                 _log.warning("the heartbeat of job %s failed, will retry: %s", job.claimed.id, exc)

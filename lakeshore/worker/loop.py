@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from lakeshore import settings
 from lakeshore.base import own_programs
 from lakeshore.base.posix import handling_signals
-from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
+from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable
+from lakeshore.planes import minimal
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import ClaimSpec, Plane
 from lakeshore.planes.default import require_own_workers
@@ -218,6 +219,8 @@ class Worker:
         self._keep = settings.read().keep
         remote = capabilities(self.plane).remote
         require_own_workers(self.plane)
+        spec = ClaimSpec(q.name, q.kind, q.temperature, options.lease)
+        minimal.check_worker(self.plane, spec, options.backoff)
         files = None
         if remote is not None:
             from lakeshore.worker.remote import RemoteFiles  # only needed with a control plane
@@ -247,7 +250,7 @@ class Worker:
         self.id = traceable_id(share if is_file or self.rules.is_automatic else None)
         shared = Shared(
             plane=self.plane,
-            spec=ClaimSpec(q.name, q.kind, q.temperature, options.lease),
+            spec=spec,
             options=options,
             claim_wait=claim_wait,
             heartbeat=self.heartbeat,
@@ -474,6 +477,9 @@ class Worker:
                 self.plane.prune(older_than=self._keep, limit=1000)
             except PlaneUnavailable as exc:
                 _log.warning("could not prune old jobs, will retry: %s", exc)
+            except NotSupported as exc:
+                self._keep = None
+                _log.warning("LAKESHORE_KEEP has no effect on this worker: %s", exc)
         if self.on_idle is not None:
             self.on_idle(self)
 

@@ -19,6 +19,7 @@ from lakeshore.base.locks import Lock
 from lakeshore.base.patching import tolerating
 from lakeshore.base.retry import Backoff, poll_until
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
+from lakeshore.planes import minimal
 from lakeshore.planes.base import capabilities, end_each
 from lakeshore.planes.contract import CHECKPOINT_SUFFIX, Claimed, ClaimSpec, Ended, Ending, Plane
 from lakeshore.planes.owners import FAIR
@@ -334,6 +335,7 @@ class Slot:
         end = ending(
             outcome, claimed, job_options, retries=options.retries, backoff=options.backoff, losses=losses
         )
+        end = minimal.feasible(shared.plane, end)
         if end.verb == "nack" and not isinstance(outcome, Done) and outcome.post_mortem is not None:
             self._save_post_mortem(claimed, outcome.post_mortem)
         if is_resumable and end.retry and isinstance(outcome, Failed) and outcome.type != PROCESS_DIED:

@@ -10,6 +10,7 @@ import re
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any
 
@@ -17,7 +18,7 @@ from lakeshore import wire
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import timestamp
 from lakeshore.cells.stored import Stored
-from lakeshore.errors import DispatchError, PlaneUnavailable, UnknownInvocation, WireError
+from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable, UnknownInvocation, WireError
 from lakeshore.metrics.numbers import Yielded, add_numbers
 from lakeshore.metrics.reports import Reported
 from lakeshore.notebook import detached_workers, shown_failures
@@ -48,6 +49,7 @@ from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import is_resumable_call, listed_envelope
 from lakeshore.operations.sweep import Sweep
 from lakeshore.operations.takers import Takers
+from lakeshore.planes import minimal
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
 from lakeshore.planes.default import agent_url
@@ -239,9 +241,10 @@ class JobFeed:
         changed |= self.displays.refresh(has_ended=self.ended)
         self._take_rate()
         if row is not None:
-            notes += self._delay_notes(row)
-            notes += self._details.apply(self.panel, row, self._clock())
-            notes += self._take_saving(row)
+            with suppress(NotSupported):  # see `lakeshore.planes.minimal`
+                notes += self._delay_notes(row)
+                notes += self._details.apply(self.panel, row, self._clock())
+                notes += self._take_saving(row)
         self.panel.notes = notes
         is_due = (self.panel.not_before or 0.0) <= self._clock()
         self.news = self._summary(), is_due, self._values.seq, self.panel.run_time(self._clock())
@@ -303,7 +306,10 @@ class JobFeed:
     def _take_variables(self, row: Mapping[str, Any]) -> bool:
         """Check whether a finished job has variables. Return False if that is not known yet."""
         self._variables = self._variables or KeptVariables(self.plane, self.id)
-        exist = self._variables.exist(row, self._clock())
+        try:
+            exist = self._variables.exist(row, self._clock())
+        except NotSupported:  # such a plane runs no cells
+            exist = False
         self.has_variables = bool(exist)
         return exist is not None
 
@@ -334,6 +340,7 @@ class JobFeed:
 
     def requeue(self) -> None:
         """Requeue the job from the start. An unfinished job is cancelled first."""
+        minimal.require(self.plane, "running a job again", "requeue")
         if self._is_job and self.state not in TERMINAL:
             self.plane.cancel(self.id)
         self.plane.requeue(origin_of(self.plane, self.id))
@@ -455,7 +462,8 @@ class JobFeed:
         panel.error, panel.traceback = shown_failures.error_of(row)
         shown_failures.note(self.plane, row)
         if panel.name is None:
-            panel.name = given_name(row.get("tags")) or call_shown(self.plane.envelope(self.id))
+            with suppress(NotSupported):  # the panel then shows only the id
+                panel.name = given_name(row.get("tags")) or call_shown(self.plane.envelope(self.id))
 
     def _restart(self) -> None:
         panel = self.panel

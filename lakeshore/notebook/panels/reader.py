@@ -118,7 +118,11 @@ class Cursor:
 
     def _frames(self) -> Generator[tuple[int, bytes]]:
         with suppress(WaitTimeout):  # more frames may follow
-            yield from self._plane.journal_read(self._journal, since=self.seq, timeout=0)
+            try:
+                yield from self._plane.journal_read(self._journal, since=self.seq, timeout=0)
+            except NotSupported:
+                if not self._journal.endswith(LOG_SUFFIX):  # a plane may have values, but no logs
+                    raise
             self.finished = True
 
     def _event(self, data: bytes) -> wire.Event | str | None:

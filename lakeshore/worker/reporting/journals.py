@@ -26,6 +26,7 @@ from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavai
 from lakeshore.metrics.numbers import Progress
 from lakeshore.operations.frames import frames_so_far
 from lakeshore.operations.rewinds import rewind_item
+from lakeshore.planes import minimal
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import (
     CHECKPOINT_SUFFIX,
@@ -300,6 +301,7 @@ class Journals:
         ClaimLost
             If the claim is lost, so that the job function must stop.
         """
+        minimal.require(self._plane, "a checkpoint", "checkpoint")
         with self._shield():
             if self._error is not None:
                 raise self._error
