@@ -18,6 +18,7 @@ from lakeshore.functions.thunk import Options, Thunk, thunk
 from lakeshore.notebook_jobs import parameters
 from lakeshore.notebook_jobs.carried import MACHINE_KEY, carried_files
 from lakeshore.notebook_jobs.effect import check_effect
+from lakeshore.planes import minimal
 from lakeshore.planes.base import capabilities, stores_content
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
@@ -67,6 +68,8 @@ class _NotebookCall(Thunk):
                 f"{fn.__name__} is a whole notebook, which cannot resume from snapshots. Submit one of its "
                 "functions instead, with `%%lakeshore submit --resume`, or run it in the durable kernel."
             )
+        if plane is not None:  # the partial notebook is saved as a checkpoint
+            minimal.require(plane, "a notebook job", "checkpoint")
         call = copy.copy(self)
         if plane is not None and host_of(plane).placement() is not None:
             hosted = copy.copy(fn)

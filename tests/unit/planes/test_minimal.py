@@ -395,6 +395,15 @@ def test_another_feature_names_its_verb_and_stores_nothing(feature):
     assert q.count() == 1
 
 
+def test_a_notebook_job_is_refused_before_it_is_stored(tmp_path):
+    file = tmp_path / "empty.ipynb"
+    file.write_text('{"cells": [], "metadata": {}, "nbformat": 4, "nbformat_minor": 5}')
+    q = SyncQueue("gpu", dispatch=InMemory())
+    with pytest.raises(NotSupported, match="verb checkpoint"):
+        q.submit(lakeshore.notebook_job(file))
+    assert q.count() == 0
+
+
 def test_a_claimed_job_refuses_what_needs_further_verbs(q):
     q.submit("payload")
     job = q.claim()
