@@ -1,6 +1,6 @@
 """Take the screenshots of the README and the guide, from real jobs in JupyterLab.
 
-The README's first picture shows its own cell. Others train on scikit-learn's copy of "Optical Recognition
+The pictures show the cells of their pages. Some of those train on scikit-learn's copy of "Optical Recognition
 of Handwritten Digits" by E. Alpaydin and C. Kaynak (https://doi.org/10.24432/C50P49, CC BY 4.0). The picture
 of a reopened notebook needs root and sshd, like the tests of `connect`.
 """
@@ -17,6 +17,7 @@ from pathlib import Path
 from playwright.sync_api import Browser, expect, sync_playwright
 
 DOCS = Path(__file__).parent
+GUIDE = DOCS / "guide"
 sys.path[:0] = [str(DOCS.parent), str(DOCS.parent / "tests")]
 
 from support.lab_machine import SYSTEM_PYTHON, LabMachine  # noqa: E402 - these need the path
@@ -25,18 +26,6 @@ from lakeshore.kernel.client.specs import Spec  # noqa: E402
 from tests.browser.conftest import CHROMIUM_ARGS, Front, chromium, jupyter_server  # noqa: E402
 from tests.browser.reopening import Jupyter  # noqa: E402
 
-TRAIN = """\
-def train(lr, width):
-    model = MLPClassifier([width], learning_rate_init=lr, random_state=0)
-    for epoch in range(1, 31):
-        model.partial_fit(X, y, classes=range(10))
-        val_loss, val_acc = log_loss(y_val, model.predict_proba(X_val)), model.score(X_val, y_val)
-        print(f"epoch {epoch}: loss={model.loss_:.4f} val_loss={val_loss:.4f} val_acc={val_acc:.4f}")
-"""
-SWEEP = """\
-%%lakeshore submit gpu --name digits
-sweep = [train(lr, width) for lr in (0.001, 0.003, 0.01, 0.03) for width in (16, 128)]
-"""
 REOPENED = (
     "import random, time\n\nweight = 0.0",
     """\
@@ -67,6 +56,9 @@ STYLE = """
 
 It also keeps a copied status from showing that it is old.
 """
+FINAL = ":is(.lakeshore-ended, .lk-record[data-state=succeeded], .lk-record[data-state=failed]):visible"
+OUTPUT_ONLY = ".jp-Cell-inputWrapper { display: none !important }"
+"""For a picture that stands directly below its code."""
 
 
 def cells_of(page: Path) -> list[str]:
@@ -74,33 +66,115 @@ def cells_of(page: Path) -> list[str]:
     return re.findall(r"```ipython\n(.*?)```", page.read_text("utf-8"), re.DOTALL)
 
 
-def take(front: Front) -> None:
-    """Run the cells, and save their pictures."""
+def take_cell(front: Front, name: str, index: int = -1) -> None:
+    """Save the picture of one cell with its output."""
+    front.page.wait_for_timeout(1000)  # plots and images are drawn after their text
+    front.page.locator(".jp-Notebook .jp-Cell").nth(index).screenshot(path=DOCS / f"{name}.png")
+
+
+def take_running(front: Front, name: str, source: str) -> None:
+    """Run a cell, and save its picture from the middle of its job."""
+    output = front.cell(source, wait=False)
+    front.page.wait_for_function(HOLD, arg=output.element_handle())
+    front.wait_idle(600)
+    take_cell(front, name)
+
+
+def run_to_end(front: Front, source: str) -> None:
+    """Run a cell that submits, and wait until its panel is final."""
+    front.cell(source).locator(FINAL).first.wait_for()
+
+
+def take_submit(front: Front) -> None:
+    """Take the picture of the README."""
     start, submit, *_ = cells_of(DOCS.parent / "README.md")
-    _, setup, training, *_ = cells_of(DOCS / "run.md")
-    page = front.page
-    cell = page.locator(".jp-Notebook .jp-Cell").last
-    front.write("digits.ipynb", start)
-    front.open("digits.ipynb")
-    page.add_style_tag(content=STYLE)
-    front.run(0)
-    try:
-        output = front.cell(submit, wait=False)
-        page.wait_for_function(HOLD, arg=output.element_handle())
-        cell.screenshot(path=DOCS / "submit.png")
-        front.execute(f"%lakeshore wait inv\n%lakeshore worker stop\n{setup}")
-        front.clear()
-        output = front.cell(training, wait=False)
-        page.wait_for_function(HOLD, arg=output.element_handle())
-        front.wait_idle(600)
-        cell.screenshot(path=DOCS / "panel.png")
-        front.clear()
-        front.execute(TRAIN)
-        front.cell(SWEEP).locator(".lk-live").get_by_text("8 of 8 finished").wait_for()
-        page.locator(".lakeshore-ended").wait_for()
-        cell.screenshot(path=DOCS / "sweep.png")
-    finally:
-        front.execute("%lakeshore worker stop")
+    front.cell(start)
+    take_running(front, "submit", submit)
+    front.execute("%lakeshore wait inv")
+
+
+def take_watch(front: Front) -> None:
+    """Take a panel with a series of images."""
+    start, submit, *_ = cells_of(GUIDE / "watch.md")
+    front.cell(start)
+    run_to_end(front, submit)
+    front.page.add_style_tag(content=OUTPUT_ONLY)
+    take_cell(front, "watch")
+
+
+def take_debug(front: Front) -> None:
+    """Take the panel of a failed job."""
+    start, submit, *_ = cells_of(GUIDE / "debug.md")
+    front.cell(start)
+    run_to_end(front, submit)
+    front.page.add_style_tag(content=OUTPUT_ONLY)
+    take_cell(front, "debug")
+
+
+def take_stop(front: Front) -> None:
+    """Take the panel of an interrupted job."""
+    start, submit, *_ = cells_of(GUIDE / "stop.md")
+    front.cell(start)
+    output = front.cell(submit)
+    front.page.wait_for_timeout(5000)
+    front.execute("%lakeshore interrupt job")
+    output.locator(FINAL).first.wait_for()
+    front.page.add_style_tag(content=OUTPUT_ONLY)
+    take_cell(front, "stop")
+
+
+def take_sweep(front: Front) -> None:
+    """Take a sweep, a comparison, and then the list of the notebook's jobs."""
+    start, sweep, *later = cells_of(GUIDE / "sweep.md")
+    front.cell(start)
+    run_to_end(front, sweep)
+    take_cell(front, "sweep")
+    for source in later:
+        if re.search("--name|%lakeshore compare", source):
+            front.cell(source)
+    take_cell(front, "compare")
+    front.cell("%lakeshore")
+    take_cell(front, "recent")
+
+
+def take_status(front: Front) -> None:
+    """Take the overview of a store with two large jobs."""
+    for source in cells_of(GUIDE / "clean-up.md")[:4]:
+        front.cell(source)
+    take_cell(front, "status")
+
+
+def take_page(front: Front) -> None:
+    """Take the web page, which lists the jobs of the earlier pictures."""
+    front.cell("%load_ext lakeshore\n%lakeshore worker start gpu")
+    link = front.cell("%lakeshore open").get_by_role("link").first.get_attribute("href")
+    tab = front.page.context.new_page()
+    tab.set_viewport_size({"width": 1100, "height": 640})
+    tab.goto(link)
+    tab.get_by_text("digits").first.wait_for()
+    tab.screenshot(path=DOCS / "page.png")
+    tab.close()
+
+
+def take_run(front: Front) -> None:
+    """Take a `run` cell while it trains."""
+    start, setup, training, *_ = cells_of(GUIDE / "run.md")
+    front.cell(start)
+    front.cell(setup)
+    take_running(front, "panel", training)
+
+
+def take(front: Front) -> None:
+    """Take the pictures of the plain kernel, each in a new notebook."""
+    steps = (take_submit, take_watch, take_debug, take_stop, take_sweep, take_page, take_status, take_run)
+    for number, step in enumerate(steps):
+        front.write(f"{number}.ipynb", "")
+        front.open(f"{number}.ipynb")
+        front.page.add_style_tag(content=STYLE)
+        try:
+            step(front)
+        finally:
+            front.execute("%lakeshore worker stop")
 
 
 def take_reopened(browser: Browser, root: Path, home: Path) -> None:
@@ -132,12 +206,13 @@ def main() -> None:
         sync_playwright() as driver,
     ):
         browser = driver.chromium.launch(executable_path=chromium(), args=CHROMIUM_ARGS)
-        page = browser.new_page(viewport={"width": 996, "height": 1000}, device_scale_factor=2)
+        context = browser.new_context(viewport={"width": 996, "height": 1400}, device_scale_factor=2)
+        page = context.new_page()
         page.set_default_timeout(120_000)
         expect.set_options(timeout=120_000)
         with jupyter_server(Path(root), Path(home)) as url:
             take(Front(page, url, Path(root)))
-        page.close()
+        context.close()
         take_reopened(browser, Path(root), Path(home))
         browser.close()
 
