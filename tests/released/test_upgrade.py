@@ -243,6 +243,23 @@ def test_running_workers_finish_their_jobs_and_run_new_ones(laptop, kernel, fold
     assert (folder / "attempts").read_text() == "."
 
 
+def test_a_worker_in_a_kernel_finishes_its_job_and_starts_its_first_child_process(laptop, kernel, folder):
+    old = kernel()
+    old.ok("%lakeshore worker start gpu")
+    ids = old.ok(f"import lakeshore\nq, folder = lakeshore.SyncQueue('gpu'), {str(folder)!r}", SUBMIT)
+    old.ok("def divide(n):\n    print(n)\n    yield n\n    return 10 // n")
+    old.ok("%%lakeshore submit gpu --resume\njobs = [divide(1), divide(0)]")
+    wait_until((folder / "attempts").exists)
+
+    laptop.upgrade()
+
+    (folder / "go").touch()
+    assert old.ok(f"[q.result(id) for id in {ids}]") == RESULTS
+    assert old.ok("q.result(jobs[0], timeout=120)") == "10"
+    assert "failed: ZeroDivisionError" in old.run("q.result(jobs[1], timeout=120)").text
+    assert (folder / "attempts").read_text() == "."
+
+
 @pytest.mark.parametrize("laptop", ["to_later"], indirect=True)
 def test_running_processes_keep_their_code_although_every_package_moves(
     laptop, notebook, kernel, folder, home

@@ -174,6 +174,8 @@ class Conversation:
             raise lost
         if self._post_mortem is None or isinstance(outcome, Done):
             return outcome
+        if not hasattr(outcome, "post_mortem"):  # a running worker of 0.5.0 may import this file
+            return outcome
         return replace(outcome, post_mortem=self._post_mortem)
 
     def holdings(self) -> Holdings | None:
