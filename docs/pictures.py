@@ -124,7 +124,7 @@ def take_stop(front: Front) -> None:
 
 
 def take_sweep(front: Front) -> None:
-    """Take a sweep, a comparison, and then the list of the notebook's jobs."""
+    """Take a sweep, a comparison, and then the notebook's list and the web page with these jobs."""
     start, sweep, *later = cells_of(GUIDE / "sweep.md")
     front.cell(start)
     run_to_end(front, sweep)
@@ -135,6 +135,7 @@ def take_sweep(front: Front) -> None:
     take_cell(front, "compare")
     front.cell("%lakeshore")
     take_cell(front, "recent")
+    take_page(front)
 
 
 def take_status(front: Front) -> None:
@@ -145,11 +146,10 @@ def take_status(front: Front) -> None:
 
 
 def take_page(front: Front) -> None:
-    """Take the web page, which lists the jobs of the earlier pictures."""
-    front.cell("%load_ext lakeshore\n%lakeshore worker start gpu")
+    """Take the overview of the web page."""
     link = front.cell("%lakeshore open").get_by_role("link").first.get_attribute("href")
     tab = front.page.context.new_page()
-    tab.set_viewport_size({"width": 1100, "height": 640})
+    tab.set_viewport_size({"width": 1100, "height": 720})
     tab.goto(link)
     tab.get_by_text("digits").first.wait_for()
     tab.screenshot(path=DOCS / "page.png")
@@ -165,11 +165,13 @@ def take_run(front: Front) -> None:
 
 
 def take(front: Front) -> None:
-    """Take the pictures of the plain kernel, each in a new notebook."""
-    steps = (take_submit, take_watch, take_debug, take_stop, take_sweep, take_page, take_status, take_run)
-    for number, step in enumerate(steps):
-        front.write(f"{number}.ipynb", "")
-        front.open(f"{number}.ipynb")
+    """Take the pictures of the plain kernel, each with a new notebook and an empty store."""
+    steps = (take_submit, take_watch, take_debug, take_stop, take_sweep, take_status, take_run)
+    for step in steps:
+        name = step.__name__.removeprefix("take_")
+        front.write(f"{name}.ipynb", "")
+        front.open(f"{name}.ipynb")
+        front.execute(f"import os; os.environ['LAKESHORE_HOME'] += '/{name}'")
         front.page.add_style_tag(content=STYLE)
         try:
             step(front)

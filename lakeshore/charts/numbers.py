@@ -38,8 +38,8 @@ def cell_text(value: Any) -> str:
     """Return an argument or a result as text of at most `CELL_TEXT` characters, with rounded numbers."""
     if value is None:
         return ""
-    if type(value) is float:
-        return f"{value:.4g}" if abs(value) < 1e4 else number(value)
+    if isinstance(value, float):  # such as NumPy's float64, whose repr names its type
+        return f"{float(value):.4g}" if abs(value) < 1e4 else number(float(value))
     text = one_line(short_text(value))
     if len(text) <= CELL_TEXT:
         return text

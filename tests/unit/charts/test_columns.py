@@ -90,3 +90,8 @@ def test_a_dataframe_has_the_parts_and_the_whole() -> None:
     plane.close()
     assert (row["config"], row["config.lr"]) == ({"lr": 0.25}, 0.25)
     assert (row["result"], row["result[0]"], row["result[1]"]) == ("(0.25, 0.75)", 0.25, 0.75)
+
+
+def test_a_numpy_float_is_rounded_like_any_other():
+    numpy = pytest.importorskip("numpy")
+    assert [cell_text(numpy.float64(x)) for x in (1 / 3, 1e6 / 3)] == [cell_text(1 / 3), cell_text(1e6 / 3)]
