@@ -151,6 +151,11 @@ def _read_finished(plane: Plane, row: JobRow) -> _Source:
         assert stored.ending is not None
         return _Source(stored.ending, stored.parcel, snapshot=None)
     source = None if row["state"] == State.SUCCEEDED else _read_snapshot(plane, row)
+    if source is None and row["state"] != State.SUCCEEDED and is_resumable_call(plane, row["id"]):
+        raise DispatchError(
+            f"job {row['id']} ({row['state']}) has no stored variables, because it ended without a snapshot. "
+            f"If the job has raised an exception, `%lakeshore debug {row['id']}` shows its variables."
+        )
     if source is None:
         raise DispatchError(
             f"job {row['id']} ({row['state']}) has no stored variables. A job stores variables only if it "

@@ -8,6 +8,7 @@ import math
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeGuard
@@ -24,6 +25,7 @@ from lakeshore.errors import (
     InvocationCancelled,
     InvocationFailed,
     LakeshoreError,
+    NotSupported,
     UnknownInvocation,
     WaitTimeout,
 )
@@ -33,7 +35,7 @@ from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.tables import say
 from lakeshore.operations.find import MAX_NAMES, find_ids, nearest_name, rows_of
 from lakeshore.operations.members import Members
-from lakeshore.operations.ownership import own_jobs
+from lakeshore.operations.ownership import own_jobs, typed_key
 from lakeshore.operations.senders import is_generated, own_among, senders_of
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.operations.wait import Watch, wait_for
@@ -88,6 +90,8 @@ def find_own(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: bo
         If only other notebooks have jobs with this generated name.
     """
     ids = find_ids(plane, ref)
+    if len(ids) == 1:
+        _note_hidden_name(plane, ref, ids[0])
     if not ids and ref.isidentifier() and not any(ids_in(namespace.get(ref))):
         if (of_cell := cell_targets.job_of(ref)) is not None:
             return [] if plane.get(of_cell) is None else [of_cell]
@@ -106,6 +110,17 @@ def find_own(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: bo
                 f"pass its id: {shorten_ids(each.id)}"
             )
     return ids
+
+
+def _note_hidden_name(plane: Plane, ref: str, id: str) -> None:
+    """Say so if `ref` has found a job by its key, although another job has that name."""
+    row = None if ref == id else plane.get(id)
+    if row is None or ref not in (row.get("key"), typed_key(row)):
+        return
+    with suppress(NotSupported, ValueError):  # an older control plane, or a key that is not a valid name
+        named = [each["id"] for each in rows_of(plane, name=ref, limit=1, **own_jobs(plane))]
+        if named and named != [id]:
+            say([f"using job {id}, which has the key {ref!r}. For the job with that name, pass {named[0]}"])
 
 
 def _once_assigned_to(plane: Plane, name: str) -> list[str]:

@@ -122,7 +122,7 @@ def run_commands(block, folder, home):
     env = {**os.environ, "LAKESHORE_HOME": str(home), "JUPYTER_DATA_DIR": str(folder / "jupyter")}
     for line in block.splitlines():
         if line.startswith("lakeshore "):
-            command = [sys.executable, "-m", *shlex.split(line)]
+            command = [sys.executable, "-m", "lakeshore.cli", *shlex.split(line)[1:]]
             done = subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, timeout=120)
             assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
 
