@@ -73,7 +73,9 @@ def _publish(tree: Tree, name: str, change: Change | None, placed: dict[str, Pla
         placed[name] = Placed(job.id, ABSENT, "created")
     elif kind != "written":
         return
-    elif state == change.after:
+    elif state == change.after and (name in tree.unkept or not is_mine):
+        # A live copy is made again instead. If the job was writing meanwhile, that copy has the earlier
+        # content with the later time.
         if name in tree.unkept:  # the job has written through a link
             placed[name] = Placed(job.id, state, "replaced")
     elif is_mine or (is_vacant(state) and is_vacant(change.before)):

@@ -105,6 +105,25 @@ def test_each_job_equals_a_run_in_a_copy_and_can_be_loaded(here, monkeypatch, se
             assert Path(name).is_dir() or not Path(name).parent.is_dir()
 
 
+def test_a_file_that_is_rewritten_during_its_live_copy_ends_with_its_last_content(monkeypatch):
+    copy_times = shutil.copystat
+
+    def rewrite_first(source, target, **options):
+        Path(source).write_text("epoch 3")
+        copy_times(source, target, **options)
+
+    def train():
+        Path("best.txt").write_text("epoch 2")
+        with monkeypatch.context() as patch:
+            patch.setattr(shutil, "copystat", rewrite_first)
+            publish_live(current.get().tree, ["best.txt"])
+
+    job, _ = Sweep().run(0, train)
+    assert Path("best.txt").read_text() == "epoch 3"
+    compare(job, load=True)
+    assert Path("best.txt").read_text() == "epoch 3"
+
+
 def test_rows_that_a_later_attempt_takes_back_leave_the_merged_file():
     def first():
         append("rows.csv", "n\n0\nlost 0\n")
