@@ -32,7 +32,8 @@ highlight_language = "default"
 
 def _to_copies(app: Any, name: str, source: list[str]) -> None:
     """Rewrite the links between pages and notebooks so that they point to the copied notebooks."""
-    source[0] = source[0].replace("](../notebooks/", "](notebooks/").replace("](../docs/", "](../")
+    text = source[0].replace("](../notebooks/", "](notebooks/").replace("](../docs/", "](../")
+    source[0] = text.replace("](../../notebooks/", "](../notebooks/")  # from a page in guide/
 
 
 def setup(app: Any) -> None:
