@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
+
+from IPython.lib.lexers import IPython3Lexer
+from pygments.lexer import bygroups, inherit
+from pygments.token import Keyword, Operator, Text
 
 from lakeshore import __version__
 
@@ -30,6 +34,14 @@ suppress_warnings = ["mystnb.unknown_mime_type"]
 highlight_language = "default"
 
 
+class _CellLexer(IPython3Lexer):
+    """Highlights the body of a `%%lakeshore` cell as Python, where IPython's lexer would leave it plain."""
+
+    tokens: ClassVar[dict[str, list[Any]]] = {
+        "root": [(r"(%%)(lakeshore)(.*\n)", bygroups(Operator, Keyword, Text)), inherit]
+    }
+
+
 def _to_copies(app: Any, name: str, source: list[str]) -> None:
     """Rewrite the links between pages and notebooks so that they point to the copied notebooks."""
     text = source[0].replace("](../notebooks/", "](notebooks/").replace("](../docs/", "](../")
@@ -37,5 +49,6 @@ def _to_copies(app: Any, name: str, source: list[str]) -> None:
 
 
 def setup(app: Any) -> None:
-    """Register the hook, which runs before MyST."""
+    """Register the lexer, and the hook that runs before MyST."""
+    app.add_lexer("ipython", _CellLexer)
     app.connect("source-read", _to_copies)
