@@ -30,9 +30,15 @@ class Collector:
         self._cost_seconds = 0.02  # that of the last full collection
         self._job_seconds = 0.0  # since then
         self._least_bytes = 0
+        self._has_remains = False  # whether the last collection has left a job's growth
 
     def before_job(self) -> None:
-        """Measure the memory before the first job, so that the growth of that job alone counts."""
+        """Collect what the last collection has missed, and measure the memory before the first job."""
+        # Another thread may have held the last job's objects for a moment, or may have been collecting.
+        if self._has_remains:
+            self._has_remains = False
+            gc.collect()
+            self._least_bytes = 0
         if not self._least_bytes:
             self._least_bytes = _resident_bytes()
 
@@ -50,6 +56,7 @@ class Collector:
             gc.collect()
             self._cost_seconds = time.monotonic() - began
             self._job_seconds = 0.0
+            self._has_remains = has_copies and self._has_grown()
             self._least_bytes = _resident_bytes()
 
     def _has_grown(self) -> bool:
