@@ -12,6 +12,7 @@ import os
 import re
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
 
 from playwright.sync_api import Browser, expect, sync_playwright
@@ -66,10 +67,10 @@ def cells_of(page: Path) -> list[str]:
     return re.findall(r"```ipython\n(.*?)```", page.read_text("utf-8"), re.DOTALL)
 
 
-def take_cell(front: Front, name: str, index: int = -1) -> None:
-    """Save the picture of one cell with its output."""
+def take_cell(front: Front, name: str) -> None:
+    """Save the picture of the last cell with its output."""
     front.page.wait_for_timeout(1000)  # plots and images are drawn after their text
-    front.page.locator(".jp-Notebook .jp-Cell").nth(index).screenshot(path=DOCS / f"{name}.png")
+    front.page.locator(".jp-Notebook .jp-Cell").last.screenshot(path=DOCS / f"{name}.png")
 
 
 def take_running(front: Front, name: str, source: str) -> None:
@@ -93,22 +94,13 @@ def take_submit(front: Front) -> None:
     front.execute("%lakeshore wait inv")
 
 
-def take_watch(front: Front) -> None:
-    """Take a panel with a series of images."""
-    start, submit, *_ = cells_of(GUIDE / "watch.md")
+def take_first_panel(front: Front, name: str) -> None:
+    """Take the final panel of the first example on a page of the guide."""
+    start, submit, *_ = cells_of(GUIDE / f"{name}.md")
     front.cell(start)
     run_to_end(front, submit)
     front.page.add_style_tag(content=OUTPUT_ONLY)
-    take_cell(front, "watch")
-
-
-def take_debug(front: Front) -> None:
-    """Take the panel of a failed job."""
-    start, submit, *_ = cells_of(GUIDE / "debug.md")
-    front.cell(start)
-    run_to_end(front, submit)
-    front.page.add_style_tag(content=OUTPUT_ONLY)
-    take_cell(front, "debug")
+    take_cell(front, name)
 
 
 def take_stop(front: Front) -> None:
@@ -166,9 +158,16 @@ def take_run(front: Front) -> None:
 
 def take(front: Front) -> None:
     """Take the pictures of the plain kernel, each with a new notebook and an empty store."""
-    steps = (take_submit, take_watch, take_debug, take_stop, take_sweep, take_status, take_run)
-    for step in steps:
-        name = step.__name__.removeprefix("take_")
+    steps = {
+        "submit": take_submit,
+        "watch": partial(take_first_panel, name="watch"),
+        "debug": partial(take_first_panel, name="debug"),
+        "stop": take_stop,
+        "sweep": take_sweep,
+        "status": take_status,
+        "run": take_run,
+    }
+    for name, step in steps.items():
         front.write(f"{name}.ipynb", "")
         front.open(f"{name}.ipynb")
         front.execute(f"import os; os.environ['LAKESHORE_HOME'] += '/{name}'")
