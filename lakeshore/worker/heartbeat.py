@@ -21,6 +21,7 @@ from lakeshore.base import interrupts
 from lakeshore.base.locks import Lock
 from lakeshore.base.retry import Backoff, retry
 from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable, StoreMoved
+from lakeshore.planes import minimal
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.states import State
@@ -297,12 +298,16 @@ class Heartbeat(threading.Thread):
 
     def _renew(self, job: RunningJob, now: float) -> None:
         try:
+            minimal.require(self._plane, "a lease", "heartbeat")
+        except NotSupported:  # a claim then lasts until the job ends
+            job.renew_at = job.lease_until = math.inf
+            return
+        # Here, NotSupported is retried, since it may come from a proxy while its server restarts.
+        try:
             self._plane.heartbeat(job.claimed.id, job.worker_id, lease=self._lease, fence=job.claimed.fence)
         except ClaimLost:
             job.renew_at = math.inf
             self._check_row(job, now, lost=True)
-        except NotSupported:  # a plane without leases, on which a claim lasts until the job ends
-            job.renew_at = job.lease_until = math.inf
         except DispatchError as exc:
             if now < job.lease_until:
                 _log.warning("the heartbeat of job %s failed, will retry: %s", job.claimed.id, exc)

@@ -7,7 +7,7 @@ from queue import SimpleQueue
 import pytest
 from support.waiting import wait_until
 
-from lakeshore import PlaneUnavailable, WorkerThread, thunk
+from lakeshore import NotSupported, PlaneUnavailable, WorkerThread, thunk
 from lakeshore.worker import heartbeat
 
 LEASE = 3000.0
@@ -22,15 +22,22 @@ class Clock:
         return self.now
 
 
-@pytest.mark.parametrize("outcomes", [["renewed"] * 3, ["failed", "renewed"]], ids=["steady", "outage"])
-def test_each_renewal_comes_before_the_lease_expires(q, plane, monkeypatch, outcomes):
+@pytest.mark.parametrize(
+    ("outcomes", "error"),
+    [
+        pytest.param(["renewed"] * 3, None, id="steady"),
+        pytest.param(["failed", "renewed"], PlaneUnavailable, id="outage"),
+        pytest.param(["failed", "renewed"], NotSupported, id="404 of a proxy"),
+    ],
+)
+def test_each_renewal_comes_before_the_lease_expires(q, plane, monkeypatch, outcomes, error):
     clock, seen = Clock(), SimpleQueue()
     planned, renew = iter(outcomes), plane.heartbeat
 
     def renew_as_planned(*args, **options):
         if next(planned) == "failed":
             seen.put("failed")
-            raise PlaneUnavailable("the network is down")
+            raise error("the server cannot be reached")
         renew(*args, **options)
         seen.put("renewed")
 
