@@ -27,6 +27,7 @@ RELEASES = [
     Release("cba276ff3d548fce2310dbdda37f5163da03040f", "0.3.0", "cba276ff"),
     Release("29303f6c36c2b2e11a1de4d75847361d72b3c392", "0.4.0", "29303f6c"),
     Release("6808327e496e31476ebc0ba84b20a4cebbfb6ae8", "0.5.0", "6808327e"),
+    Release("1aec0384efefb38839047e12e0652a1d7f1ead24", "0.6.0", "1aec0384"),
 ]
 
 
