@@ -212,11 +212,6 @@ def _indexes(steps: list[Instruction]) -> bool:
     return steps[2].opname == "BINARY_SUBSCR" or (steps[2].opname, steps[2].argrepr) == ("BINARY_OP", "[]")
 
 
-def last_line(code: CodeType) -> int:
-    """Return the highest line number that an instruction of `code` itself has."""
-    return max(line or 0 for _, _, line in code.co_lines())
-
-
 @functools.lru_cache(maxsize=1024)
 def globals_assigned(code: CodeType) -> frozenset[str]:
     """Return the globals that a function, or the code within it, assigns with a `global` declaration."""

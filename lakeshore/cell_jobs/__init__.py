@@ -7,5 +7,4 @@ one cell and assigns its results. The other packages each add one thing:
 - `sweeps` runs the cell once for each value of ``--grid``.
 - `held` leaves large variables with the worker until the notebook uses them.
 - `returned` brings back the files that a job has written on another machine.
-- `auto` sends every cell, without a magic.
 """

@@ -185,7 +185,7 @@ class Repeated(TypedDict):
 
 
 class Replay(TypedDict):
-    """All that a job of a sweep runs before its cell.
+    """All that a job of a sweep runs before its cell. Only stored jobs of 0.6.0 and earlier have it.
 
     Attributes
     ----------
@@ -304,14 +304,6 @@ class Cell(TypedDict):
     lookups: NotRequired[Lookups]
     has_owner: NotRequired[bool]
     replay: NotRequired[Replay]
-
-
-def add_replay(cell: Cell, replay: Replay) -> None:
-    """Make a cell's job run some earlier statements first."""
-    cell["format"] = REPLAY_FORMAT
-    cell["replay"] = replay
-    for each in replay["statements"]:
-        cell["sources"][each["file"]] = list(CellSource(each["count"], each["code"]))
 
 
 def replay_digest(cell: Cell) -> bytes | None:

@@ -1,7 +1,5 @@
-"""Logging in to the Hugging Face Hub may ask for a token, which only the notebook's kernel can do."""
+"""The calls of the Hugging Face Hub only act outside the process, so a resuming cell may skip them."""
 
 from lakeshore.base.integrations.facts import Integration
 
-INTEGRATION = Integration(
-    resumable_calls=r".*", prompts=r".*\.(notebook|interpreter)_login$", logins=r".*\.login$"
-)
+INTEGRATION = Integration(resumable_calls=r".*")

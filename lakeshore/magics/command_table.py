@@ -10,7 +10,7 @@ from lakeshore.base.text import (
     parse_filter,
     parse_moment,
 )
-from lakeshore.cell_jobs.client.flags import add_auto, add_load, add_run
+from lakeshore.cell_jobs.client.flags import add_load, add_run
 from lakeshore.notebook.arguments import (
     Parser,
     add_ref,
@@ -507,10 +507,7 @@ GROUPS: Mapping[str, Mapping[str, Command]] = {
         "release": (_release, "free the memory that this notebook's variables use on workers"),
         "help": (_help, "list the commands, or show the options of one command"),
     },
-    "Every cell as a job (the durable kernel is usually the better choice)": {
-        "auto": (add_auto, "run every following cell as if it started with %%lakeshore run"),
-        "local": (_no_arguments, "run the cell in the kernel, even if auto is on"),
-    },
+    "Every cell as a job (the durable kernel is usually the better choice)": {},
 }
 """The subcommands under their headings, in the order of the help."""
 

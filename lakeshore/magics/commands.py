@@ -21,9 +21,14 @@ from lakeshore.notebook.arguments import Parser
 from lakeshore.notebook.words import expand_all, split
 from lakeshore.operations.usage import extra_argument
 
-CELL_COMMANDS = ("run", "submit", "local")
+CELL_COMMANDS = ("run", "submit")
 """The subcommands that take the cell body."""
-
+_REMOVED = {
+    "auto": 'To make all cells durable, choose the kernel "Python (lakeshore)", or add one for another '
+    "machine with: lakeshore kernel add HOST. To send one cell to a queue, start it with: "
+    "%%lakeshore run QUEUE",
+    "local": "Delete this line, since a cell without a magic runs in the kernel.",
+}
 _NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?|[+-]?inf|nan", re.IGNORECASE)
 _QUANTITIES: Mapping[str, Callable[[str], float]] = {
     **dict.fromkeys(("-w", "--wait", "--timeout", "--delay", "--older-than", "--idle"), parse_duration),
@@ -80,6 +85,8 @@ def parse_line(line: str, cell: str | None, evaluate: Callable[[str], Any]) -> t
 
 def check(command: str, cell: str | None = "") -> None:
     """Raise `UsageError` if the subcommand is unknown, lacks a cell body, or has an unexpected one."""
+    if command in _REMOVED:
+        raise UsageError(f"%lakeshore {command} no longer exists. {_REMOVED[command]}")
     if command not in COMMANDS:
         problem = f"unknown command {command!r}."
         if cell:
@@ -100,11 +107,6 @@ def check(command: str, cell: str | None = "") -> None:
         raise UsageError(
             "run requires a cell: write %%lakeshore run as the first line of the cell. To run a whole "
             "notebook as a job, use: %lakeshore submit train.ipynb QUEUE"
-        )
-    if command == "local" and cell is None:
-        raise UsageError(
-            "local requires a cell: write %%lakeshore local as the first line of the cell. To run all "
-            "following cells in the kernel, use: %lakeshore auto off"
         )
     if command not in (*CELL_COMMANDS, "help") and cell is not None and cell.strip():
         raise UsageError(

@@ -93,8 +93,6 @@ def _candidates(words: list[str], word: str, plane: Callable[[], Plane], *, cell
     first = first_argument(words)
     kind = None if first is None else first.dest
     try:
-        if words == ["auto"]:
-            return ["off", *sorted(plane().queues())]
         if command == "schedules":
             return [schedule.name for schedule in capabilities(plane()).schedules()]
         if words[-1] == "--queue" or (kind == "queue" and words[-1] not in _REF_FLAGS):

@@ -17,7 +17,6 @@ from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_loca
 
 from lakeshore import settings
 from lakeshore.base.large_imports import importing
-from lakeshore.cell_jobs.auto.mode import Redirect, auto_of
 from lakeshore.cell_jobs.client.observing import observes_all
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.debugging import restore_debugger, watch_debugger
@@ -76,9 +75,6 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         def evaluate(text: str) -> Any:
             return eval(text, self.shell.user_global_ns, local_ns or self.shell.user_ns)  # noqa: S307 - the user's own
 
-        redirect = auto_of(self.shell).redirect
-        if redirect is not None:
-            return self._run_redirected(redirect, cell or "")
         try:
             command, options = commands.parse_line(line, cell, evaluate)
         except HelpWanted as text:
@@ -96,8 +92,6 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
                 return self._submit(options, f"%%lakeshore {line}", "pass" if cell is None else cell, written)
         if command == "run":
             return self._run_cell(options, f"%%lakeshore {line}", cell or "")
-        if command == "local":  # only as a call or within another magic; see `auto.local.without_header`
-            return self._run_here(cell or "")
         names = {**self.shell.user_ns, **(local_ns or {})}
         value = LineCommands(self.shell).run(command, options, names)
         return None if self._is_silenced() else value
@@ -131,7 +125,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             raise self._without_frames(error, header, body, number) from None
         warn_if_low(plane_of(options), has_grown=True)
 
-    def _run_cell(self, options: argparse.Namespace, header: str | None, body: str) -> _Raised | None:
+    def _run_cell(self, options: argparse.Namespace, header: str, body: str) -> _Raised | None:
         __tracebackhide__ = True
         if settings.running_notebook() is not None:
             # The whole notebook is already a job, so a submitted cell would wait for its own worker.
@@ -147,17 +141,6 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             raise self._without_frames(refused, header, body, number) from None
         return None if error is None else _Raised(error)
 
-    def _run_redirected(self, redirect: Redirect, body: str) -> _Raised | None:
-        """Run the code that `auto` has redirected, which has no line with a magic above it."""
-        __tracebackhide__ = True
-        from lakeshore.cell_jobs.client.inputs import KernelVariable
-
-        try:
-            return self._run_cell(redirect.options, None, body)
-        except KernelVariable as variable:
-            redirect.kernel_variable = str(variable)
-            return None
-
     def _run_here(self, body: str) -> _Raised | None:
         __tracebackhide__ = True
         result = self.shell.run_cell(body)
@@ -167,10 +150,9 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
         vars(error)["_render_traceback_"] = list  # the traceback has already been displayed
         return _Raised(error)
 
-    def _without_frames(self, error: SyntaxError, header: str | None, body: str, number: str) -> SyntaxError:
+    def _without_frames(self, error: SyntaxError, header: str, body: str, number: str) -> SyntaxError:
         if str(error.filename).startswith(("<lakeshore ", "<tokenize>")):
-            source = body if header is None else f"{header}\n{body}"
-            show_syntax_error(self.shell, error, source=source, number=number)
+            show_syntax_error(self.shell, error, source=f"{header}\n{body}", number=number)
         return error.with_traceback(None)
 
     def _submit_notebook(self, options: argparse.Namespace, text: str) -> None:
@@ -231,8 +213,7 @@ def load(ipython: Any) -> None:
     session_of(ipython).hook.start()
     session_of(ipython).hashes.start()
     watch_debugger(ipython, LakeshoreMagics.lakeshore.__code__)
-    first_line.add_transformers(ipython)  # before that of `auto`, which reads the first line
-    auto_of(ipython).load()
+    first_line.add_transformers(ipython)
     renewal.start(ipython)
     Detached.command = "%lakeshore cancel"
 
@@ -260,7 +241,6 @@ def _remove(ipython: Any) -> None:
     restore_debugger()
     renewal.stop(ipython)
     first_line.remove_transformers(ipython)
-    auto_of(ipython).unload()
     session_of(ipython).hashes.stop()
     session_of(ipython).hook.stop()
     WATCH.stop()

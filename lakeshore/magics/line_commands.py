@@ -22,8 +22,6 @@ from lakeshore.base import hooks, posix
 from lakeshore.base.large_imports import importing
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import first_line, plural, visible
-from lakeshore.cell_jobs.auto.mode import auto_of
-from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.errors import DispatchError, UnknownInvocation
 from lakeshore.magics import commands
 from lakeshore.magics.overview import overview
@@ -48,7 +46,7 @@ from lakeshore.operations.holders import holders
 from lakeshore.operations.ownership import of_owner, pruning, selecting
 from lakeshore.operations.status import limits_text
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Plane, check_name, check_tags
+from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import agent_url, default_plane
 from lakeshore.planes.limits import Limits
 from lakeshore.states import TERMINAL, State
@@ -72,33 +70,6 @@ class LineCommands:
         """Run a subcommand. `names` has the variables that its arguments may refer to."""
         with selecting(vars(options).get("owner")):
             return getattr(self, f"_{command}")(options, names)
-
-    def _auto(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
-        from lakeshore.cell_jobs.variables import require_consent
-        from lakeshore.notebook.windows import require_cell_worker
-
-        auto = auto_of(self.shell)
-        if options.queue == "on" or (options.queue == "off" and len(options.words) > 1):
-            raise UsageError(
-                f"expected a queue with its options, or only 'off', got {options.queue!r}. Use `%lakeshore "
-                "auto QUEUE`, such as `%lakeshore auto gpu`, or `%lakeshore auto off`."
-            )
-        if settings.running_notebook() is not None:
-            say(["this notebook already runs as a job, so its cells run in that job"])
-            return
-        if options.queue == "off":
-            auto.switch_off()
-        elif options.words:
-            if options.queue is not None:
-                check_name(options.queue, "queue")
-            check_tags(options.tags)
-            queue = options.queue or settings.read().queue or "default"
-            require_cell_worker(plane_of(options), queue, "%lakeshore auto", "use %%lakeshore submit")
-            require_consent(self.shell, plane_of(options), is_given=options.allow_pickled)
-            options.allow_pickled = False  # the consent is for this plane, not for one that is chosen later
-            session_of(self.shell).observe_all()
-            auto.switch_on(options)
-        say([auto.describe()])
 
     def _load(self, options: argparse.Namespace, names: dict[str, Any]) -> None:
         from lakeshore.cell_jobs.client.load import load

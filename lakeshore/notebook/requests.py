@@ -6,11 +6,11 @@ from typing import Any
 
 
 class Requests:
-    """Recognizes the user's cells. Create it while the cell that switches `auto` on is running.
+    """Recognizes the user's cells. Create it while the cell that loads the extension is running.
 
     Jupyter, VS Code, Colab, nbclient and papermill store each cell in the history, and none of their own
     code. nbval stores no cell, and its requests look just like those of VS Code's variable inspector. The
-    cell that switches `auto` on shows which kind of client this is.
+    cell that loads the extension shows which kind of client this is.
 
     See https://jupyter-client.readthedocs.io/en/stable/messaging.html#execute
     """

@@ -49,11 +49,10 @@ class Trait(enum.Enum):
     HAS_SHAPES = "Reading the ``shape`` and ``dtype`` of its objects is cheap and has no effect."
     PICKLES_CHEAPLY = "Pickling its objects has no side effects."
     ALWAYS_LOADS = "Its pickles need no trial load."
-    USES_GPUS = "It computes on a GPU if there is one."
     IS_FILE_DATABASE = "Its connections and URLs refer to local files."
     HAS_DEFAULT_DATABASE = "Its functions run SQL on a default connection, whose state is in compiled code."
     LOGS_EACH_RUN = "Its logger has a handler for each active run, which works in no other process."
-    TRACKS_RUNS = "Its calls report experiments to a service, so a sweep does not repeat them unasked."
+    TRACKS_RUNS = "Its calls report experiments to a service, so they must not be repeated unasked."
     FORWARDS_CALLS = "The calls that it gives to a pool or an event loop are those of its caller."
     INDEXES_CHEAPLY = "Taking an item of its arrays, or a column as an item or an attribute, has no effect."
 
@@ -92,8 +91,6 @@ class Integration(NamedTuple):
         Further functions that a resuming cell may skip: they only act outside, or a snapshot has their state.
     unrepeatable_calls : pattern
         Functions that another process must not repeat, because their compiled code opens a connection.
-    prompts, logins : pattern
-        Functions that ask the user for input: always, or only if they are called without arguments.
     read_only : mapping
         The functions and methods that leave their arguments unchanged. Each key is a regular expression for
         their owners, as ``"module"`` or ``"module:Class"``.
@@ -123,8 +120,6 @@ class Integration(NamedTuple):
     carried_calls: str = _NOTHING
     resumable_calls: str = _NOTHING
     unrepeatable_calls: str = _NOTHING
-    prompts: str = _NOTHING
-    logins: str = _NOTHING
     read_only: Mapping[str, Collection[str]] = {}
     tensor_getters: Collection[str] = ()
     attribute_tables: Collection[str] = ()

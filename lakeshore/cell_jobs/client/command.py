@@ -89,8 +89,8 @@ class Run:
         self._submitter: Submitter | None = None
         self.notes: list[str] = []
 
-    def run(self, header: str | None, body: str, number: str) -> BaseException | None:
-        """Run the cell. Return the error that it raised, or None. `header` is None under ``auto``."""
+    def run(self, header: str, body: str, number: str) -> BaseException | None:
+        """Run the cell. Return the error that it raised, or None."""
         __tracebackhide__ = True
         require_cell_worker(self._plane, self._queue, "%%lakeshore run", "use %%lakeshore submit")
         self._session.observe_all()
@@ -98,8 +98,7 @@ class Run:
         if cell is None:
             return None
         observing.note_run(self._shell)
-        if header is not None:
-            self.notes += mistaken_queue_notes(self._options)
+        self.notes += mistaken_queue_notes(self._options)
         if self._options.grid:
             from lakeshore.cell_jobs.sweeps.command import GridRun  # it would delay every first cell
 
@@ -117,7 +116,6 @@ class Run:
 
         status = Status(self._shell, id, self._queue)
         status.notes = self.notes
-        status.hides_if_short = cell.options.is_automatic
         status.is_attached = earlier is not None
         status.cancels_on_interrupt = self._options.on_interrupt == "cancel"
         if self._options.notify:
@@ -158,7 +156,7 @@ class Run:
             return error
         return None
 
-    def prepare(self, header: str | None, body: str, number: str, *, loads: bool = True) -> Prepared | None:
+    def prepare(self, header: str, body: str, number: str, *, loads: bool = True) -> Prepared | None:
         """Read and check the cell and its options. Return None if it has no code.
 
         If the caller `loads` the job's variables, the user's consent is checked before anything is stored.
@@ -168,9 +166,8 @@ class Run:
         plane = self._plane
         options = self._options
         flags = shell.compile.flags & FUTURES
-        is_automatic = header is None
         filename = f"<lakeshore cell {number}>"
-        code = cell_code.read(shell, body, filename=filename, flags=flags, has_header=not is_automatic)
+        code = cell_code.read(shell, body, filename=filename, flags=flags)
         if not code.tree.body:
             return None
         _check_keep(options.keep, body, shell.user_ns)
@@ -193,12 +190,10 @@ class Run:
         if last_job is not None and (is_hosted or user_of(plane)):  # nobody has followed it to its end
             wanted.add(resend.lacked_paths(StoredFacts.of(plane, last_job)))
         may_retry = options.retries != 0
-        job_options = JobOptions(options.env, may_retry, is_hosted, is_automatic, wanted=wanted)
-        # The options of `auto` have no flags of sweeps, and pip may have replaced an older process's files.
-        if getattr(options, "share_files", False) and hasattr(JobOptions, "shares_files"):
-            job_options = job_options._replace(shares_files=True)
-        source = body if is_automatic else f"{header}\n{body}"
-        place = origin(shell, number=number, source=source)
+        job_options = JobOptions(
+            options.env, may_retry, is_hosted, wanted=wanted, shares_files=options.share_files
+        )
+        place = origin(shell, number=number, source=f"{header}\n{body}")
         place["account"] = account_id()
         if isinstance(key.id, str):
             place["cell_id"] = key.id
@@ -228,7 +223,7 @@ class Run:
         namespace = self._shell.user_ns
         inputs = self.collect(cell)
         attachment = Attachment(self._shell, self._options, self._plane, self._queue)
-        role = role_of(cell.code.tree, namespace, is_automatic=cell.options.is_automatic)
+        role = role_of(cell.code.tree, namespace, is_automatic=False)
         earlier = attachment.find(inputs, cell.key, role)
         if earlier is not None and self._options.attach is None and not waits_for_all(earlier.envelope, cell):
             why = f"the earlier job {earlier.row['id']} was not submitted to run after the same jobs"

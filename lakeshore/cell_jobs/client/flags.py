@@ -1,4 +1,4 @@
-"""The arguments of `run`, `auto` and `load`."""
+"""The arguments of `run` and `load`."""
 
 from __future__ import annotations
 
@@ -59,14 +59,8 @@ def add_run(p: Parser) -> None:
         type=_axis,
         action="append",
         default=[],
-        help="start one background job for each value of a variable or an entry, such as lr=[0.1,0.01] or "
-        "cfg.lr=[0.1,0.01]. Repeat this option to run all combinations.",
-    )
-    add(
-        "--repeat-effects",
-        action="store_true",
-        help="with --grid, let each job repeat the earlier statements that it needs even if they act outside "
-        "its directory, for example by running a program or sending a POST request",
+        help="start one background job for each value of a variable or an entry that the cell assigns, such "
+        "as lr=[0.1,0.01] or cfg.lr=[0.1,0.01]. Repeat this option to run all combinations.",
     )
     add(
         "--share-files",
@@ -92,21 +86,8 @@ def mistaken_queue_notes(options: argparse.Namespace) -> list[str]:
     return [f"{queue!r} was taken as the name of a queue. {hint}"]
 
 
-def add_auto(p: Parser) -> None:
-    """Add the arguments of `auto`."""
-    p.add_argument(
-        "queue",
-        nargs="?",
-        metavar="QUEUE|off",
-        help="queue for the following cells, or 'off' to run them in the kernel again. Without any "
-        "arguments, show whether auto is on.",
-    )
-    p.set_defaults(attach=None, grid=[], background=False, after=[], after_any=[], notify=False)
-    _job_of_cell(p)
-
-
 def _job_of_cell(p: Parser) -> None:
-    """Add the options that `run` and `auto` share."""
+    """Add the options that apply to each job of a cell."""
     add = p.add_argument
     add("--fresh", action="store_true", help="start a new job, even if an earlier job has the same inputs")
     add("--replace", action="store_true", help="cancel this cell's unfinished earlier jobs without asking")

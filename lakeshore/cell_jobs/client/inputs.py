@@ -32,11 +32,11 @@ from lakeshore.cell_jobs.held.variables import HeldVariables, Link
 from lakeshore.cell_jobs.reuse.cell_identity import identify_inputs, identify_variable
 from lakeshore.cell_jobs.reuse.clock_use import clock_of
 from lakeshore.cell_jobs.reuse.lineage import Lineage
-from lakeshore.cells.clients import kinds, lending
+from lakeshore.cells.clients import lending
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer, Parcel, references_digest
 from lakeshore.cells.pickling.table import Table, without_collections
-from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource, VariableIdentity, add_replay
+from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource, VariableIdentity
 from lakeshore.cells.settings import environment, of_notebook, unread
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.errors import CaptureError
@@ -67,8 +67,6 @@ class JobOptions(NamedTuple):
         Whether the job is retried after an error.
     is_hosted : bool
         Whether the plane is that of an agent, whose jobs get the files that they name.
-    is_automatic : bool
-        Whether ``%lakeshore auto`` has redirected the cell, which can therefore run in the kernel instead.
     without : frozenset of str
         Spare variables to leave out.
     wanted : Wanted or None
@@ -80,14 +78,9 @@ class JobOptions(NamedTuple):
     allowed: Collection[str] = ()
     may_retry: bool = False
     is_hosted: bool = False
-    is_automatic: bool = False
     without: frozenset[str] = frozenset()
     wanted: Wanted | None = None
     shares_files: bool = False
-
-
-class KernelVariable(Exception):
-    """Raised under ``%lakeshore auto`` with the name of a needed variable that cannot leave the kernel."""
 
 
 @dataclass(slots=True)
@@ -112,6 +105,8 @@ class Inputs:
         The files and modules for the host of an agent, or the standby files.
     used : set of str
         The modules that the cell imports, or that the variables which it needs refer to.
+    codes, reads_any
+        See `Collector`.
     references : dict
         See `Packer.references`.
     last_changes : dict
@@ -129,6 +124,8 @@ class Inputs:
     private: environment.Changes
     shipment: Shipment | None
     used: set[str]
+    codes: set[CodeType]
+    reads_any: bool
     references: dict[str, list[int]]
     job_inputs: JobInputs
     last_changes: dict[str, LastChange]
@@ -203,11 +200,9 @@ def collect(
     job_inputs.check_bases(packer.refused)
     left = {name: why for name, why in packer.refused.items() if Kind.VARIABLE.includes(name)}
     required = code.reads.keys() & collector.firm
-    if options.is_automatic and not collector.firm.isdisjoint(left):
-        raise KernelVariable(min(collector.firm.intersection(left)))
     _check_sent(required, left, code)
-    if not job_inputs.link.is_local:
-        _check_far_clients(packer, collector.firm.intersection(names), required, options)
+    if options.is_hosted and not job_inputs.link.is_local:
+        _check_far_clients(packer, required.intersection(names))
     lending.lend(table.numbers)
 
     in_code = list(texts)
@@ -273,8 +268,6 @@ def collect(
     )
     if pending := lazy_imports.pending():
         cell["pending_imports"] = pending
-    if code.replay is not None:
-        add_replay(cell, code.replay)
     notes = [left_behind_note(label, "notebook") for label in packer.left_behind]
     notes += unread.take_notes("notebook", "job")
     notes += collector.notes
@@ -291,6 +284,8 @@ def collect(
         private=private | (packer.hidden.for_private_file() if packer.hidden else {}),
         shipment=shipment,
         used=used,
+        codes=collector.codes,
+        reads_any=collector.reads_any,
         references=packer.references,
         job_inputs=job_inputs,
         last_changes=lineage.variables.last_changes({*collector.firm, *job_inputs.claims}),
@@ -333,15 +328,11 @@ def _check_sent(required: Collection[str], left: dict[str, str], code: Code) -> 
         )
 
 
-def _check_far_clients(packer: Packer, names: set[str], required: set[str], options: JobOptions) -> None:
+def _check_far_clients(packer: Packer, names: set[str]) -> None:
     """Raise for a client that another machine cannot create."""
     for name in sorted(names & packer.probes.keys()):
-        clients = [each for each in packer.clients_in(name) if not kinds.has_own_pickle(each)]
-        # The worker may lack its key or its server. A client that a job has created is known to work there.
-        if options.is_automatic and clients and not any(id(each) in kinds.loaded for each in clients):
-            raise KernelVariable(name)
         for reference in packer.hidden.used[name] if packer.hidden else ():
-            if options.is_hosted and name in required and reference.is_only_here():
+            if reference.is_only_here():
                 label = reference.label
                 raise CaptureError(
                     f"`{name}` cannot be sent to another machine, because its {label} is a credential, which "

@@ -46,7 +46,7 @@ def _jobs(shell: Any, options: argparse.Namespace, names: dict[str, Any]) -> tup
         session = session_of(shell)
         last = names.get("_lakeshore")
         waiting = session.unloaded.latest()
-        # Under `auto`, each cell since the background cell has become the last job.
+        # Each `run` cell since the background cell has become the last job.
         if waiting is not None and isinstance(last, str) and session.jobs.has_finished(last):
             plane, ids = waiting
             options.ref = shlex.quote(name_of(plane, ids[-1]) or ids[-1])

@@ -17,11 +17,11 @@ from lakeshore.cell_jobs.variables import load_on_click
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.notes import Remark
 from lakeshore.notebook.panels.busy_kernel import page_id
-from lakeshore.notebook.panels.displays import Display, publish
+from lakeshore.notebook.panels.displays import Display
 from lakeshore.notebook.panels.surface import WidgetSurface, surface
 from lakeshore.notebook.render.panel import cell_html
 from lakeshore.notebook.render.state import PanelState
-from lakeshore.notebook.render.status_line import block_html, line_html, note_html, remark_html, stale_html
+from lakeshore.notebook.render.status_line import block_html, line_html, note_html, stale_html
 from lakeshore.notebook.render.text import usage_text
 from lakeshore.operations.metrics import JobMetrics
 from lakeshore.operations.saving import Saving
@@ -29,19 +29,8 @@ from lakeshore.operations.summary import run_time
 from lakeshore.planes.contract import Plane
 from lakeshore.states import TERMINAL, State
 
-SHORT_SECONDS: Final = 2.0
-"""Under ``%lakeshore auto``, a job that succeeds within this time has no status line."""
 STARTING: Final = "starting a worker"
 _OUTAGE: Final = "waiting for the plane"
-
-
-def show_remark(shell: Any, text: str) -> None:
-    """Display one line in the style of a status line."""
-    plain = f"lakeshore: {text}"
-    if getattr(shell, "kernel", None) is None:
-        sys.stdout.write(f"{plain}\n")
-        return
-    publish({"text/html": remark_html(text), "text/plain": plain})
 
 
 class Status:
@@ -57,8 +46,6 @@ class Status:
         The host and the hardware of the job, once it has reported them.
     saving : Saving
         What the job has reported about its snapshots.
-    hides_if_short : bool
-        Whether the line only appears once the job takes long, or has more to report than its success.
     is_attached : bool
         Whether the job was submitted before this run of the cell.
     cancels_on_interrupt : bool
@@ -80,7 +67,6 @@ class Status:
         self.metrics: JobMetrics | None = None
         self.place: str | None = None
         self.saving = Saving()
-        self.hides_if_short = False
         self.is_attached = False
         self.cancels_on_interrupt = False
         self._jobs = session_of(shell).jobs
@@ -97,8 +83,6 @@ class Status:
         if row is not None:
             self._row = row
             self._detail = detail
-        if self.hides_if_short and not self._shown and not self._is_worth_showing():
-            return
         if not self._is_live:
             self._print_saving_notes()
         was_quiet = self._is_quiet
@@ -136,22 +120,6 @@ class Status:
         """Record an item of the job's log that the cell shows, for pages that are opened later."""
         if self._reopened_view is not None:
             self._reopened_view.add(item)
-
-    def _is_worth_showing(self) -> bool:
-        state = self._row["state"]
-        if state in TERMINAL and state != State.SUCCEEDED:
-            return True
-        # The output of an earlier job must not pass for that of a new run.
-        if self.is_attached or self._is_detached:
-            return True
-        if not all(isinstance(note, Remark) for note in self.notes):
-            return True
-        if self._saving_notes():
-            return True
-        if time.monotonic() - self._created_at < SHORT_SECONDS:
-            return False
-        is_held_up = self._detail not in ("", STARTING)
-        return is_held_up or (run_time(self._row, time.time()) or 0) >= SHORT_SECONDS
 
     def _saving_notes(self) -> list[str]:
         remarks = [Remark(visible(text)) for text in self.saving.remarks()]

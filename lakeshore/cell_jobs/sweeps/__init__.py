@@ -1,6 +1,6 @@
 """`%%lakeshore run --grid`: one background job of an unchanged cell for each combination of values.
 
-The inputs of each job are collected while its values are in place (`axes`), so a job of a sweep is an
-ordinary job of a cell: it is compared, resumed and loaded like any other. If earlier statements depend on
-the values, the job runs those first (`upstream`), with the values typed in (`sites`).
+Each job runs the cell with its values typed into the cell's own assignments (`axes`). It is therefore an
+ordinary job of a cell: it is compared, resumed and loaded like any other. `advice` tells the user which
+statements of earlier cells belong in the swept one.
 """

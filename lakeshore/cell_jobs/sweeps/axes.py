@@ -1,31 +1,36 @@
-"""The values of a sweep, and the places in the notebook or in the cell's code that they replace."""
+"""The values of a sweep, and the assignments in the cell's code that they replace."""
 
 from __future__ import annotations
 
 import ast
 import contextlib
 import dataclasses
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from IPython.core.error import UsageError
 
+from lakeshore.analysis.bytecode import globals_read
 from lakeshore.analysis.cell_names import timed_body
 from lakeshore.analysis.parsing import parse_source
-from lakeshore.analysis.scopes import bindings
-from lakeshore.analysis.top_values import Path, TopValue, name_of, path_of, starts_with, top_values
+from lakeshore.analysis.scopes import as_module, bindings, loads
+from lakeshore.analysis.top_values import (
+    Path,
+    TopValue,
+    assigned_values,
+    name_of,
+    path_of,
+    starts_with,
+    top_values,
+)
 from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
-from lakeshore.base.text import one_line
+from lakeshore.base.text import nearest, one_line
 from lakeshore.cell_jobs.client import code as cell_code
-from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
-from lakeshore.cell_jobs.sweeps import places
+from lakeshore.cell_jobs.client.inputs import Inputs
+from lakeshore.cell_jobs.sweeps import advice, places
 from lakeshore.cell_jobs.sweeps.edits import Edit, adding_keyword, edited, end_of, replacing
-from lakeshore.cell_jobs.sweeps.effects import Effect
-from lakeshore.cell_jobs.sweeps.reach import ReachedVariables
-from lakeshore.cell_jobs.sweeps.replay import replay_of
-from lakeshore.cell_jobs.sweeps.upstream import Upstream
 from lakeshore.cells.parameters import NOT_SMALL, small_value
 from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.functions.arguments import read_calls
@@ -67,17 +72,14 @@ class Axis(NamedTuple):
     ----------
     written : str
         Its target as the user has written it.
-    top : TopValue or None
+    top : TopValue
         The cell's assignment of the target, or else of its owner.
-    is_in_notebook : bool
-        Whether the cell may read the notebook's value, which is therefore replaced.
     """
 
     path: Path
     written: str
     values: list[Value]
-    top: TopValue | None
-    is_in_notebook: bool
+    top: TopValue
 
 
 Point = tuple[Value, ...]
@@ -87,93 +89,73 @@ Point = tuple[Value, ...]
 class Grid:
     """The checked axes of a sweep of one cell.
 
-    Attributes
-    ----------
-    upstream : Upstream
-        The earlier statements that the jobs repeat.
-    notes : list of str
-        Warnings about values that may affect only a part of what the user expects.
-
     Raises
     ------
     UsageError
-        If an option is invalid, or its value cannot affect the cell.
+        If an option is invalid, or the cell does not assign its target.
     """
 
-    def __init__(
-        self,
-        shell: Any,
-        code: cell_code.Code,
-        options: Sequence[tuple[str, str]],
-        *,
-        repeats_effects: bool,
-        shares_files: bool,
-    ) -> None:
-        self.notes: list[str] = []
+    def __init__(self, shell: Any, code: cell_code.Code, options: Sequence[tuple[str, str]]) -> None:
         self._shell = shell
         self._code = code
         self._text, self._tree = _innermost(shell, code.text)
         paths = [_path_in(written) for written, _ in options]
         _check_distinct(paths)
-        for path in paths:
-            _fetch_owner(shell.user_ns, path)
-        self._reach = ReachedVariables(shell, cell_code.names_in(shell, self._tree).reads)
         self.axes = [self._axis(path, *option) for path, option in zip(paths, options, strict=True)]
-        outer = (axis for axis in self.axes if axis.is_in_notebook)
-        values = {axis.path: [each.value for each in axis.values] for axis in outer}
-        self.upstream = Upstream(
-            shell, code, self._reach, values, repeats_effects=repeats_effects, shares_files=shares_files
-        )
-        for axis in self.axes:
-            self._check_effect(axis)
-
-    def _check_effect(self, axis: Axis) -> None:
-        path = axis.path
-        self.upstream.check_loaded(path)
-        effect = Effect(self._shell, self._tree, self._reach, path, axis.top)
-        note = effect.check(
-            self.upstream.built_before(path),
-            is_declared=axis.top is not None and self._is_field(path, axis.top),
-            is_passed_on=self.upstream.reaches_cell(path),
-        )
-        if note is not None:
-            self.notes.append(note)
 
     def _axis(self, path: Path, written: str, source: str) -> Axis:
-        namespace = self._shell.user_ns
         top = _assignment_of(path, self._tree)
-        exists = len(path) > 1 or path[0] in namespace
-        is_in_notebook = top is None or (len(path) == 1 and path[0] in self._reach.reads)
-        values = _values_of(name_of(path), source, namespace)
-        if is_in_notebook and exists:
-            try:
-                for value in values:
-                    undo = places.swap(namespace, path, value.value)
-                    undo()
-            except places.NoSuchPart as error:
-                raise UsageError(f"--grid {written}: {error}") from None
-        return Axis(path, written, values, top, is_in_notebook)
+        if top is None:
+            fix = advice.how_to_assign(self._shell, self._tree, path, written)
+            raise UsageError(
+                f"--grid {written}: a sweep can only replace a value that its cell assigns. {fix}"
+            )
+        rest = self._tree.body[top.index_in_cell + 1 :]
+        is_named = any(starts_with(path_of(node) or (), path) for node in ast.walk(as_module(*rest)))
+        if not (top.path == path or is_named or self._is_field(path, top)):  # a typo would create an entry
+            known = [str(each.path[-1]) for each in top_values(self._tree) if each.path[:-1] == path[:-1]]
+            raise UsageError(
+                f"--grid {written}: the cell creates `{name_of(top.path)}` and does not name this entry."
+                f"{nearest(str(path[-1]), known)} To sweep it, add the line `{written} = ...` after that."
+            )
+        if (statement := _overwriter(path, rest)) is not None:
+            raise UsageError(
+                f"--grid {written}: line {statement.lineno} overwrites it before it is used. Assign it only "
+                "once, at the top of the cell."
+            )
+        return Axis(path, written, _values_of(name_of(path), source, self._shell.user_ns), top)
+
+    def check_read(self, inputs: Inputs) -> None:
+        """Refuse a variable that neither the cell nor its functions name, since all jobs would be equal."""
+        if inputs.reads_any or inputs.job_inputs.groups or self._code.has_magics:  # other code may read it
+            return
+        names = loads(self._tree).union(self._code.texts, *map(globals_read, inputs.codes))
+        for axis in self.axes:
+            if axis.path[0] not in names:
+                raise UsageError(
+                    f"--grid {axis.written}: the cell never reads it, so all jobs would do the same. Move "
+                    "the statements that use it into this cell."
+                )
+
+    def notes(self, read: Collection[str]) -> list[str]:
+        """Return a warning for each value from which an earlier cell has built a `read` variable."""
+        notes = (advice.unswept_uses(self._shell, self._tree, axis.path, read) for axis in self.axes)
+        return list(filter(None, notes))
 
     @contextlib.contextmanager
     def applied(self, point: Point) -> Iterator[cell_code.Code]:
-        """Give the notebook the values of a point during the block. Yield the cell's code with its values."""
-        namespace = self._shell.user_ns
+        """Yield the cell's code with the values of a point. It may need variables that end with the block."""
         edits = []
-        sources = {}
-        replays = self.upstream.is_needed()
         with contextlib.ExitStack() as stack:
             for number, (axis, value) in enumerate(zip(self.axes, point, strict=True)):
-                if axis.is_in_notebook and not replays:
-                    stack.callback(places.swap(namespace, axis.path, value.value))
-                source = sources[axis.path] = value.literal or f"{_LENT_PREFIX}{number}"
+                source = value.literal or f"{_LENT_PREFIX}{number}"
                 if value.literal is None:
-                    stack.callback(places.swap(namespace, (source,), value.value))
-                if axis.top is not None:
-                    edits.append(self._edit(axis, axis.top, source))
-            code = self._with_edits(edits) if edits else self._code
-            yield cell_code.after(self._shell, replay_of(self.upstream, sources) if replays else None, code)
+                    stack.callback(places.swap(self._shell.user_ns, (source,), value.value))
+                edits.append(self._edit(axis, source))
+            yield self._with_edits(edits)
 
-    def _edit(self, axis: Axis, top: TopValue, source: str) -> Edit:
+    def _edit(self, axis: Axis, source: str) -> Edit:
+        top = axis.top
         node = top.node
         if top.path == axis.path:
             return replacing(node, source)
@@ -227,11 +209,20 @@ def _check_distinct(paths: list[Path]) -> None:
                 )
 
 
-def _fetch_owner(namespace: dict[str, Any], path: Path) -> None:
-    """Download a held variable of which a part is to be replaced."""
-    value = namespace.get(str(path[0]))
-    if len(path) > 1 and type(value) is Placeholder:
-        claim_of(value).resolve()
+def _overwriter(path: Path, statements: list[ast.stmt]) -> ast.stmt | None:
+    """Return the statement that replaces a path before anything could read it, if that is certain."""
+    for statement in statements:
+        targets = [each.path for each in assigned_values(as_module(statement))]
+        value: ast.AST = getattr(statement, "value", None) or statement
+        if isinstance(statement, ast.For):
+            targets.append(path_of(statement.target) or ("",))
+            value = statement.iter
+        may_read = path[0] in loads(value) or any(isinstance(node, ast.Call) for node in ast.walk(value))
+        if may_read:
+            return None
+        if any(starts_with(path, target) for target in targets):
+            return statement
+    return None
 
 
 def _assignment_of(path: Path, tree: ast.Module) -> TopValue | None:

@@ -28,9 +28,7 @@ from lakeshore.cell_jobs.sweeps.folders import baseline
 from lakeshore.cell_jobs.sweeps.loading import Swept
 from lakeshore.cells import generators
 from lakeshore.cells.parameters import parameters_of
-from lakeshore.cells.request import replay_digest
 from lakeshore.cells.settings import process_settings
-from lakeshore.errors import CaptureError
 from lakeshore.notebook.notes import listed
 from lakeshore.operations import summary
 from lakeshore.operations.members import Members
@@ -74,15 +72,9 @@ class GridRun:
         self._plane = plane
         self._queue = queue
         _import_generators(cell.code.imports)
-        self._grid = Grid(
-            shell,
-            cell.code,
-            options.grid,
-            repeats_effects=options.repeat_effects,
-            shares_files=options.share_files,
-        )
+        self._grid = Grid(shell, cell.code, options.grid)
         self._reuse = Reuse(shell, plane, queue)
-        self._notes = list(self._grid.notes)
+        self._notes: list[str] = []
         self._read: set[str] = set()
         self._changeable: set[str] = set()
 
@@ -101,7 +93,7 @@ class GridRun:
             ids = reused | self._submit(new, reused, name)
         ordered = [ids[number] for number in range(len(points))]
         self._shell.user_ns["_lakeshore"] = ordered
-        self._run.notes += self._grid.upstream.notes()
+        self._run.notes += self._grid.notes(self._read)
         self._run.notes += [*dict.fromkeys(self._notes), *self._unloaded_notes(ordered)]
         self._run.notes += self._reuse.notes(len(points))
         if new:
@@ -155,17 +147,9 @@ class GridRun:
     @contextlib.contextmanager
     def _inputs_at(self, point: Point) -> Iterator[tuple[Prepared, Inputs]]:
         """Yield the cell and its inputs. They share the notebook's memory, so use them in the block."""
-        with contextlib.ExitStack() as stack:
-            inputs = None
-            while inputs is None:
-                code = stack.enter_context(self._grid.applied(point))
-                cell = self._cell._replace(code=code, key=self._cell.key._replace(tag=self._tag_of(point)))
-                try:
-                    inputs = self._run.collect(cell)
-                except CaptureError:
-                    stack.close()
-                    if not self._grid.upstream.rebuild_unsent():
-                        raise
+        with self._grid.applied(point) as code:
+            cell = self._cell._replace(code=code, key=self._cell.key._replace(tag=self._tag_of(point)))
+            inputs = self._run.collect(cell)
             self._notes += inputs.notes
             self._read.update(inputs.names, code.reads)
             yield cell, inputs
@@ -177,16 +161,14 @@ class GridRun:
             return {}
         members = Members.new([name] * len(points), None, [], reused=[reused[n] for n in sorted(reused)])
         ids = dict(zip(points, members.ids(), strict=True))
-        seen: dict[str, Point] = {}
         own_files: contextlib.AbstractContextManager[JobConfig] = contextlib.nullcontext({})
         if not self._options.share_files:
-            sizes = self._grid.upstream.former_sizes
-            own_files = baseline(self._plane, self._cell, self._shell.user_ns, members, sizes, self._notes)
+            own_files = baseline(self._plane, self._cell, self._shell.user_ns, members, self._notes)
         with own_files as of_folder, self._run.submitter() as submitter:
             for number, point in points.items():
                 with self._inputs_at(point) as (cell, inputs):
                     _check_stored(inputs)
-                    self._check_differ(seen.setdefault(_fingerprint(inputs), point), point)
+                    self._grid.check_read(inputs)
                     cfg: JobConfig = {"name": name, **of_folder, **self._cfg_of(point, inputs)}
                     if len(points) + len(reused) > 1:
                         cfg["sweep"] = members.cfg()
@@ -199,38 +181,13 @@ class GridRun:
         shared = names.pop() if len(names) == 1 else None
         return shared or f"cell-{self._cell.place['cell']}"
 
-    def _check_differ(self, one: Point, other: Point) -> None:
-        """Reject two points with the same inputs, as when the value is an attribute of a library."""
-        for axis, first, second in zip(self._grid.axes, one, other, strict=True):
-            if first is not second:
-                raise UsageError(
-                    f"--grid {name_of(axis.path)} cannot affect this cell: it is not sent to the worker, so "
-                    "the jobs would get the same inputs. Assign it at the top of the cell."
-                )
-
     def _cfg_of(self, point: Point, inputs: Inputs) -> JobConfig:
-        labels = {}
-        swept = {}
-        for axis, value in zip(self._grid.axes, point, strict=True):
-            name = name_of(axis.path)
-            labels[name] = value.label
-            swept[name] = Swept(
-                path=list(axis.path),
-                literal=value.literal,
-                is_in_notebook=axis.is_in_notebook and "replay" not in inputs.cell,
-            )
+        labels = {name_of(axis.path): value.label for axis, value in zip(self._grid.axes, point, strict=True)}
+        swept = {name_of(axis.path): Swept(path=list(axis.path)) for axis in self._grid.axes}
         parameters = parameters_of(inputs.cell, self._shell.user_ns, inputs.job_inputs.claims)
         # The swept values come first, because listings show only the beginning.
         shown = labels | {name: value for name, value in parameters.items() if name not in labels}
         return {"grid": swept, "shown": [wire.pack([]), wire.pack(shown)]}
-
-
-def _fingerprint(inputs: Inputs) -> str:
-    """Return a text that is the same for two jobs only if they get the same code and values."""
-    identity = inputs.cell["identity"]
-    contents = {name: variable["content"] for name, variable in identity["variables"].items()}
-    others = identity["environment"], identity["settings"], identity.get("other_modules")
-    return repr((inputs.cell["code"], replay_digest(inputs.cell), contents, others))
 
 
 def _import_generators(imports: list[str]) -> None:

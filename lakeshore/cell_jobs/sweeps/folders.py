@@ -20,8 +20,7 @@ from lakeshore.shipping.own_folders.baseline import take
 from lakeshore.shipping.own_folders.callers import with_functions
 from lakeshore.shipping.own_folders.intentions import only_inserts
 from lakeshore.shipping.own_folders.layout import Area, discard
-from lakeshore.shipping.own_folders.running import FolderOption, Leftover
-from lakeshore.shipping.returned import state_of
+from lakeshore.shipping.own_folders.running import FolderOption
 from lakeshore.tracking.accesses import unobserved
 from lakeshore.wire.job_config import JobConfig
 
@@ -32,21 +31,11 @@ def baseline(
     cell: Prepared,
     namespace: dict[str, Any],
     members: Members,
-    former_sizes: dict[str, int | None],
     notes: list[str],
 ) -> Iterator[JobConfig]:
     """Keep the directory as it is for the jobs that the block submits. Yield their further options."""
     store = capabilities(plane).path
-    leftovers = [
-        Leftover(
-            name=os.fsencode(Path(path).relative_to(Path.cwd()).as_posix()),
-            state=state_of(path),
-            size_bytes=size_bytes,
-        )
-        for path, size_bytes in former_sizes.items()
-        if Path.cwd() in Path(path).parents
-    ]
-    option = FolderOption(area=None, store=None if store is None else str(store), leftovers=leftovers)
+    option = FolderOption(area=None, store=None if store is None else str(store))
     if tree := parse_source(cell.code.text):
         option["only_inserts"] = only_inserts(with_functions(tree, namespace), if_exists=False)
     with contextlib.ExitStack() as undo:

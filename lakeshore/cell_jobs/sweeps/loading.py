@@ -6,7 +6,7 @@ import argparse
 import ast
 import contextlib
 from collections.abc import Iterator
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 from IPython.core.error import UsageError
 
@@ -28,12 +28,13 @@ class Swept(TypedDict):
     literal : str or None
         The value's source, if it may be stored and has one.
     is_in_notebook : bool
-        Whether it replaced a value of the notebook. Otherwise it is among the job's results.
+        Whether it replaced a value of the notebook, which only the sweeps of 0.6.0 and earlier could do.
+        Otherwise it is among the job's results.
     """
 
     path: list[str | int]
-    literal: str | None
-    is_in_notebook: bool
+    literal: NotRequired[str | None]
+    is_in_notebook: NotRequired[bool]
 
 
 def best_job(plane: Plane, ids: list[str], options: argparse.Namespace) -> tuple[str, str]:
@@ -83,7 +84,7 @@ def adopted_values(namespace: dict[str, Any], plane: Plane, id: str) -> Iterator
     with contextlib.ExitStack() as undo:
         for name, swept in grid.items():
             path = tuple(swept["path"])
-            if not swept["is_in_notebook"] or (len(path) > 1 and str(path[0]) not in namespace):
+            if not swept.get("is_in_notebook") or (len(path) > 1 and str(path[0]) not in namespace):
                 continue
             try:
                 if swept["literal"] is None or type(namespace.get(str(path[0]))) is Placeholder:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Mapping, MutableMapping
 from typing import Any, Final
 
@@ -33,19 +32,6 @@ def value_at(namespace: dict[str, Any], path: Path) -> Any:
     raise NoSuchPart(f"`{name_of(path[:-1])}` has no entry {step!r}.{nearest(str(step), known)}")
 
 
-def is_stored_data(namespace: dict[str, Any], path: Path) -> bool:
-    """Return whether a path leads to a stored value, rather than to a method, a property or nothing."""
-    try:
-        owner = value_at(namespace, path[:-1])
-    except NoSuchPart:
-        return False
-    step = path[-1]
-    if _has_item(owner, step) or step in attributes_of(owner) or step in _fields_of(owner):
-        return True
-    member = inspect.getattr_static(owner, str(step), _ABSENT)
-    return member is not _ABSENT and not hasattr(type(member), "__get__")
-
-
 def _has_item(owner: Any, step: str | int) -> bool:
     if isinstance(owner, Mapping):
         return step in owner
@@ -72,13 +58,13 @@ def _put(namespace: dict[str, Any], path: Path, value: Any) -> None:
             raise NoSuchPart(f"`{name_of(path)}` cannot be set ({type(error).__name__}: {error}).") from None
 
 
-def is_attribute(owner: Any, step: str | int) -> bool:
+def _is_attribute(owner: Any, step: str | int) -> bool:
     """Return whether an instance stores an attribute itself."""
     return not isinstance(owner, type) and step in attributes_of(owner)
 
 
 def _set(owner: Any, step: str | int, value: Any) -> None:
-    is_own = is_attribute(owner, step)
+    is_own = _is_attribute(owner, step)
     if is_own:
         object.__setattr__(owner, str(step), value)  # a frozen class only refuses in its own method
     # Some dicts have each entry as an attribute too.

@@ -3,7 +3,7 @@
 from lakeshore.base.integrations.facts import ARRAY_CALLS, FUNCTIONS_AND_METHODS, Integration, Trait
 
 INTEGRATION = Integration(
-    traits={Trait.HAS_SHAPES, Trait.USES_GPUS},
+    traits={Trait.HAS_SHAPES},
     carried_calls=r"jax\.(_src\.)?config\.",
     read_only={FUNCTIONS_AND_METHODS: ARRAY_CALLS},
 )

@@ -1,9 +1,8 @@
 """Snapshots lack the random state of TensorFlow, so a resumed cell must say that its results may differ."""
 
-from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, Integration, Trait
+from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, Integration
 
 INTEGRATION = Integration(
-    traits={Trait.USES_GPUS},
     carried_calls=r"tensorflow\.keras\.(src\.)?(config|backend|mixed_precision|dtype_policies)\.",
     read_only={FUNCTIONS_AND_METHODS: {"numpy"}},
 )

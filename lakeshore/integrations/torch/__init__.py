@@ -10,7 +10,7 @@ from lakeshore.base.integrations.facts import (
 )
 
 INTEGRATION = Integration(
-    traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS, Trait.USES_GPUS},
+    traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS},
     classes={Role.TENSOR: "torch:Tensor", Role.DTYPE: "torch:dtype", Role.DEVICE: "torch:device"},
     untracked=(
         r"torch\.(cuda|mps)\.(set_|reset_|init|manual_)"

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import argparse
 import sys
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
-
-from IPython.core.getipython import get_ipython
 
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.planes import default
@@ -74,23 +71,6 @@ class DefaultPlane(Aspect):
             from lakeshore.planes.sqlite import Dispatch
 
             default.set_default_plane(Dispatch(facts.file, ns=facts.namespace))
-
-
-class AutoMode(Aspect):
-    """The effect of ``%lakeshore auto``."""
-
-    def objects(self) -> argparse.Namespace | None:
-        """Return the options with which it is on."""
-        mode = sys.modules.get("lakeshore.cell_jobs.auto.mode")
-        return None if mode is None else mode.auto_of(get_ipython()).options
-
-    def restore(self, objects: argparse.Namespace | None) -> None:
-        """Switch it on again."""
-        if objects is not None:
-            from lakeshore.cell_jobs.auto.mode import auto_of
-
-            get_ipython().extension_manager.load_extension("lakeshore")
-            auto_of(get_ipython()).switch_on(objects)
 
 
 def lost_workers() -> dict[str, str]:

@@ -42,7 +42,7 @@ from lakeshore.cells.shell import apply_settings, read_settings
 from lakeshore.functions.finalizers import disarm
 from lakeshore.functions.project import module_origins
 from lakeshore.kernel.moving.arrival import with_own_paths
-from lakeshore.kernel.process.job_setup import AutoMode, DefaultPlane, lost_workers
+from lakeshore.kernel.process.job_setup import DefaultPlane, lost_workers
 from lakeshore.kernel.saving import background, completed, kept, programs, scratch, unloaded, versions
 from lakeshore.kernel.saving.assignments import Assignments
 from lakeshore.kernel.saving.features import DEFAULT_DATABASES
@@ -73,12 +73,7 @@ _SET_UP_AGAIN: Final = "it is in the library's own state, so run its statement a
 def _lasting() -> Mapping[type[Aspect], str]:
     """Return the aspects that are not about one cell, with what messages call them."""
     databases = {kind: str(kind.SUBJECT) for kind in DEFAULT_DATABASES.declared()}
-    return {
-        **lasting_aspects(),
-        **databases,
-        DefaultPlane: "the choice of a plane",
-        AutoMode: "%lakeshore auto",
-    }
+    return {**lasting_aspects(), **databases, DefaultPlane: "the choice of a plane"}
 
 
 class Facts(NamedTuple):

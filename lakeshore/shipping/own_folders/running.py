@@ -55,14 +55,14 @@ class FolderOption(TypedDict):
     store : str or None
         The prefix of the paths of the plane's store, which may be in the project.
     leftovers : list
-        What the notebook's own run of the repeated statements has written.
+        Only for a cell with a `cells.request.Replay`: what the notebook's own run of it has written.
     only_inserts : bool
         Whether the cell only adds rows to databases.
     """
 
     area: str | None
     store: str | None
-    leftovers: list[Leftover]
+    leftovers: NotRequired[list[Leftover]]
     only_inserts: NotRequired[bool]
 
 
@@ -195,7 +195,7 @@ def _undone(swept: SweptJob, entries: Mapping[str, Entry]) -> dict[str, int | No
     """Return `Record.undone`. The baseline may be later than the kernel's look at the files."""
     undone = {}
     changed = []
-    for leftover in swept.option["leftovers"]:
+    for leftover in swept.option.get("leftovers", ()):
         name = os.fsdecode(leftover["name"])
         state, size_bytes = leftover["state"], leftover["size_bytes"]
         entry = entries.get(name)

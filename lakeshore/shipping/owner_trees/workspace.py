@@ -132,7 +132,7 @@ class TreeWorkspace(Workspace):
             return None
         option = swept.option.copy()
         prefix = os.fsencode(f"{self._own_name}/")
-        option["leftovers"] = [each | {"name": prefix + each["name"]} for each in option["leftovers"]]
+        option["leftovers"] = [each | {"name": prefix + each["name"]} for each in option.get("leftovers", ())]
         return dataclasses.replace(swept, option=option, is_beside_kernel=False, note=self._note_short)
 
     def _note_short(self, text: str) -> None:

@@ -64,7 +64,7 @@ def _warning(choice: _Choice, gpu: str) -> str:
         problem = f"but this worker does not have that device. Its GPU is {gpu}:0"
     return (
         f"`{choice.expression}` was set to {choice.shown} in the notebook, {problem}. To choose the device "
-        "on the worker, run `%lakeshore auto QUEUE`, and then run the cell that sets it again."
+        "on the worker, put `%%lakeshore run QUEUE` on the cell that sets it, and run that cell again."
     )
 
 

@@ -1,1 +1,0 @@
-"""`%lakeshore auto`: run every cell as a job, apart from what needs the kernel."""
