@@ -16,6 +16,7 @@ INPUT_BYTES = 10**9
 LIMIT_BYTES = 50 * 10**6
 CELL = """%%lakeshore run --grid n=range(20)
 import os, time
+n = 0
 open('best.pt', 'wb').write(open('data/0/0.bin', 'rb').read(1000 + n))
 if n == 19:
     open('../flags/last', 'w').close()

@@ -30,6 +30,7 @@ model = nn.Linear(2, 2)
 """
 SWEEP = """\
 %%lakeshore run gpu --grid cfg.lr={rates}
+cfg = Config()
 optimizer = torch.optim.SGD(model.parameters(), lr=cfg.lr)
 for epoch in range(cfg.epochs):
     if epoch == 10 and cfg.lr == 0.1:
@@ -69,7 +70,8 @@ def test_a_sweep_shows_its_live_table_is_extended_and_gives_its_best_model(proje
         re.compile("3 of 3 finished|3 succeeded|succeeded 3"), timeout=patience
     )
     assert project.states() == ["succeeded"] * 3
-    expect(front.cell("%lakeshore load")).to_contain_text("cfg.lr = 0.5")
+    expect(front.cell("%lakeshore load")).to_contain_text("is the best of 3 jobs")
+    assert front.execute("print(cfg.lr)").strip() == "0.5"
     assert front.execute("print(optimizer.param_groups[0]['params'][0] is model.weight)").strip() == "True"
 
 
@@ -79,6 +81,7 @@ def test_the_button_beside_a_row_loads_that_job_also_after_sorting(project: Proj
     project.open(
         "lr = 0",
         "%%lakeshore run gpu --grid lr=[1,2,3]\n"
+        "lr = 0\n"
         "weight = 10 * lr\n"
         "assert lr != 2, 'a message that needs several lines in the table, ' * 3\n"
         "for step in range(1000):\n"
@@ -89,9 +92,10 @@ def test_the_button_beside_a_row_loads_that_job_also_after_sorting(project: Proj
     expect(view).to_contain_text("3 of 3 finished", timeout=under_load(120_000))
     buttons = view.get_by_role("button", name="Load", exact=True)
     rows = view.locator("tbody tr")
+    first = rows.first.locator(".lk-id").inner_text()
     buttons.first.click()
-    expect(view).to_contain_text("lr = 1")
-    assert front.execute("print(weight)").strip() == "10"
+    expect(view).to_contain_text(re.compile(rf"from job \w*{first}"))
+    assert front.execute("print(lr, weight)").strip() == "1 10"
     front.page.wait_for_function(ALIGNED)
 
     best = rows.last.locator(".lk-id").inner_text()
@@ -99,5 +103,5 @@ def test_the_button_beside_a_row_loads_that_job_also_after_sorting(project: Proj
     expect(rows.first).to_contain_text(best)
     expect(buttons.first).to_have_attribute("title", f"Load job {best}")
     buttons.first.click()
-    expect(view).to_contain_text("lr = 3")
-    assert front.execute("print(weight)").strip() == "30"
+    expect(view).to_contain_text(re.compile(rf"from job \w*{best}"))
+    assert front.execute("print(lr, weight)").strip() == "3 30"

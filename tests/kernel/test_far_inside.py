@@ -83,11 +83,10 @@ def test_jobs_still_go_to_the_host_after_a_recovery(far_notebook, kernel):
     nb = far_notebook(kernel=kernel)
     nb.ok("import lakeshore, os, socket", "%lakeshore worker start near")
     nb.ok(f"%lakeshore connect gpubox --python {SYSTEM_PYTHON} --cd ~", "q = lakeshore.SyncQueue('gpu')")
-    nb.ok("%lakeshore auto gpu")
     nb.kill()
-    seen = nb.run("print(socket.gethostname(), os.getcwd() == os.path.expanduser('~'))")
+    seen = nb.run("%%lakeshore run gpu\nprint(socket.gethostname(), os.getcwd() == os.path.expanduser('~'))")
     assert seen.stdout == "gpubox True\n" and "worker start" in seen.text, seen.text
-    assert nb.ok("%lakeshore auto off", "q.plane.host") == "'gpubox'"
+    assert nb.ok("q.plane.host") == "'gpubox'"
 
 
 @pytest.mark.long

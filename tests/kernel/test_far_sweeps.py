@@ -7,10 +7,8 @@ from support.sweeping import (
     TRAINING,
     check_collected,
     check_jobs,
-    check_leftovers,
     run_all,
     start_sweep,
-    typed,
     write_inputs,
 )
 
@@ -27,17 +25,10 @@ def expected(folder, tmp_path_factory):
 def test_a_sweep_from_an_ordinary_kernel(far_notebook, folder, expected):
     nb = far_notebook(kernel="python3")
     nb.ok("%load_ext lakeshore", f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")
-    nb.ok(*typed(TRAINING[:-1], 2))
+    nb.ok(*TRAINING[:-1])
     cell = TRAINING[-1] + "assert os.uname().nodename == 'gpubox'"
     ids = start_sweep(nb, cell, "width", [3, 2], "gpu")
     check_jobs(nb, folder, ids, expected)
-
-
-@pytest.mark.long
-def test_jobs_start_without_what_the_repeated_statements_left(far_notebook, folder):
-    nb = far_notebook(kernel="python3")
-    nb.ok("%load_ext lakeshore", f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")
-    check_leftovers(nb, folder, "gpu")
 
 
 @pytest.mark.long
@@ -50,7 +41,7 @@ def test_the_results_of_all_jobs_come_back(far_notebook, folder):
 @pytest.mark.long
 def test_a_sweep_from_a_kernel_that_has_recovered_on_the_host(far_notebook, far_folder, expected):
     nb = far_notebook()
-    nb.ok("%load_ext lakeshore", *typed(TRAINING[:-1], 2))
+    nb.ok("%load_ext lakeshore", *TRAINING[:-1])
     nb.kill()
     ids = start_sweep(nb, TRAINING[-1], "width", [3, 2], "gpu")
     check_jobs(nb, far_folder, ids, expected)

@@ -1,4 +1,4 @@
-"""An unchanged fine-tuning notebook under `auto`, with the stand-in GPU on a remote worker."""
+"""A fine-tuning notebook whose cells all run as jobs, with the stand-in GPU on a remote worker."""
 
 import shutil
 
@@ -28,6 +28,7 @@ GENERATE = """
 prompt = torch.tensor([[1, 2]]).to(device)
 model.generate(prompt, max_new_tokens=3, do_sample=False, pad_token_id=0).tolist(), model.device.type
 """
+RUN = "%%lakeshore run q --allow-pickled\n"
 WEIGHT_BYTES = 50257 * 32 * 4
 
 
@@ -40,24 +41,18 @@ def test_the_weights_cross_the_link_only_for_a_local_cell(tmp_path):
         with project(tmp_path) as start:
             shutil.copy(STANDINS / "standin.py", tmp_path / "project")
             kernel = start(LAKESHORE_URL=far.url, LAKESHORE_LARGE_VARIABLE="2M", HF_HUB_OFFLINE="1")
-            kernel.ok("%lakeshore auto q --allow-pickled", IMPORTS, *CELLS)
-            generated = kernel.ok(GENERATE)
+            kernel.ok(*(RUN + cell for cell in (IMPORTS, *CELLS)))
+            generated = kernel.ok(RUN + GENERATE)
             assert generated.endswith("'gpu')")
-            assert kernel.ok("%%lakeshore local\nafter < before, device") == "(True, 'gpu')"
+            assert kernel.ok("after < before, device") == "(True, 'gpu')"
 
             far.kill_workers()
-            assert kernel.ok(GENERATE) == generated
-            assert kernel.ok("trainer.evaluate()['eval_loss'] == after") == "True"
+            assert kernel.ok(RUN + GENERATE) == generated
+            assert kernel.ok(RUN + "trainer.evaluate()['eval_loss'] == after") == "True"
             assert far.n_bytes < WEIGHT_BYTES / 2
 
-            assert (
-                kernel.ok("%%lakeshore local\nmodel.device.type, trainer.model is model") == "('cpu', True)"
-            )
+            assert kernel.ok("model.device.type, trainer.model is model") == "('cpu', True)"
             assert far.n_bytes > WEIGHT_BYTES
-            assert kernel.ok(GENERATE) == generated
-
-            seen = kernel.run("%%lakeshore run q --grid args.learning_rate=[0.1,0.2]\ntrainer.train()")
-            assert "`trainer = Trainer(" in seen.text
-            assert "is the best of 2 jobs" in kernel.run("%lakeshore load").text
+            assert kernel.ok(RUN + GENERATE) == generated
     finally:
         far.close()

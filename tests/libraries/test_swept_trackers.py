@@ -5,7 +5,7 @@ import importlib.util
 
 import pytest
 from support.projects import project
-from support.sweeping import WithIds, start_sweep
+from support.sweeping import start_sweep
 
 pytestmark = pytest.mark.skipif(
     not all(map(importlib.util.find_spec, ["mlflow", "alembic", "lightning"])),
@@ -40,12 +40,12 @@ for logger in (None, lightning.pytorch.loggers.CSVLogger('csv')):
 @pytest.fixture(scope="module")
 def kernel(tmp_path_factory):
     with project(tmp_path_factory.mktemp("trackers")) as start:
-        yield WithIds(start(MLFLOW_DISABLE_TELEMETRY="true", MLFLOW_ALLOW_FILE_STORE="true"))
+        yield start(MLFLOW_DISABLE_TELEMETRY="true", MLFLOW_ALLOW_FILE_STORE="true")
 
 
 def sweep(kernel, folder, before, cell):
-    kernel.ok("%reset -f", f"%cd {folder}", before, "lr = 1")
-    ids = start_sweep(kernel, cell, "lr", [1, 2, 3])
+    kernel.ok("%reset -f", f"%cd {folder}", before)
+    ids = start_sweep(kernel, f"lr = 1\n{cell}", "lr", [1, 2, 3])
     kernel.ok("%lakeshore wait _lakeshore", f"%lakeshore load {ids[1]}")
 
 

@@ -6,7 +6,7 @@ import importlib.util
 
 import pytest
 from support.projects import project
-from support.sweeping import WithIds, run_all, same_as_run_all, start_sweep, typed
+from support.sweeping import run_all, same_as_run_all, start_sweep
 
 pytestmark = pytest.mark.skipif(
     not all(map(importlib.util.find_spec, ["torch", "transformers", "accelerate"])),
@@ -34,8 +34,6 @@ SAVE = "    torch.save(model.state_dict(), 'best.pt')\n"
 RELOAD = "model.load_state_dict(torch.load('best.pt'))\n"
 BUILT = {
     "optimizer": ("lr", [0.2, 0.01], ["lr = VALUE", MODEL, LOOP]),
-    "optimizer, value printed": ("lr", [0.2, 0.01], ["lr = VALUE", MODEL, "print('rate', lr)\n" + LOOP]),
-    "optimizer, value recorded": ("lr", [0.2, 0.01], ["lr = VALUE", MODEL, LOOP + "row = {'lr': lr, 'loss': result}"]),
     "loader": ("batch_size", [4, 8], [
         "lr = 0.1\nbatch_size = VALUE",
         MODEL + "loader = torch.utils.data.DataLoader(list(zip(X, y)), batch_size=batch_size)",
@@ -79,8 +77,7 @@ def plain(start):
 
 @pytest.fixture(scope="module")
 def kernel(start):
-    """Without ids, the equal cells of two tests would count as one cell that has run twice."""
-    return WithIds(start(HF_HUB_OFFLINE="1"))
+    return start(HF_HUB_OFFLINE="1")
 
 
 @pytest.fixture
@@ -93,20 +90,20 @@ def folder(kernel, tmp_path):
 def test_a_job_does_not_continue_from_the_checkpoint_of_another(kernel, plain, folder):
     cell = MODEL + "if os.path.exists('best.pt'):\n    " + RELOAD + LOOP + SAVE + RELOAD
     check = "result, torch.load('best.pt')"
-    same_as_run_all(kernel, plain, folder, [DATA, "lr = VALUE", cell], "lr", [0.2, 0.01], check)
+    same_as_run_all(kernel, plain, folder, [DATA, "lr = VALUE\n" + cell], "lr", [0.2, 0.01], check)
 
 
 def test_load_brings_the_file_of_the_best_job(kernel, plain, folder):
-    cells = [DATA, "lr = VALUE", MODEL + LOOP + SAVE]
+    cells = [DATA, "lr = VALUE\n" + MODEL + LOOP + SAVE]
     check = "lr, torch.load('best.pt')"
     (expected,) = run_all(plain, folder, cells, [0.2], check)
-    kernel.ok(*typed(cells[:-1], 0.01))
+    kernel.ok(*cells[:-1])
     start_sweep(kernel, cells[-1], "lr", [0.02, 0.2, 0.01])
     assert kernel.ok("%lakeshore load", check) == expected.value
 
 
 @pytest.mark.variants("optimizer", "seed")
 @pytest.mark.parametrize("case", BUILT)
-def test_the_value_reaches_what_an_earlier_cell_built_from_it(kernel, plain, folder, case):
+def test_the_value_reaches_what_the_cell_builds_from_it(kernel, plain, folder, case):
     name, values, cells = BUILT[case]
-    same_as_run_all(kernel, plain, folder, [DATA, *cells], name, values)
+    same_as_run_all(kernel, plain, folder, [DATA, "\n".join(cells)], name, values)

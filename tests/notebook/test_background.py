@@ -220,13 +220,11 @@ def test_a_cell_runs_after_another_job_with_the_variables_of_now(k):
 
 
 @pytest.mark.long
-def test_auto_and_notifications(start, k):
+def test_notifications(start, k):
     notified = start(LAKESHORE_NOTIFY=f"touch {k.folder / 'told'}")
-    notified.ok(
-        "%lakeshore auto told", "log = []", "%%lakeshore run told --background --notify\nlog.append(1)"
-    )
-    id = notified.ok("%%lakeshore local\n_lakeshore").strip("'")
-    assert f"{UNLOADED} of a background job" in said(notified, "len(log)")
+    notified.ok("log = []", "%%lakeshore run told --background --notify\nlog.append(1)")
+    id = notified.ok("_lakeshore").strip("'")
+    assert f"{UNLOADED} of a background job" in said(notified, "%%lakeshore run told\nlen(log)")
     assert notified.ok(f"%lakeshore load {id}", "len(log)") == "1"
     wait_until((k.folder / "told").exists)
     notified.close()

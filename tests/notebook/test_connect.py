@@ -125,6 +125,7 @@ def test_a_training_survives_the_link_and_the_kernel(lab, notebook, tmp_path):
 
 SWEEP = """\
 %%lakeshore run --grid lr=[0.25,0.5,1.0]
+lr = 9.0
 target = float(open("target.txt").read())
 for epoch in range(4):
     model["w"] += steps.size(lr)

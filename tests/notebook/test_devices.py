@@ -89,14 +89,14 @@ def test_a_device_chosen_in_the_notebook_is_named_before_the_cell_starts(k, cell
     k.ok(cell)
     text = k.run(RUN + "print('started', torch.ones(4).to(where), file=__import__('sys').stderr)").text
     warning = text[text.index("`where`") : text.index("started tensor")]
-    assert "cpu" in warning and "%lakeshore auto" in warning
+    assert "cpu" in warning and "To choose the device" in warning
 
 
 def test_other_variables_cause_no_warning(k):
     k.ok("kind = 'cpu'", RUN + "device = torch.device('cpu')")
     seen = k.run(RUN + "kind, device.type")
     assert seen.value == "('cpu', 'cpu')"
-    assert "%lakeshore auto" not in seen.text
+    assert "To choose the device" not in seen.text
 
 
 def test_tensors_still_share_their_memory_if_the_notebook_has_the_gpu_too(k):

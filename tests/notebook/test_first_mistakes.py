@@ -59,13 +59,13 @@ train(settings)"""
     assert "return b / 0" in re.sub(r"\x1b\[[\d;]*m", "", kernel.run("%tb").text)  # IPython 7 adds colors
 
 
-def test_pdb_opens_in_the_job_also_under_auto(kernel):
-    kernel.ok("%pdb on", "%lakeshore auto gpu")
+def test_pdb_opens_in_the_job(kernel):
+    kernel.ok("%pdb on")
     try:
         cell = "import json\ndef parse(text):\n    size = len(text)\n    json.loads(text)\nparse('{oops')"
-        answers = debug(kernel, "p idx, s", "up 3", "p size", cell=cell)
+        answers = debug(kernel, "p idx, s", "up 3", "p size", cell=f"%%lakeshore run gpu\n{cell}")
     finally:
-        kernel.ok("%pdb off", "%lakeshore auto off")
+        kernel.ok("%pdb off")
     assert "(0, <str, 5 characters; not available because it belongs to a library>)" in answers[1]
     assert answers[3] == "5"
 
@@ -90,9 +90,8 @@ def test_debug_never_opens_inside_lakeshore(kernel, cell):
     assert "no frames to debug" in text
 
 
-@pytest.mark.parametrize("header", ["", "%%lakeshore local\n"])
-def test_an_error_in_the_kernel_is_debugged_as_usual(kernel, header):
-    kernel.run(f"{header}def here(a):\n    a / 0\nhere(41)")
+def test_an_error_in_the_kernel_is_debugged_as_usual(kernel):
+    kernel.run("def here(a):\n    a / 0\nhere(41)")
     opening, answer, _ = debug(kernel, "p a")
     assert "lakeshore:" not in opening
     assert answer == "41"
@@ -108,18 +107,20 @@ def test_comments_may_precede_the_magic(kernel):
     assert kernel.ok("text = '''\n%%lakeshore run\n'''\ntext") == r"'\n%%lakeshore run\n'"
 
 
-@pytest.mark.parametrize("auto", ["off", "gpu"])
-def test_code_above_the_magic_is_refused_before_it_runs(kernel, auto):
-    kernel.ok(f"%lakeshore auto {auto}")
-    try:
-        seen = kernel.run("open('ran', 'w').close()\n%%lakeshore run\nx = 1")
-        kernel.ok("import os", "# Stay here.\n%%lakeshore local\npid = os.getpid()")
-    finally:
-        kernel.ok("%lakeshore auto off")
+@pytest.mark.parametrize(
+    ("cell", "fix"),
+    [("%lakeshore auto gpu", "Python (lakeshore)"), ("%%lakeshore local\nx = 1", "Delete this")],
+)
+def test_a_removed_command_names_its_successor(kernel, cell, fix):
+    seen = kernel.run(cell)
+    assert seen.error == "UsageError" and fix in seen.text
+
+
+def test_code_above_the_magic_is_refused_before_it_runs(kernel):
+    seen = kernel.run("open('ran', 'w').close()\n%%lakeshore run\nx = 1")
     assert seen.error == "UsageError"
     assert "must come first" in seen.text
     assert not (kernel.folder / "ran").exists()
-    assert kernel.ok("pid == os.getpid()") == "True"
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""`%%lakeshore run --grid` sweeps an unchanged cell."""
+"""`%%lakeshore run --grid` sweeps the values that a cell assigns."""
 
 # ruff: noqa: E501 - the cases are cells as people write them
 
@@ -10,6 +10,7 @@ from support.projects import project
 pytestmark = pytest.mark.slow
 
 TRAIN = """
+lr = 9.0
 open('runs', 'a').write('x')
 for epoch in range(4):
     model['w'] += lr
@@ -84,13 +85,19 @@ def test_the_value_reaches_each_kind_of_place_and_the_notebook_keeps_its_own(sta
     kernel.ok("import config, trainer")
     kernel.ok(SETTINGS, "state = lambda: repr([lr, cfg, CFG.lr, vars(inherited), args, settings])")
     before = kernel.ok("state()")
-    targets = ["lr", "cfg.lr", "inherited.lr", "args.inner.lr", 'settings["opt"]["lr"]']
+    targets = ["lr", "inherited.lr", 'settings["opt"]["lr"]']
     options = " ".join(f"--grid {target}=[{n}]" for n, target in enumerate(targets))
-    sweep(kernel, options, "got = uses_lr(), net.rate(), inherited.lr, args.inner.lr, settings['opt']['lr']")
+    cell = "".join(f"{target} = 9.0\n" for target in targets)
+    sweep(kernel, options, cell + "got = uses_lr(), inherited.lr, settings['opt']['lr']")
     assert kernel.ok("state()") == before
-    assert kernel.ok("%lakeshore load ids", "got, cfg.lr, net.cfg is cfg") == "((0, 1, 2, 3, 4), 1, True)"
+    assert kernel.ok("%lakeshore load ids", "got, lr, inherited.lr") == "((0, 1, 2), 0, 1)"
 
-    cell = "print(f'loss={trainer.rate() + CFG.lr}')"
+    cell = "config.LR = CFG.lr = 9.0\nprint(f'loss={trainer.rate() + CFG.lr}')"
+    assert (
+        "same assignment"
+        in kernel.run(f"%%lakeshore run --grid config.LR=[1] --grid CFG.lr=[2]\n{cell}").text
+    )
+    cell = cell.replace("LR = CFG", "LR = 9.0\nCFG")
     _, rows = sweep(kernel, "--grid config.LR=[0.5,1.5] --grid CFG.lr=[2,4]", cell, "loss")
     assert rows == [[2.5], [4.5], [3.5], [5.5]]
     assert kernel.ok("%%lakeshore run\ntrainer.rate(), CFG.lr") == "(9.0, 9.0)"
@@ -113,51 +120,71 @@ got = rate, size, own['decay'], made, Local.width, act, parsed.seed
     assert kernel.ok("%lakeshore load ids", "got == (0, 1, 2, Config(3, 2), 4, math.cos, 5)") == "True"
 
 
-USELESS = [
-    ("lr=[1,2]", "x = 1", "never reads"),
-    ("epoch=[1,2]", "epochs = 3\nx = epochs", "epochs"),
-    ("cfg.lrr=[1,2]", "x = cfg.lr", "Did you mean"),
-    ("settings.epoch=[1,2]", "x = settings", "Did you mean"),
-    ("settings.epochs=[1,2]", "x = settings['opt'], settings.get('opt')", "never reads"),
-    ("cfg.depth=[1,2]", "x = cfg.lr", "never reads"),
-    ("own.lr=[1,2]", "own = dict(lr=1, n=2)\nx = own['n']", "never reads"),
+REFUSED = [
+    ("lr=[1,2]", "x = uses_lr()", "Move `lr, cfg, inherited = (9.0, Config(), CFG())` (cell 2)"),
+    ("lr=[1,2]", "x = optimizer['lr']", "such as `optimizer, other = "),
+    ("lr=[1,2]", "lr = lr / 2\nx = lr", "Move `lr, cfg"),
+    ("lr=[1,2]", "lr *= 2\nx = lr", "Move `lr, cfg"),
+    ("lr=[1,2]", "def f(lr): return lr\nx = f(1)", "Move `lr, cfg"),
+    ("cfg.lr=[1,2]", "x = cfg.lr", "Move `lr, cfg"),
+    ("settings.epochs=[1,2]", "x = settings", "Move `settings = {"),
+    ("api_key=[1,2]", "x = api_key", "Move line 1 of cell 3"),
+    ("lr=[1,2]", "if True:\n    lr = 1\nx = lr", "unindented"),
+    ("lr=[1,2]", "for lr in (1, 2):\n    x = uses_lr()", "unindented"),
+    ("epoch=[1,2]", "epochs = 3\nx = epochs", "Did you mean"),
+    ("math.tau=[1,2]", "x = math.tau", "`math.tau = ...`"),
     ("own.lrr=[1,2]", "own = dict(lr=1)\nx = dict(**own)", "does not name"),
+    ("lr=[1,2]", "lr = 1\nx = optimizer['lr']", "never reads"),
     ("lr=[1,2]", "lr = 1\nlr = 2\nx = lr", "line 3 overwrites"),
-    ("lr=[1,2]", "for lr in (1, 2):\n    x = uses_lr()", "line 2 overwrites"),
-    ("settings.epochs=[1,2]", "for n in (1, 2):\n    settings['epochs'] = n\n    x = settings['epochs']", "line 3 overwrites"),
-    ("lr=[1,2]", "def f(lr): return lr\nx = f(1)", "never reads"),
-    ("lr=[1,2]", "lr = 1\nx = optimizer['lr']\nprint(f'lr={lr}')", "`optimizer`"),
-    ("math.tau=[1,2]", "x = math.tau", "not sent"),
-    ("lr=[1] depth=[2]", "x = lr", "--grid depth"),
-    ("lr=[1] --grid lr=[2]", "x = lr", "twice"),
-    ("lr=[]", "x = lr", "list of values"),
-    ("lr=[1,(n for n in [])]", "x = lr", "cannot be sent"),
+    ("lr=[1,2]", "lr = 1\nfor lr in (1, 2):\n    x = uses_lr()", "line 3 overwrites"),
+    ("own.lr=[1,2]", "own = dict(lr=1)\nown['lr'] = 2\nx = own", "line 3 overwrites"),
+    ("lr=[1] depth=[2]", "lr = 1\nx = lr", "--grid depth"),
+    ("lr=[1] --grid lr=[2]", "lr = 1\nx = lr", "twice"),
+    ("lr=[]", "lr = 1\nx = lr", "list of values"),
+    ("lr=[1,(n for n in [])]", "lr = 1\nx = lr", "cannot be sent"),
     ("f(lr)=[1]", "x = lr", "expected a variable"),
-    ("lr=range(2000)", "x = lr", "at most 1,000"),
-    ("lr=range(50) --grid cfg.lr=range(40)", "x = lr + cfg.lr", "2,000"),
+    ("lr=range(2000)", "lr = 1\nx = lr", "at most 1,000"),
+    ("lr=range(50) --grid n=range(40)", "lr, n = 1, 1\nx = lr + n", "2,000"),
 ]  # fmt: skip
 
 
-def test_a_value_that_cannot_affect_the_cell_is_an_error_and_nothing_is_stored(start):
+def test_a_value_that_the_cell_does_not_assign_and_read_is_an_error_and_nothing_is_stored(start):
     kernel = start()
-    kernel.ok(SETTINGS)
-    for options, cell, expected in USELESS:
+    kernel.ok(SETTINGS, "api_key = 'hunter2-hunter2'")
+    for options, cell, expected in REFUSED:
         seen = kernel.run(f"%%lakeshore run --grid {options}\n{cell}")
         assert seen.error == "UsageError", (options, cell, seen.text)
-        assert expected in seen.text, (options, cell, seen.text)
+        assert expected in seen.text and "hunter2" not in seen.text, (options, cell, seen.text)
     kernel.ok("from itertools import count")
     for values in ("range(10**9)", "range(1000000000)", "count()"):
-        assert "at most 1,000" in kernel.run(f"%%lakeshore run --grid lr={values}\nx = lr").text
+        assert "at most 1,000" in kernel.run(f"%%lakeshore run --grid lr={values}\nlr = 1\nx = lr").text
     assert kernel.ok("rows = %lakeshore ls", "len(rows), lr") == "(0, 9.0)"
     text, _ = sweep(kernel, "--grid lr=[1]", "lr = 2\nx = optimizer['lr'] * lr")
-    assert "`optimizer` got" in text
+    assert "do not repeat `optimizer, other = " in text
+
+
+def test_a_change_in_place_by_an_earlier_cell_is_refused_and_right_once_it_is_moved(start):
+    kernel = start()
+    data = "A = np.ones((3_000_000, 2)); A[1234567, 0] = 1000.0"
+    kernel.ok("import numpy as np\nclip = 5.0", data, "np.minimum(A, clip, A);")
+    cell = "print(f'loss={float(A.max())} limit={clip}')"
+    seen = kernel.run(f"%%lakeshore run --grid clip=[2.0,50.0]\n{cell}")
+    assert seen.error == "UsageError"
+    assert "`clip = 5.0` (cell 2)" in seen.text and "`np.minimum(A, clip, A)` (cell 4)" in seen.text
+    kernel.ok(data)
+    text, rows = sweep(
+        kernel, "--grid clip=[2.0,50.0]", f"clip = 5.0\nnp.minimum(A, clip, A)\n{cell}", "loss"
+    )
+    assert rows == [[2.0], [50.0]]
+    assert "do not repeat" not in text
 
 
 @pytest.mark.long
 def test_jobs_start_alike_from_a_held_model_and_resume_with_their_value(start):
     kernel = start(LAKESHORE_LARGE_VARIABLE="1M", LAKESHORE_SNAPSHOT_EVERY="0")
-    kernel.ok("import os, random, numpy as np\nlr = 9", "%%lakeshore run\nweights = np.zeros(500_000)")
+    kernel.ok("import os, random, numpy as np", "%%lakeshore run\nweights = np.zeros(500_000)")
     cell = """
+lr = 9
 first = random.random() + np.random.rand() + weights[0]
 for epoch in range(4):
     if epoch == 2 and not os.path.exists(f'crashed-{lr}'):

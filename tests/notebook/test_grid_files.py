@@ -5,7 +5,7 @@ import ast
 import pytest
 from support.projects import project
 from support.stored_texts import assert_not_stored
-from support.sweeping import check_collected, check_leftovers
+from support.sweeping import check_collected
 from support.waiting import disappearing, wait_until
 
 pytestmark = pytest.mark.slow
@@ -28,12 +28,12 @@ def here(tmp_path):
 
 @pytest.fixture
 def kernel(shared_kernel, here):
-    shared_kernel.ok("%reset -f", f"%cd {here}", "import os, shutil, time\nfrom pathlib import Path\nn = 0")
+    shared_kernel.ok("%reset -f", f"%cd {here}", "import os, shutil, time\nfrom pathlib import Path")
     return shared_kernel
 
 
 def sweep(kernel, cell, values="[1,2]", *, wait=True):
-    seen = kernel.run(f"%%lakeshore run --grid n={values}\n{cell.strip()}")
+    seen = kernel.run(f"%%lakeshore run --grid n={values}\nn = 0\n{cell.strip()}")
     assert seen.error is None, seen.text
     kernel.ok("ids = _lakeshore")
     if wait:
@@ -157,13 +157,6 @@ def test_the_rows_of_all_jobs_are_merged_even_if_one_fails(kernel, here):
 
 
 @pytest.mark.long
-def test_jobs_start_without_what_the_repeated_statements_left(tmp_path):
-    with project(tmp_path) as start:
-        kernel = start()
-        check_leftovers(kernel, kernel.folder, "q")
-
-
-@pytest.mark.long
 def test_the_jobs_collect_their_results_and_number_their_runs(tmp_path):
     with project(tmp_path) as start:
         kernel = start()
@@ -226,16 +219,6 @@ def test_jobs_read_credentials_of_which_the_store_gets_no_copy(kernel, here):
     assert results(kernel) == [[10] * 4] * 2
     assert list(kernel.home.glob("sweeps/*/baselines/*"))
     assert_not_stored(kernel.home, "sk-private", control="an ordinary file")
-
-
-@pytest.mark.long
-def test_a_statement_keeps_all_its_files_if_the_user_has_edited_one(tmp_path):
-    with project(tmp_path) as start:
-        kernel = start()
-        kernel.ok("import glob\nn = 0", "for name in 'ab': open(f'{name}{n}', 'w').close()")
-        (kernel.folder / "a0").write_text("mine")
-        assert "second Run All" in sweep(kernel, "result = sorted(glob.glob('??'))", "[1]")
-        assert results(kernel) == [["a0", "a1", "b0", "b1"]]
 
 
 LIVE = """

@@ -436,22 +436,6 @@ def test_a_job_says_that_it_lacks_the_changes_of_an_interrupted_one(k):
     assert (seen.value, "gets `losses` from before a job" in seen.text) == ("0", True)
 
 
-@pytest.mark.long
-def test_under_auto_a_new_kernel_sets_up_libraries_again_and_reuses_the_rest(k, start):
-    cells = [
-        "%lakeshore auto q --allow-pickled",
-        "import random, statistics\nstatistics.mean = lambda values: 'patched'",
-        "weights = [random.random()]\nrandom.shuffle(weights)",
-        COUNT + "weights.append(1)",
-    ]
-    for edit in range(2):
-        kernel = start()
-        shown = [kernel.run(cell).text for cell in cells]
-        assert kernel.ok(f"statistics.mean([{edit}])") == "'patched'"
-        kernel.close()
-    assert runs(k) == 1, shown
-
-
 ROW = "class Row:\n    def __init__(self, n): self.n, self.tags = n, [n]"
 ROWS = "rows = [Row(n) for n in range(30_000)]"
 

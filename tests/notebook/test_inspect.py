@@ -145,11 +145,10 @@ def test_a_bad_interval_is_rejected_before_a_job_is_stored(k):
 
 
 @pytest.mark.long
-def test_the_note_of_a_resumed_cell_appears_under_auto_and_in_a_later_kernel(k, other):
+def test_the_note_of_a_resumed_cell_appears_also_in_a_later_kernel(k, other):
     loop = "for step in range(3):\n    reached(step, 1)"
-    k.ok(CRASH, RETRIED.replace("%%lakeshore run", "%lakeshore auto"))
-    seen = k.run(loop)
-    k.ok("%lakeshore auto off")
+    k.ok(CRASH)
+    seen = k.run(RETRIED + loop)
     assert "resumed at line" in seen.text
     other.ok(CRASH)
     seen = other.run(f"%%lakeshore run q --attach {k.ok('_lakeshore')}\n{loop}")

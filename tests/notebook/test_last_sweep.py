@@ -6,6 +6,7 @@ from support.projects import project
 pytestmark = pytest.mark.slow
 
 SWEEP = """%%lakeshore run --grid depth=[20,2]
+depth = 1
 size = 10 * depth
 for epoch in range(1, 4):
     print(f"epoch {epoch} train_loss={1 / (depth * epoch):.3f} test_loss={0.5 + depth * epoch / 50:.3f}")
@@ -16,7 +17,7 @@ def test_load_after_a_restart_takes_the_best_test_loss_or_the_end_of_an_id(tmp_p
     monkeypatch.setenv("JPY_SESSION_NAME", str(tmp_path / "train.ipynb"))
     with project(tmp_path) as start:
         first = start()
-        ids = first.ok("depth = 1", SWEEP, "%lakeshore wait _lakeshore", "_lakeshore")
+        ids = first.ok(SWEEP, "%lakeshore wait _lakeshore", "_lakeshore")
         first.close()
         second = start()
         assert second.ok("%lakeshore load", "depth, size") == "(2, 20)"

@@ -33,7 +33,7 @@ def total(x):
 PLACES = ["needed", "top", "comment", "function", "block", "line", "lambda", "dict", "factory", "replay"]
 CELLS = {
     "run": "%%lakeshore run\nfor n in (1, 2):\n    result = total(n)",
-    "sweep": "%%lakeshore run --grid width=[1,2]\nresult = total(size)",
+    "sweep": "%%lakeshore run --grid width=[1,2]\nwidth = 2\nresult = total(size * width)",
     "submit": "%%lakeshore submit --wait\nresult = total(2)",
     "lambda": "%%lakeshore submit --wait\nresult = same(total)",
     "whole": "%%lakeshore submit --cell --wait\nn = 2\nresult = total(n)",

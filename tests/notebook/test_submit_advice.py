@@ -72,6 +72,6 @@ def test_both_attempts_to_sweep_a_script_are_told_how(nb):
     for cell in ("--grid rate=[1,2]\n%run train.py {rate}", "\njobs = [train(rate) for rate in (1, 2)]"):
         seen = nb.kernel.run(f"%%lakeshore submit q {cell}")
         assert seen.error and "%%lakeshore run" in seen.text and "--grid" in seen.text, seen.text
-    nb.ok("rate = 0", "%%lakeshore run q --grid rate=[1,2]\n%run train.py {rate}", "jobs = list(_lakeshore)")
+    nb.ok("%%lakeshore run q --grid rate=[1,2]\nrate = 0\n%run train.py {rate}", "jobs = list(_lakeshore)")
     nb.ok("%lakeshore wait _lakeshore", "%lakeshore load {jobs[1]}")
     assert nb.kernel.value("rate") == "2"

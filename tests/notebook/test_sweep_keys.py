@@ -54,8 +54,9 @@ def test_the_magic_shows_the_size_of_the_files_before_it_deletes_them(kernel):
 
 
 def test_the_cells_of_a_sweep_keep_their_versions(kernel):
-    kernel.ok("%lakeshore worker start cells --process", "lr = 0")
+    kernel.ok("%lakeshore worker start cells --process")
     cell = """%%lakeshore run cells --grid lr=1,2,3
+lr = 0
 run.write('cell.pt').write_text(str(lr))
 os.makedirs('out', exist_ok=True)
 Path('out/plain.pt').write_text(str(lr))

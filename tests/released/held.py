@@ -8,7 +8,7 @@ That release left these jobs in the namespace ``held``:
   attempt collects lower-case ones.
 
 ``python held.py`` finishes this work in the store of ``LAKESHORE_HOME``. Every later release prints what
-``fa3eebf8/held.txt`` holds.
+``fa3eebf8/held.txt`` holds. `auto` has been removed, but its jobs still load.
 """
 
 import os
@@ -35,26 +35,6 @@ NOTEBOOKS = {
         "%lakeshore worker start gpu --detach",
         "%lakeshore load crashed",
         "print(seen, total)",
-    ],
-    "auto": [
-        "import os\nkernel, shared = os.getpid(), [1]\nalias = shared",
-        "%lakeshore auto gpu",
-        "shared.append(2)\nelsewhere = os.getpid() != kernel",
-        "%%lakeshore local\nalias.append(os.getpid() == kernel)",
-        "size = len(shared)",
-        "%lakeshore release",
-        "size += 1",
-        "%lakeshore auto off",
-        "print(alias, elsewhere, size)",
-    ],
-    "a short cell's job": [
-        "%lakeshore auto gpu",
-        "fresh = 5",
-        "%lakeshore rename _lakeshore mine",
-        "%lakeshore auto off",
-        "del fresh",
-        "%lakeshore load mine",
-        "print(fresh)",
     ],
 }
 

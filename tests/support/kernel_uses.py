@@ -14,9 +14,9 @@ def use_lakeshore(nb):
     assert nb.ok("q = lakeshore.SyncQueue('gpu')\nq.plane.trusted") == "True"
     nb.ok("%%lakeshore run gpu --background\nz = y + 1", "%lakeshore wait _lakeshore")
     assert nb.ok("%lakeshore load _lakeshore", "z") == "19"
-    nb.ok("%%lakeshore run gpu --grid k=[1,2]\nPath(f'{k}.txt').write_text(str(k * y))")
+    nb.ok("%%lakeshore run gpu --grid k=[1,2]\nk = 0\nPath(f'{k}.txt').write_text(str(k * y))")
     assert nb.ok("%lakeshore wait _lakeshore", "open('2.txt').read()") == "'36'"
-    nb.ok("%lakeshore auto gpu", "for k in range(2):\n    pid = os.getpid()", "%lakeshore auto off")
+    nb.ok("%%lakeshore run gpu\nfor k in range(2):\n    pid = os.getpid()")
     assert nb.ok("pid == os.getpid()") == "False"
     nb.ok("%lakeshore worker start near", "near = lakeshore.SyncQueue('near')")
     assert nb.ok("near.result(near.submit(lakeshore.thunk(lambda: os.getpid()))) == os.getpid()") == "True"

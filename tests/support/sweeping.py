@@ -1,6 +1,6 @@
 """Compare each job of a sweep with a plain Run All in a copy of the directory.
 
-A notebook is a list of cells, with ``VALUE`` where the swept value is typed in. The last cell is swept, and
+A notebook is a list of cells. The last one is swept. It has ``VALUE`` where the swept value is typed in, and
 assigns `result`.
 """
 
@@ -13,7 +13,6 @@ import pickle
 import shutil
 import sqlite3
 import tempfile
-import uuid
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,20 +26,6 @@ class Outcome(NamedTuple):
 
     value: str
     files: dict[str, str]
-
-
-class WithIds:
-    """A `Kernel` whose cells have ids, as in JupyterLab."""
-
-    def __init__(self, kernel):
-        self._kernel = kernel
-
-    def ok(self, *cells, id=None):
-        """Run new cells, or else the cell with this `id`."""
-        for cell in cells:
-            self._kernel.client.session.metadata = {"cellId": id or uuid.uuid4().hex}
-            value = self._kernel.ok(cell)
-        return value
 
 
 def typed(cells, value):
@@ -65,6 +50,7 @@ def run_all(plain, folder, cells, values, check="result"):
 
 def start_sweep(kernel, cell, name, values, options="q"):
     """Start a sweep, which must not be refused, and return the ids of its jobs."""
+    cell = cell.replace("VALUE", "None")
     kernel.ok(f'%%lakeshore run {options} --grid "{name}={values!r}"\n{cell}')
     return ast.literal_eval(kernel.ok("list(_lakeshore)"))
 
@@ -87,9 +73,9 @@ def check_jobs(kernel, folder, ids, expected, check="result"):
 
 
 def same_as_run_all(kernel, plain, folder, cells, name, values, check="result"):
-    """Run the earlier cells with the first value, sweep the last cell, and check each job."""
+    """Run the earlier cells, sweep the last cell, and check each job."""
     expected = run_all(plain, folder, cells, values, check)
-    *earlier, last = typed(cells, values[0])
+    *earlier, last = cells
     kernel.ok(*earlier)
     ids = start_sweep(kernel, last, name, values)
     check_jobs(kernel, folder, ids, expected, check)
@@ -97,10 +83,13 @@ def same_as_run_all(kernel, plain, folder, cells, name, values, check="result"):
 
 TRAINING = [
     "import os, random\nfrom pathlib import Path\ntarget = float(Path('target.txt').read_text())",
-    "width = VALUE\nrandom.seed(0)",
-    "weights = [random.random() for _ in range(width)]\nbias = random.random()",
-    "optimizer = {'weights': weights, 'rate': 0.5}\nPath('config.txt').write_text(f'width {width}')",
     """\
+width = VALUE
+random.seed(0)
+weights = [random.random() for _ in range(width)]
+bias = random.random()
+optimizer = {'weights': weights, 'rate': 0.5}
+Path('config.txt').write_text(f'width {width}')
 if os.path.exists('best.txt'):
     bias = float(Path('best.txt').read_text())
 for epoch in range(4):
@@ -114,40 +103,7 @@ Path(f'weights-{len(weights)}.txt').write_text(str(weights))
 result = weights, bias, Path('config.txt').read_text(), Path('log.txt').read_text()
 """,
 ]
-"""A notebook in which a sweep of `width` needs both values that are built again and separate files."""
-
-
-LEFTOVERS = [
-    "import os\nfrom pathlib import Path\nn = VALUE\nos.makedirs('shards', exist_ok=True)",
-    "for i in range(5 - n):\n    Path(f'shards/{i}.txt').write_text(str(n))",
-    "os.makedirs(f'runs/{n}', exist_ok=True)",
-    "if not os.path.exists('cache.txt'):\n    Path('cache.txt').write_text(str(n))",
-    "for name in ('old.log', 'new.log'):\n    with open(name, 'a') as file:\n        print(n, file=file)",
-    "if n == 2:\n    print('two', file=open('rare.log', 'a'), flush=True)",
-    """\
-result = [sorted(os.listdir(each)) for each in ('shards', 'runs')]
-result += [Path(each).read_text() for each in ('cache.txt', 'old.log', 'new.log', 'rare.log')]
-""",
-]
-"""A notebook whose own run leaves files and rows that no job of a sweep of `n` may see."""
-
-
-def check_leftovers(kernel, folder, queue):
-    """Sweep `LEFTOVERS`, and check that the notebook's directory loses nothing."""
-    for name in ("old.log", "rare.log"):
-        (folder / name).write_text("old\n")
-    kernel.ok(*typed(LEFTOVERS[:-1], 2))
-    ids = start_sweep(kernel, LEFTOVERS[-1], "n", [4, 3], queue)
-    kernel.ok("%lakeshore wait _lakeshore")
-    for id, n, shards in zip(ids, "43", (["0.txt"], ["0.txt", "1.txt"]), strict=True):
-        kernel.ok(f"%lakeshore load {id}")
-        result = ast.literal_eval(kernel.ok("result"))
-        assert result == [shards, [n], n, f"old\n{n}\n", f"{n}\n", "old\n"], result
-        assert (folder / "cache.txt").read_text() == n
-    assert (folder / "shards/2.txt").read_text() == "2"
-    assert (folder / "runs/2").is_dir()
-    rows = {file.stem: " ".join(sorted(file.read_text().split())) for file in folder.glob("*.log")}
-    assert rows == {"old": "2 3 4 old", "new": "2 3 4", "rare": "old two"}, rows
+"""A notebook in which a sweep of `width` needs separate files."""
 
 
 _BEFORE_COLLECTING = """
@@ -160,9 +116,9 @@ def load_scores():
 Path('old.json').write_text('{"0": 0}')
 early = sqlite3.connect('early.db')
 early.execute('create table t (n)')
-n = 1
 """
 _COLLECTING = """\
+n = 1
 try:
     with open('all.pkl', 'rb') as file:
         rows = pickle.load(file)

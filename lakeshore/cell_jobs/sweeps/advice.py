@@ -36,7 +36,8 @@ class _Statement(NamedTuple):
 
 def how_to_assign(shell: Any, cell: ast.Module, path: Path, written: str) -> str:
     """Return what to change in a cell that does not assign a path at its top."""
-    if path[0] in bindings(cell):
+    is_adjusted = any(_adjusts(statement, path) for statement in cell.body)
+    if path[0] in bindings(cell) and not is_adjusted:
         return f"Assign `{written}` on an unindented line of its own, before the cell's first loop."
     assignment, uses = _since_assignment(shell, path)
     if assignment is None:
@@ -74,13 +75,19 @@ def _since_assignment(shell: Any, path: Path) -> tuple[_Statement | None, list[_
     uses: dict[str, _Statement] = {}
     for statement in _latest_first(shell, str(path[0])):
         node = statement.node
-        targets = [(name,) for name in bindings(as_module(node)) if not isinstance(node, ast.AugAssign)]
-        assigned = [*targets, *(each.path for each in assigned_values(as_module(node)))]
-        if not _reads(node, path) and any(starts_with(path, each) for each in assigned):
+        assigned = (each.path for each in assigned_values(as_module(node)))
+        if any(starts_with(path, each) for each in assigned) and not _adjusts(node, path):
             return statement, list(reversed(uses.values()))
         if not isinstance(node, DEFINITIONS) and _reads(node, path):  # a function reads it when it is called
             uses.setdefault(ast.dump(node), statement)
     return None, list(reversed(uses.values()))
+
+
+def _adjusts(node: ast.stmt, path: Path) -> bool:
+    """Return whether a statement computes a path from its former value, as ``lr *= 2`` does."""
+    if isinstance(node, ast.AugAssign):
+        return path_of(node.target) == path
+    return any(each.path == path and _reads(each.node, path) for each in assigned_values(as_module(node)))
 
 
 def _reads(node: ast.AST, path: Path) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import contextlib
 import dataclasses
+import itertools
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -102,6 +103,7 @@ class Grid:
         paths = [_path_in(written) for written, _ in options]
         _check_distinct(paths)
         self.axes = [self._axis(path, *option) for path, option in zip(paths, options, strict=True)]
+        _check_separate(self.axes)
 
     def _axis(self, path: Path, written: str, source: str) -> Axis:
         top = _assignment_of(path, self._tree)
@@ -207,6 +209,17 @@ def _check_distinct(paths: list[Path]) -> None:
                     f"--grid sets `{name_of(max(path, other, key=len))}` twice. Put all its values in one "
                     "list, such as lr=[0.1,0.01]."
                 )
+
+
+def _check_separate(axes: list[Axis]) -> None:
+    """Reject two targets of ``a = b = 1``, which has only one value to replace."""
+    exact = [axis for axis in axes if axis.top.path == axis.path]
+    for one, other in itertools.combinations(exact, 2):
+        if one.top.node is other.top.node:
+            raise UsageError(
+                f"--grid: `{one.written}` and `{other.written}` get their value from the same assignment. "
+                "Assign each on a line of its own."
+            )
 
 
 def _overwriter(path: Path, statements: list[ast.stmt]) -> ast.stmt | None:

@@ -136,7 +136,9 @@ def submit(
     )
     if (options.arg or options.grid) and plan.shape != "def":
         flag = "-a/--arg" if options.arg else "--grid"
-        for_cell = " To sweep a whole cell or a script, use %%lakeshore run --grid." if options.grid else ""
+        for_cell = (
+            " To sweep a value that a cell assigns, use %%lakeshore run --grid." if options.grid else ""
+        )
         raise UsageError(
             f"{flag} passes arguments to a function, so the cell must end with a function definition (def), "
             "and otherwise contain only definitions, imports and assignments. You can also name the function "

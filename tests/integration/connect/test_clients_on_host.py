@@ -45,5 +45,3 @@ def test_a_database_goes_there_and_back_and_credentials_need_the_environment(lab
         assert kernel.value("list(n)") == [7, 1], reply.text
         reply = kernel.run(RUN + "own = httpx.Client(auth=('me', 'in-the-job'))")
         assert kernel.run(RUN + "own.auth").status == "ok", reply.text
-        kernel.run("%lakeshore auto q")
-        assert kernel.run("n = len(literal.headers)").status == "ok"  # it runs in the kernel

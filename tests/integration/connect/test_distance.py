@@ -40,9 +40,7 @@ def test_a_cell_finishes_on_a_host_that_is_300_ms_away(lab, notebook):
     notebook.ok("import time\nfrom lakeshore.planes.default import default_plane")
     notebook.ok("began = time.monotonic()\ndefault_plane().queues()")
     assert notebook.value("time.monotonic() - began") >= 0.3
-    notebook.ok("%lakeshore auto gpu")
-    assert "42\n" in notebook.ok("x = 6 * 7\nprint(x)")
-    notebook.ok("%lakeshore auto off")
+    assert "42\n" in notebook.ok("%%lakeshore run gpu\nx = 6 * 7\nprint(x)")
     assert notebook.value("x") == 42
 
 

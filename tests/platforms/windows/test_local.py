@@ -127,7 +127,6 @@ call(lambda: type(saver).__name__)
         "%%lakeshore submit\n!echo 1",
         "%lakeshore submit empty.ipynb",
         "%%lakeshore submit --ranks 2\nint()",
-        "%lakeshore auto gpu",
         "%lakeshore connect gpubox",
         "%lakeshore kernel add",
         "%lakeshore worker start gpu --process",

@@ -16,7 +16,7 @@ def test_the_overview_lists_each_command_once_on_two_screens(nb, ask):
     shown = nb.run(ask).out
     listed = re.findall(r"^  ([a-z]+) +[a-z]", shown, re.MULTILINE)
     assert sorted(listed) == sorted(commands.COMMANDS)
-    assert listed[0] == "submit" and listed[-2:] == ["auto", "local"]
+    assert listed[0] == "submit"
     assert len(shown.splitlines()) <= 90
     assert all(len(line) <= 80 for line in shown.splitlines() if "File:" not in line)
 

@@ -37,7 +37,6 @@ def test_unloading_reverses_everything(nb):
     before = snapshot(nb.shell)
     nb("%load_ext lakeshore")
     nb("x = 1")
-    nb("%lakeshore auto gpu")
     for _ in range(2):  # these errors are never displayed
         with contextlib.suppress(SyntaxError):
             nb.shell.run_cell_magic("lakeshore", "submit gpu", "x = (")
