@@ -24,6 +24,7 @@ FIFTH = FIRST / "43802ecd"
 SIXTH = FIRST / "cba276ff"
 SEVENTH = FIRST / "29303f6c"
 EIGHTH = FIRST / "6808327e"
+NINTH = FIRST / "1aec0384"
 _COPY = re.compile(r"^(COPY [^\n]* FROM stdin;)\n(.*?)^\\\.\n", re.MULTILINE | re.DOTALL)
 
 runs_stored_functions = pytest.mark.skipif(

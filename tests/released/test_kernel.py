@@ -44,7 +44,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from released.stores import EIGHTH, FIFTH, SEVENTH, SIXTH, runs_stored_functions
+from released.stores import EIGHTH, FIFTH, NINTH, SEVENTH, SIXTH, runs_stored_functions
 from support.notebook import notebooks
 
 CELLS = {
@@ -54,10 +54,10 @@ CELLS = {
 }
 
 
-@pytest.mark.variants("43802ecd", "6808327e")
+@pytest.mark.variants("43802ecd", "1aec0384")
 @pytest.mark.slow
 @runs_stored_functions
-@pytest.mark.parametrize("release", [FIFTH, SIXTH, SEVENTH, EIGHTH], ids=lambda folder: folder.name)
+@pytest.mark.parametrize("release", [FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH], ids=lambda folder: folder.name)
 def test_a_released_kernel_is_restored(release, home, tmp_path):
     subprocess.run(["tar", "-xmf", release / "kernels.tar.gz", "--no-same-owner", "-C", home], check=True)
     (record,) = home.glob("kernels/*.record")
@@ -78,10 +78,10 @@ def history_folder():
     shutil.rmtree(folder)
 
 
-@pytest.mark.variants("cba276ff", "6808327e")
+@pytest.mark.variants("cba276ff", "1aec0384")
 @pytest.mark.slow
 @runs_stored_functions
-@pytest.mark.parametrize("release", [SIXTH, SEVENTH, EIGHTH], ids=lambda folder: folder.name)
+@pytest.mark.parametrize("release", [SIXTH, SEVENTH, EIGHTH, NINTH], ids=lambda folder: folder.name)
 def test_a_reopened_notebook_has_its_databases_and_its_earlier_states(release, history_folder, home):
     pytest.importorskip("duckdb")
     unpack = ["tar", "-xmf", release / "history.tar.gz", "--no-same-owner"]

@@ -16,6 +16,7 @@ from released.stores import (
     FIRST,
     FOURTH,
     KINDS,
+    NINTH,
     SECOND,
     SEVENTH,
     SIXTH,
@@ -30,10 +31,11 @@ DIRECTORIES = {
     FIFTH: ["/opt/released/t"],
     SEVENTH: ["/opt/released/t"],
     EIGHTH: ["/opt/released/t/tmpq_c69n8j", "/opt/released/t/tmpmjojnucn/project"],
+    NINTH: ["/opt/released/t/tmpl0lkadft", "/opt/released/t/tmpw3vurj_a/project"],
 }
 """Where the jobs were submitted. A queued notebook needs its directory, and since 0.5.0 so does a cell."""
 each_release = pytest.mark.parametrize(
-    "release", [SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH], ids=lambda folder: folder.name
+    "release", [SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH], ids=lambda folder: folder.name
 )
 
 
@@ -89,7 +91,7 @@ def directories(release):
         yield
 
 
-@pytest.mark.variants("6d95d64-sqlite", "49769ae-postgres", "6808327e-sqlite")
+@pytest.mark.variants("6d95d64-sqlite", "49769ae-postgres", "1aec0384-sqlite")
 @pytest.mark.slow
 @runs_stored_functions
 @pytest.mark.parametrize("restore", KINDS)
@@ -99,22 +101,24 @@ def test_released_workflows_are_finished(release, restore, tmp_path, directories
     assert [line for line in today if line.startswith("> ")] == recorded(release / "workflows.txt")
 
 
-@pytest.mark.variants("49769ae-postgres", "fa3eebf8-sqlite", "43802ecd-sqlite", "6808327e-sqlite")
+@pytest.mark.variants("49769ae-postgres", "fa3eebf8-sqlite", "43802ecd-sqlite", "1aec0384-sqlite")
 @pytest.mark.slow
 @runs_stored_functions
 @pytest.mark.parametrize("restore", KINDS)
 @pytest.mark.parametrize(
-    "release", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH], ids=lambda folder: folder.name
+    "release", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH], ids=lambda folder: folder.name
 )
 def test_released_cells_are_loaded_and_finished(release, restore, tmp_path, directories):
     today = printed(tmp_path, "cells.py", restore(release, tmp_path))
     assert [line for line in today if line.startswith("> ")] == recorded(release / "cells.txt")
 
 
-@pytest.mark.variants("fa3eebf8", "6808327e")
+@pytest.mark.variants("fa3eebf8", "1aec0384")
 @pytest.mark.slow
 @runs_stored_functions
-@pytest.mark.parametrize("release", [FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH], ids=lambda folder: folder.name)
+@pytest.mark.parametrize(
+    "release", [FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH], ids=lambda folder: folder.name
+)
 def test_released_held_variables_and_snapshots_are_loaded_and_resumed(release, tmp_path, directories):
     (tmp_path / "home").mkdir(mode=0o700)
     sqlite(release, tmp_path / "home")
@@ -124,9 +128,10 @@ def test_released_held_variables_and_snapshots_are_loaded_and_resumed(release, t
 
 @pytest.mark.slow
 @runs_stored_functions
-def test_released_owners_versions_of_files_and_snapshots_of_calls_are_used(tmp_path):
-    today = printed(tmp_path, "members.py", EIGHTH)
-    assert [line for line in today if line.startswith("> ")] == recorded(EIGHTH / "members.txt")
+@pytest.mark.parametrize("release", [EIGHTH, NINTH], ids=lambda folder: folder.name)
+def test_released_owners_versions_of_files_and_snapshots_of_calls_are_used(release, tmp_path):
+    today = printed(tmp_path, "members.py", release)
+    assert [line for line in today if line.startswith("> ")] == recorded(release / "members.txt")
 
 
 def test_lists_of_names_may_only_grow():

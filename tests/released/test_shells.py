@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from released.stores import EIGHTH, SEVENTH, runs_stored_functions
+from released.stores import EIGHTH, NINTH, SEVENTH, runs_stored_functions
 from support.notebook import notebooks
 
 from lakeshore import Dispatch, SyncQueue, run_worker
@@ -44,8 +44,8 @@ def run_in_kernel(project, code):
     return f"> {code} {done.returncode} {reply['status']} {reply['result']} {error}"
 
 
-@pytest.mark.variants("6808327e")
-@pytest.mark.parametrize("release", [SEVENTH, EIGHTH], ids=lambda folder: folder.name)
+@pytest.mark.variants("1aec0384")
+@pytest.mark.parametrize("release", [SEVENTH, EIGHTH, NINTH], ids=lambda folder: folder.name)
 def test_released_ranks_run_and_a_shell_continues_the_kernel(release, project):
     with Dispatch(str(project.parent / "ranks.sqlite")) as plane:
         q = SyncQueue("gpu", dispatch=plane)

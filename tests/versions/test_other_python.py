@@ -9,7 +9,7 @@ import sys
 from fractions import Fraction
 
 import pytest
-from released.stores import EIGHTH, FIFTH, SEVENTH, SIXTH
+from released.stores import EIGHTH, FIFTH, NINTH, SEVENTH, SIXTH
 from support.cells import GATE
 from support.pythons import MINORS, OTHERS, interpreter, mainly_on
 from support.waiting import wait_until
@@ -113,8 +113,8 @@ def test_a_running_cell_does_not_go_on_with_another_python(open_with, folder):
     assert not (folder / "started").exists()
 
 
-@pytest.mark.variants("6808327e")
-@pytest.mark.parametrize("release", [FIFTH, SIXTH, SEVENTH, EIGHTH], ids=lambda folder: folder.name)
+@pytest.mark.variants("1aec0384")
+@pytest.mark.parametrize("release", [FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH], ids=lambda folder: folder.name)
 def test_the_save_of_a_release_is_refused_and_comes_back_by_itself(open_with, release, home):
     subprocess.run(["tar", "-xmf", release / "kernels.tar.gz", "--no-same-owner", "-C", home], check=True)
     (record,) = home.glob("kernels/*.record")
