@@ -10,6 +10,8 @@ The order makes the rule safe during an upgrade, because pip and uv remove all o
 new ones. A module keeps its installed path as ``__file__`` in both cases. `lakeshore.base.own_copy` gives the
 same version to other processes. An editable installation has no archive, and always uses its current files.
 
+The same import finder applies the table of `lakeshore.stored_names`, in every kind of installation.
+
 ``import lakeshore`` loads this module, so it must import little.
 """
 
@@ -19,11 +21,12 @@ import functools
 import io
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType
 from typing import Final, NamedTuple, TypeVar
 
+from lakeshore import stored_names
 from lakeshore.base.file_version import FileVersion
 
 T = TypeVar("T")
@@ -136,27 +139,37 @@ class _Loader(SourceFileLoader):
         return _of_this_version(functools.partial(super().get_code, fullname), archived)
 
 
+def _spec_of_file(name: str) -> ModuleSpec | None:
+    """Return the spec of a module that this version has, in an installation with an archive."""
+    base = os.path.join(ROOT, *name.split("."))
+    of_package = os.path.join(base, "__init__.py")
+    candidates = (f"{base}.py", of_package)
+    file = next(filter(os.path.isfile, candidates), None)
+    if file is None or is_replaced():
+        file = next(filter(archived_files().__contains__, candidates), None)
+    if file is None:
+        return None
+    spec = ModuleSpec(name, _Loader(name, file), origin=file)
+    spec.has_location = True
+    spec.submodule_search_locations = [base] if file == of_package else None
+    return spec
+
+
 class _Finder:
-    """Finds our modules. It leaves all others, and those of an editable installation, to Python."""
+    """Finds our modules, also by their old names. Python finds the files of an editable installation."""
 
     @staticmethod
-    def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        if name.partition(".")[0] not in _PACKAGES or archive() is None:
+    def find_spec(name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
+        if name.partition(".")[0] not in _PACKAGES:
             return None
-        base = os.path.join(ROOT, *name.split("."))
-        of_package = os.path.join(base, "__init__.py")
-        candidates = (f"{base}.py", of_package)
-        file = next(filter(os.path.isfile, candidates), None)
-        if file is None or is_replaced():
-            file = next(filter(archived_files().__contains__, candidates), None)
-        if file is None and is_replaced():  # Python would go on to find the module of another version
+        spec = None if archive() is None else _spec_of_file(name)
+        if stored_names.concerns(name):
+            if spec is None and not is_replaced():
+                spec = PathFinder.find_spec(name, path)
+            return stored_names.with_moves(name, spec)
+        if spec is None and is_replaced():  # Python would go on to find the module of another version
             message = f"No module named {name!r} in the version of lakeshore that this process started with"
             raise ModuleNotFoundError(message, name=name)
-        if file is None:
-            return None
-        spec = ModuleSpec(name, _Loader(name, file), origin=file)
-        spec.has_location = True
-        spec.submodule_search_locations = [base] if file == of_package else None
         return spec
 
 

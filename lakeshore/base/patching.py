@@ -13,7 +13,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
-from types import FunctionType, MethodDescriptorType, MethodType
+from types import MethodDescriptorType, MethodType
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
@@ -67,9 +67,6 @@ class _Mark(NamedTuple):
 
     id: int  # wrappers of a replacement copy or forward its attributes, but have another id
     original: Any
-
-
-_Mark.__module__ = "lakeshore.patching"  # stored pickles and digests contain this name
 
 
 class Patches(contextlib.AbstractContextManager["Patches"]):
@@ -180,17 +177,6 @@ def _mark_of(value: object) -> _Mark | None:
     if type(mark) is _Mark and mark.id == id(value):
         return mark
     return None
-
-
-def keep_pickle_name(obj: T) -> T:
-    """Make pickles refer to a function, or to a class and its methods, in `lakeshore.worker.patches`.
-
-    A job can capture a replacement, and workers of earlier releases look for it in that module.
-    """
-    for member in (obj, *vars(obj).values()):
-        if isinstance(member, (FunctionType, type)):
-            member.__module__ = "lakeshore.worker.patches"
-    return obj
 
 
 class Wrapper:

@@ -22,12 +22,9 @@ from typing import Any, Final, NamedTuple, Protocol
 from lakeshore.analysis.modules import loaded_class
 from lakeshore.base.integrations import libraries
 from lakeshore.base.integrations.features import Feature
-from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.deferred import Deferred
 from lakeshore.shipping.own_folders.paths import own_path, shared_path
-
-__getattr__ = aliases(__name__)
 
 _COPIED_BYTES: Final = 1 << 20
 """Arrays below this size are copied out of the buffer, so that they own their data like new arrays."""

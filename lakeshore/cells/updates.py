@@ -13,7 +13,6 @@ from types import MemberDescriptorType
 from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.opened import writers
 from lakeshore.cells.pickling.picklers import can_pickle
@@ -22,8 +21,6 @@ from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import Table
 from lakeshore.functions import registries
 from lakeshore.functions.finalizers import disarm
-
-__getattr__ = aliases(__name__)
 
 Update = tuple[Any, ...]
 """``(function, target, *arguments)``. It is pickled, and earlier releases know no class for it."""

@@ -1,7 +1,7 @@
 """Keeps the columns of a pickled pandas table apart, so that a version with one new column shares the others.
 
 pandas keeps the columns of one dtype as the rows of a two-dimensional array, which it calls a block. Stored
-pickles refer to `fill_objects` and `load_atoms` by name.
+pickles refer to `load_atoms` by name.
 """
 
 from __future__ import annotations
@@ -15,13 +15,10 @@ from typing import Any, Final
 
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
-from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.functions.layouts import LAYOUTS
 from lakeshore.wire.large import LARGE
 
 _LEAST_OBJECTS: Final = 256
-
-__getattr__ = aliases(__name__)
 
 
 class Columns:

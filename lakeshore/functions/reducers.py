@@ -13,11 +13,8 @@ from typing import Any
 
 from cloudpickle import cloudpickle as engine
 
-from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.functions import iterators, wrappers
 from lakeshore.functions.reference import by_reference
-
-__getattr__ = aliases(__name__)
 
 
 def _lru_cache(cached: Any) -> Any:

@@ -1,14 +1,17 @@
-"""Everything that stored pickles refer to by name stays where it is.
+"""Everything that stored pickles refer to by name can still be found.
 
-A queued job, a result or a stored variable cannot be loaded once one of these names has moved. Their
-``__module__`` must not change either: digests contain it, and older workers look there for what we pickle.
-Add a name here when a pickle starts to refer to it, and never remove one.
+A queued job, a result or a stored variable cannot be loaded without these names. Add a name here when a
+pickle starts to refer to it, and never remove one. To move one, add a row to `lakeshore.stored_names`.
 """
 
-import importlib
-import pkgutil
+import pickle
+import subprocess
+import sys
 
 import pytest
+from released.releases import ROOT
+
+from lakeshore.stored_names import MOVES
 
 PICKLED = {
     "analysis.intrinsics": "call",
@@ -162,12 +165,49 @@ def pairs(table):
     return [(f"lakeshore.{module}", name) for module, names in table.items() for name in names.split()]
 
 
+def loaded(module, name):
+    return pickle.loads(b"\x80\x04c" + f"{module}\n{name}\n.".encode())
+
+
 @pytest.mark.parametrize(("module", "name"), pairs(PICKLED))
-def test_it_is_defined_where_pickles_look_for_it(module, name):
-    found = pkgutil.resolve_name(f"{module}:{name}")
-    assert (found.__module__, found.__qualname__) == (module, name)
+def test_a_pickle_finds_it_and_it_can_be_pickled_again(module, name):
+    found = loaded(module, name)
+    assert pickle.loads(pickle.dumps(found)) is found
+    assert found.__module__ != module or found.__qualname__ == name
+    is_redirected = any(f"{module}.".startswith(f"lakeshore.{move.old}.") for move in MOVES if not move.names)
+    assert found.__module__ == module or is_redirected
 
 
 @pytest.mark.parametrize(("module", "name"), pairs(LOOKED_UP))
-def test_it_can_be_imported(module, name):
-    assert hasattr(importlib.import_module(module), name)
+def test_code_finds_it(module, name):
+    assert loaded(module, name) is not None
+
+
+def test_the_table_only_moves_listed_names():
+    moved = {(f"lakeshore.{move.old}", old) for move in MOVES for old, _ in move.pairs()}
+    assert moved
+    assert moved <= {*pairs(PICKLED), *pairs(LOOKED_UP)}
+
+
+def test_the_name_of_a_moved_module_is_not_reused():
+    def has_file(module):
+        path = ROOT.joinpath("lakeshore", *module.split("."))
+        return path.with_suffix(".py").exists() or (path / "__init__.py").exists()
+
+    assert all(has_file(move.new) for move in MOVES)
+    assert not [move.old for move in MOVES if not move.names and has_file(move.old)]
+
+
+@pytest.mark.slow
+def test_each_old_module_works_as_the_first_import():
+    """Otherwise an earlier test may have imported the modules in a more convenient order."""
+    program = f"""
+import importlib, sys
+for module, name in {sorted(dict(pairs({move.old: move.names.partition("=")[0] for move in MOVES})).items())}:
+    for loaded in [each for each in sys.modules if each.startswith("lakeshore")]:
+        del sys.modules[loaded]
+    sys.meta_path[:] = [each for each in sys.meta_path if "lakeshore" not in getattr(each, "__module__", "")]
+    assert getattr(importlib.import_module(module), name).__module__ == module
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr

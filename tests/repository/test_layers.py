@@ -14,10 +14,10 @@ from lakeshore.base.integrations import registry
 
 ROOT = Path(__file__).parents[2]
 LAYERS = {
-    -1: "errors shipping.credentials shipping.exclusions base.text base.prefixes base.file_names "
-    "base.ca_file",
+    -1: "errors stored_names shipping.credentials shipping.exclusions base.text base.prefixes "
+    "base.file_names base.ca_file",
     0: "base states settings version shipping.hidden shipping.cluster_sharing",
-    1: "analysis ids inventory wire context keys metrics patching base.same_files",
+    1: "analysis ids inventory wire context keys metrics base.same_files",
     2: "tracking charts shipping.git_trees",
     3: "planes outputs",
     4: "operations",
@@ -25,7 +25,7 @@ LAYERS = {
     6: "functions",
     7: "worker",
     8: "notebook_jobs cells",
-    9: "notebook cell_jobs.reuse",
+    9: "notebook stored_loaders cell_jobs.reuse",
     10: "pools cell_jobs",
     11: "executor joblib agent daemon magics",
     12: "kernel",
@@ -75,6 +75,7 @@ NAMES_A_LIBRARY = {
     "magics/command_table.py": "pandas",
     "operations/tables.py": "pandas",
     "queues/sync.py": "pandas",
+    "stored_loaders.py": "numpy",  # it rebuilds a stored array
     "wire/values.py": "pydantic",  # the advice for a model
 }
 """The only files outside `integrations` whose code names a user's library."""
@@ -320,6 +321,7 @@ def libraries_named_in(path: Path) -> set[str]:
 @pytest.mark.slow
 def test_only_integrations_name_the_libraries_of_users() -> None:
     outside = [path for path in LIBRARY + WIDGETS if "/integrations/" not in name(path)]
+    outside.remove(ROOT / "lakeshore/stored_names.py")  # it names the modules of integrations
     named = {name(path).removeprefix("lakeshore/"): libraries_named_in(path) for path in outside}
     expected = {file: set(libraries.split()) for file, libraries in NAMES_A_LIBRARY.items()}
     assert {file: libraries for file, libraries in named.items() if libraries} == expected

@@ -13,7 +13,29 @@ from lakeshore.base import own_code
 
 pytestmark = pytest.mark.skipif(os.name != "posix", reason="only POSIX has processes for jobs")
 REAL = Path(own_code.ROOT)
-COPIED = ("errors.py", "base/file_version.py", "base/own_code.py", "base/own_copy.py", "base/posix.py")
+COPIED = (
+    "errors.py",
+    "stored_names.py",
+    "base/file_version.py",
+    "base/own_code.py",
+    "base/own_copy.py",
+    "base/posix.py",
+)
+MOVES = """
+    Move("former", "part"),
+    Move("former.single", "part.late"),
+    Move("former.gone", "part.merged", "_blank=blank_model"),
+    Move("part.late", "part.merged", "Saved=SavedModel"),
+    Move("lost.inner.module", "part.merged", "load"),
+"""
+MERGED = """
+def blank_model(): ...
+def load(): ...
+def staying(): ...
+class SavedModel:
+    borrowed = staying
+    def method(self): ...
+"""
 START = """
 import os, shutil, subprocess, sys
 from pathlib import Path
@@ -64,7 +86,10 @@ sys.addaudithook(on_open)
 def write_version(root, version):
     """Write a small installation with the real mechanism. Its other modules only know their version."""
     files = {f"lakeshore/{name}": (REAL / "lakeshore" / name).read_text("utf-8") for name in COPIED}
+    table = "lakeshore/stored_names.py"
+    files[table] = files[table].replace("MOVES: Final = (", f"MOVES: Final = ({MOVES}")
     files |= {
+        "lakeshore/part/merged.py": MERGED,
         "lakeshore/__init__.py": "from lakeshore.base import own_code\nown_code.keep()",
         "lakeshore/base/__init__.py": "",
         "lakeshore/part/__init__.py": "",
@@ -109,6 +134,50 @@ def test_modules_and_data_files_keep_their_version(found, state, tmp_path):
 def test_an_installation_without_an_archive_uses_its_current_files(found, tmp_path):
     (tmp_path / "site/lakeshore/_sources.zip").unlink()
     assert found("upgrade()", USE) == ["two"] * 4
+
+
+NAMED = """
+import pickle
+def load(module, name):
+    return pickle.loads(f"\\x80\\x04clakeshore.{module}\\n{name}\\n.".encode("latin-1"))
+"""
+INSTALLATIONS = {"wheel": "", "upgraded": "upgrade()", "editable": "own_code.archive = lambda: None"}
+
+
+@pytest.mark.parametrize("installation", INSTALLATIONS)
+def test_a_moved_package_or_module_is_the_new_one_under_its_old_name(found, installation):
+    use = """
+found = [load("former.late", "VERSION"), load("former.single", "VERSION")]
+import lakeshore.part.merged
+found.append(load("former.merged", "staying") is lakeshore.part.merged.staying)
+found.append(hasattr(lakeshore.part, "single"))
+try: import lakeshore.former.never
+except ModuleNotFoundError as error: found.append(error.name)
+"""
+    assert found(INSTALLATIONS[installation], NAMED, use) == [
+        "one",
+        "one",
+        True,
+        False,
+        "lakeshore.part.never",
+    ]
+
+
+@pytest.mark.parametrize("installation", INSTALLATIONS)
+@pytest.mark.parametrize("first", ["", "import lakeshore.part.merged"], ids=["old name", "new name"])
+def test_a_single_name_is_loaded_and_pickled_as_before_its_move(found, installation, first):
+    use = """
+stored = [("former.gone", "_blank"), ("part.late", "Saved"), ("part.late", "Saved.method"),
+          ("lost.inner.module", "load"), ("part.merged", "staying")]
+loaded = [load(*each) for each in stored]
+from lakeshore.part import merged, late
+kind = merged.SavedModel
+assert loaded == [merged.blank_model, kind, kind.method, merged.load, merged.staying]
+assert pickle.loads(pickle.dumps(loaded)) == loaded
+assert [(each.__module__.removeprefix("lakeshore."), each.__qualname__) for each in loaded] == stored
+found = [late.VERSION, hasattr(late, "load")]
+"""
+    assert found(INSTALLATIONS[installation], NAMED, first, use) == ["one", False]
 
 
 def test_a_module_of_the_later_version_is_not_found(found):

@@ -23,7 +23,6 @@ from typing import Any, Final
 
 import xxhash
 
-from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.cells import arrays
 from lakeshore.cells.bulks.reading import Bulk, Slice, is_named_tuple
 from lakeshore.cells.bulks.scalars import STANDARD_SCALARS, have_known_zones
@@ -32,8 +31,6 @@ from lakeshore.cells.pickling import passes, set_order
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE
 from lakeshore.functions.self_checks import counts_references
-
-__getattr__ = aliases(__name__)
 
 Known = dict[int, tuple[Any, Bulk | None]]
 """The containers that have been examined, each with its bulk, by `id`."""

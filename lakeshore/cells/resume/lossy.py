@@ -7,7 +7,6 @@ import re
 from types import MappingProxyType
 from typing import Any
 
-from lakeshore.cells import updates
 from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.resume.aspects import Aspect
 
@@ -37,14 +36,3 @@ def _match(pattern: re.Pattern[Any], text: Any, start: int, end: int, spans: tup
 
 def _proxy(mapping: Any) -> Any:
     return MappingProxyType(mapping)
-
-
-def _blank(kind: Any) -> Any:
-    """Load a container from a save of an earlier release, together with `_fill`."""
-    return (dict if issubclass(kind, dict) else list).__new__(kind)
-
-
-def _fill(container: Any, state: tuple[dict[str, Any], list[Any]]) -> None:
-    attributes, items = state
-    vars(container).update(attributes)
-    updates.set_items(container, items)

@@ -12,7 +12,6 @@ import sys
 from typing import Any, Final
 
 from lakeshore.base.integrations.facts import Needs
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells import rebuild
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction, by_attributes, with_state
@@ -27,7 +26,6 @@ def _reduce_shared_state(state: Any, _: Pickler) -> Reduction:
     return rebuild.sharing_instance, (type(state), "_shared_state"), attributes
 
 
-@stored_as("cells.trained.accelerated")
 def process_attribute(name: str, use_cpu: bool) -> Any:
     """Return an attribute of this process's `PartialState`, such as its device."""
     kind = importlib.import_module("accelerate.state").PartialState
@@ -51,7 +49,6 @@ def _absent_gpu() -> Any:
     return importlib.import_module("torch").device("cpu")
 
 
-@stored_as("cells.trained.accelerated")
 def loader_device() -> Any:
     """Return the device of this process for a loader that was prepared on a GPU."""
     device = importlib.import_module("accelerate.state").PartialState().device

@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 
 from lakeshore.base import posix
 from lakeshore.base.file_version import FileVersion
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.opened import reducers as opened
 from lakeshore.cells.opened.sources import Source, is_in_job, located, version_of
 from lakeshore.cells.pickling.reducers import Pickler
@@ -68,14 +67,12 @@ def _close_outdated() -> None:
             obj.file.close()
 
 
-@stored_as("cells.opened.hdf5")
 def reopen(source: Source, name: str | None) -> Any:
     """Open a file, or its group or dataset of this name."""
     file = importlib.import_module("h5py").File(located(source), "r")
     return file if name is None else file[name]
 
 
-@stored_as("cells.opened.hdf5")
 def closed(kind: str) -> Any:
     """Make a closed `File`, `Group` or `Dataset`, such as a ``with`` block leaves behind."""
     with importlib.import_module("h5py").File(io.BytesIO(), "w") as file:

@@ -12,7 +12,6 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from lakeshore.base.integrations import libraries
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells import rebuild, updates
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction
@@ -104,7 +103,6 @@ def reduce_container(obj: Any, _: Pickler) -> Reduction | None:
     return _RECONSTRUCT, (type(obj), base, ()), (items, dict(vars(obj))), None, None, fill_container
 
 
-@stored_as("cells.resume.frameworks.keras_objects")
 def fill_container(container: Any, state: tuple[list[Any], dict[str, Any]]) -> None:
     """Give a tracked container its items and attributes."""
     items, attributes = state
@@ -134,20 +132,17 @@ def _nodes_in_order(function: Any) -> tuple[tuple[Any, int], ...]:
     return tuple((node.operation, node.operation._inbound_nodes.index(node)) for node in nodes)
 
 
-@stored_as("cells.resume.frameworks.keras_objects")
 def node_keys(nodes: Iterable[tuple[Any, int]]) -> set[str]:
     """Return the keys of nodes, which contain the addresses of their operations."""
     make_key = importlib.import_module(_FUNCTION).make_node_key
     return {make_key(operation, index) for operation, index in nodes}
 
 
-@stored_as("cells.resume.frameworks.keras_objects")
 def ids_of(objects: Iterable[object]) -> set[int]:
     """Return the `id` of each object."""
     return set(map(id, objects))
 
 
-@stored_as("cells.resume.frameworks.keras_objects")
 def indices_by_id(objects: Iterable[object]) -> dict[int, int]:
     """Return the index of each object, by its `id`."""
     return {id(obj): index for index, obj in enumerate(objects)}

@@ -16,7 +16,6 @@ from typing import Any, Final
 
 from lakeshore.analysis.modules import names_installed_module
 from lakeshore.base.integrations import libraries
-from lakeshore.base.integrations.stored_names import stored_as
 
 SAVEABLE: Final = "keras.src.saving.keras_saveable"
 _CONTAINERS: Final = (list, tuple, dict)
@@ -118,7 +117,6 @@ def _is_shared(model: Any, parts: Mapping[int, Any], namespace: Mapping[str, Any
     return any(layer is model for layer in inner)
 
 
-@stored_as("cells.trained.keras_parts")
 def blank(kind: type, made_with: str) -> Any:
     """Make an object without attributes. This bypasses ``__new__``, which wraps methods."""
     if made_with != backend():

@@ -15,7 +15,6 @@ from typing import Any, Final
 
 from lakeshore.base.integrations import libraries
 from lakeshore.base.integrations.facts import Needs
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.pickling.input_digests import NOISE, Noise
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import REPEATABLE_SETTERS
@@ -52,7 +51,6 @@ def _history_of(layer: Any) -> dict[str, Any]:
     return {name: value for name, value in vars(history).items() if name in ("history", "epoch", "params")}
 
 
-@stored_as("cells.trained.seeds")
 def load_layer(
     load: Callable[..., Any], arguments: tuple[Any, ...], states: list[list[int]], history: dict[str, Any]
 ) -> Any:
@@ -73,7 +71,6 @@ def load_layer(
     return layer
 
 
-@stored_as("cells.trained.seeds")
 def load_custom(
     load: Callable[..., Any], arguments: tuple[Any, ...], custom: list[Any], seeds: dict[tuple[int, str], int]
 ) -> Any:

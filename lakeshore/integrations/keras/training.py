@@ -12,7 +12,6 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from lakeshore.base.integrations.facts import Needs
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.base.patching import replaced
 from lakeshore.cells.resume.frameworks.training import (
     Invocation,
@@ -34,7 +33,6 @@ _REPEATABLE_ADAPTERS: Final = ("ArrayDataAdapter", "PyDatasetAdapter", "TorchDat
 """The adapters whose order depends only on their epoch, the saved dataset and the global generators."""
 
 
-@stored_as("cells.resume.frameworks.keras")
 class Progress(NamedTuple):
     """The next epoch, and the count by which the adapter of the data seeds its order."""
 
@@ -42,7 +40,6 @@ class Progress(NamedTuple):
     data_epoch: int | None
 
 
-@stored_as("cells.resume.frameworks.keras")
 class Checkpoint(NamedTuple):
     """The values of the model's variables, and the attributes of the callbacks."""
 

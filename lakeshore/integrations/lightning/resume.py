@@ -19,7 +19,6 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.base.integrations import libraries
 from lakeshore.base.integrations.facts import Needs
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.base.patching import replaced
 from lakeshore.cells.resume.frameworks.aspect import add_training
 from lakeshore.cells.resume.frameworks.training import (
@@ -52,7 +51,6 @@ _OF_A_TRAINER: Final = (
 )
 
 
-@stored_as("cells.resume.frameworks.lightning")
 class Progress(NamedTuple):
     """What `fit` resets, and the state dicts of the callbacks that measure time."""
 
@@ -60,7 +58,6 @@ class Progress(NamedTuple):
     timers: list[Any]
 
 
-@stored_as("cells.resume.frameworks.lightning")
 class Checkpoint(NamedTuple):
     """Lightning's own checkpoint, and the version of each logger, which names the folder of the run."""
 

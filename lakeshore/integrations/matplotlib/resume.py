@@ -7,13 +7,11 @@ from typing import Any, NamedTuple
 
 from lakeshore.base.integrations import libraries
 from lakeshore.base.integrations.facts import Needs
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Aspect
 from lakeshore.cells.resume.features import CLASSES, SUPPORT, Support, Usage
 from lakeshore.cells.resume.obstacles import require
 
 
-@stored_as("cells.resume.process.figures")
 class _Open(NamedTuple):
     """An open figure, and its number in pyplot."""
 

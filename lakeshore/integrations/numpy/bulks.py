@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from lakeshore.base.integrations.stored_names import stored_as
-from lakeshore.cells.bulks import slices
 from lakeshore.cells.bulks.scalars import CONVERTERS
 
 
@@ -21,14 +19,6 @@ def _converter_for(kind: type) -> Callable[[Any], object] | None:
     if not issubclass(kind, (np.bool_, np.integer, np.float16, np.float32, np.float64)):
         return None
     return int if hasattr(kind, "__index__") else float
-
-
-@stored_as("cells.bulks.slices")
-def load_array(shape: tuple[int, ...], data: list[Any]) -> Any:
-    """Load an array of objects from the save of an earlier release."""
-    import numpy as np
-
-    return np.fromiter(slices.load(list, data).root, object).reshape(shape)
 
 
 CONVERTERS.add("numpy:generic", _converter_for)

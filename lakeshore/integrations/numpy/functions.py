@@ -9,7 +9,6 @@ from itertools import chain
 from typing import Any, Final
 
 from lakeshore.base.integrations.registry import package_of
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.functions.attributes import assigned, picklable
 from lakeshore.functions.completions import COMPLETIONS, Sender
 from lakeshore.functions.layouts import LAYOUTS, Layout
@@ -39,7 +38,6 @@ class _Arrays(Layout):
         return sys.modules["numpy"].empty, arguments, tuple(lines), None, None, fill_objects
 
 
-@stored_as("functions.columns")
 def fill_objects(array: Any, lines: tuple[list[Any], ...]) -> None:
     """Put the items into an array of objects."""
     items = sys.modules["numpy"].fromiter(chain.from_iterable(lines), object, array.size)

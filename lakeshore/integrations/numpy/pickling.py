@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.opened import reducers as opened
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import Reduction
@@ -21,7 +20,6 @@ def _reduce_subclass(array: Any, _: Pickler) -> Reduction | None:
     return view, (plain.view(array, plain), kind, dict(vars(array)))
 
 
-@stored_as("cells.views")
 def view(plain: Any, kind: type, attributes: dict[str, Any]) -> Any:
     """Rebuild an instance of a subclass as a view of a plain array."""
     rebuilt = plain.view(kind)

@@ -7,7 +7,6 @@ import importlib
 import sys
 from typing import Any
 
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import CLASSES, REDUCERS, Usage
 
@@ -22,7 +21,6 @@ def _reduce_errstate(manager: Any) -> Rebuild | None:
     return Rebuild(_entered_errstate, (context.run(sys.modules["numpy"].geterr),))
 
 
-@stored_as("cells.resume.modes.reducers")
 def _entered_errstate(before: dict[str, str]) -> Any:
     numpy = importlib.import_module("numpy")
     current = numpy.seterr(**before)

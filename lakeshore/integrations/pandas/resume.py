@@ -5,7 +5,6 @@ from __future__ import annotations
 import importlib
 from typing import Any, Final
 
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import CLASSES, REDUCERS, SUPPORT, Support, Usage
 from lakeshore.cells.resume.files import paths
@@ -37,7 +36,6 @@ def _reduce_reader(reader: Any) -> Rebuild:
     return Rebuild(_reopen, (path, paths.version_of(path), reader.engine, options, reader._currow))
 
 
-@stored_as("cells.resume.files.csv_chunks")
 def _reopen(path: str, version: paths.Version, engine: str, options: dict[str, Any], n_rows: int) -> Any:
     if paths.version_of(path) != version:
         raise CannotResume(f"it was reading {paths.shown([path])}, which has changed since")

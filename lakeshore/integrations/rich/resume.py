@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from typing import Any
 
 from lakeshore.analysis import suspended
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import SUPPORT, Support
 from lakeshore.functions.iterators import advanced
@@ -29,7 +28,6 @@ def _reduce_track(generator: Any) -> Rebuild | None:
     return Rebuild(_continue_track, (inner.stack[-1], taken, options))
 
 
-@stored_as("cells.resume.iterators.bars")
 def _continue_track(remaining: Iterator[Any], taken: int, options: dict[str, Any]) -> Any:
     items = itertools.chain(itertools.repeat(None, taken), remaining)
     return advanced(importlib.import_module("rich.progress").track(items, **options), taken)

@@ -6,7 +6,6 @@ import importlib
 import sys
 from typing import Any, Final
 
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import CLASSES, MODES, REDUCERS, Mode, Usage
 
@@ -35,7 +34,6 @@ def _threads_in(pools: list[dict[str, Any]]) -> dict[str, int]:
     return {pool["prefix"]: pool["num_threads"] for pool in pools}
 
 
-@stored_as("cells.resume.modes.reducers")
 def _entered_limiter(before: dict[str, int]) -> Any:
     threadpoolctl = importlib.import_module("threadpoolctl")
     threadpoolctl.threadpool_limits(before)

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused
 from lakeshore.cells.pickling.reductions import Reduction
 
@@ -24,14 +23,6 @@ def _reduce(writer: Any, _: object) -> Reduction:
 def _end_file(writer: Any) -> None:
     """Let later events go to a new file, since TensorBoard stops reading one once there is a newer one."""
     writer.close()
-
-
-@stored_as("cells.resume.files.tensorboard")
-def _writer(kind: type, attributes: dict[str, Any]) -> Any:
-    """Load a writer from the snapshot of an earlier release."""
-    writer: Any = object.__new__(kind)
-    vars(writer).update(attributes)
-    return writer
 
 
 CLIENTS.add("torch.utils.tensorboard.writer:SummaryWriter", Client(_reduce, settle=_end_file))

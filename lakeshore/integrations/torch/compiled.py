@@ -15,7 +15,6 @@ from typing import Any, Final
 
 from lakeshore.analysis.function_copies import cells_of
 from lakeshore.base.integrations import libraries
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells import rebuild
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction, by_attributes
@@ -46,7 +45,6 @@ def _backend_options(backend: Any) -> dict[str, Any]:
     return {"backend": backend.compiler_fn, **backend.kwargs}
 
 
-@stored_as("cells.trained.compiled")
 def make_context(options: dict[str, Any]) -> Any:
     """Return the decorator that `torch.compile` applies for these arguments."""
     torch = importlib.import_module("torch")
@@ -72,7 +70,6 @@ def reduce_function(function: FunctionType, _: Pickler) -> Reduction | None:
     return decorated, (closure["self"].cell_contents, inner), added, None, None, rebuild.set_attributes
 
 
-@stored_as("cells.trained.compiled")
 def decorated(context: Any, function: Any) -> Any:
     """Compile a function."""
     return context(function)
@@ -107,7 +104,6 @@ def _archive_of(script: Any) -> bytes:
     return archive.getvalue()
 
 
-@stored_as("cells.trained.compiled")
 def make_script(archive: bytes, tensors: dict[str, Any]) -> Any:
     """Load a TorchScript module, and make it use these tensors instead of its copies of them."""
     torch = importlib.import_module("torch")

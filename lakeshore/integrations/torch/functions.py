@@ -8,7 +8,6 @@ from types import FunctionType
 from typing import Any
 
 from lakeshore.base.integrations.facts import Needs
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.functions.outlines import has_imported_hook
 from lakeshore.functions.reference import is_installed_global
@@ -55,7 +54,6 @@ def _from_array(array: Any, device: str, requires_grad: bool) -> Any:
     return sys.modules["torch"].from_numpy(array).to(device).requires_grad_(requires_grad)
 
 
-@stored_as("functions.reducers")
 def make_tensor(memory: Any, dtype: Any, shape: tuple[int, ...], requires_grad: bool) -> Any:
     """Return a tensor backed by `memory`, or by a copy that replaces `memory`."""
     import torch

@@ -9,7 +9,6 @@ import sys
 from typing import Any
 
 from lakeshore.base.integrations import libraries
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, by_attributes, with_state
 from lakeshore.integrations.torch.devices import companions
@@ -53,7 +52,6 @@ def reduce_loader(loader: Any, _: Pickler) -> Any:
     return with_state(loader.__reduce_ex__(5), changed)
 
 
-@stored_as("cells.trained.loops")
 class StoppedWorkers:
     """The iterator of a `DataLoader` whose persistent workers are in another process."""
 

@@ -8,7 +8,6 @@ from typing import Any, Final
 
 from lakeshore.analysis.modules import loaded_class
 from lakeshore.base.integrations import libraries
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, Call, by_attributes, state_of, with_state
 from lakeshore.cells.trained.left_behind import stand_ins
@@ -66,7 +65,6 @@ def _whole(module: Any, pickler: Pickler) -> Any:
     return completed or module.__reduce_ex__(5)
 
 
-@stored_as("cells.trained.modules")
 class AbsentDevices(list[int]):
     """The GPUs of a `DataParallel` on a machine without them. It is false, so the module is called as is."""
 
@@ -80,7 +78,6 @@ def _parallel_devices(state: dict[str, Any]) -> dict[str, Call]:
     return {"device_ids": Call(device_ids, (state["src_device_obj"].type, tuple(state["device_ids"])))}
 
 
-@stored_as("cells.trained.modules")
 def device_ids(device_type: str, ids: tuple[int, ...]) -> list[int]:
     """Return the `device_ids` of a `DataParallel` for this machine."""
     backend = getattr(importlib.import_module("torch"), device_type)
@@ -89,7 +86,6 @@ def device_ids(device_type: str, ids: tuple[int, ...]) -> list[int]:
     return AbsentDevices(ids)
 
 
-@stored_as("cells.trained.modules")
 def hook_id(key: int) -> int:
     """Reserve the id of a hook. Each process counts from 0, so a new hook could otherwise replace it."""
     handles: Any = loaded_class("torch.utils.hooks", "RemovableHandle")

@@ -8,7 +8,6 @@ import pickle
 import sys
 from typing import Any, NamedTuple
 
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells import arrays, updates
 from lakeshore.cells.arrays import Span
 from lakeshore.cells.pickling.reducers import Pickler
@@ -162,7 +161,6 @@ def _hooks_of(tensor: Any) -> dict[str, Any]:
     return {name: functions for name, functions in hooks.items() if functions is not None}
 
 
-@stored_as("cells.arrays")
 def make_tensor(
     data: Any,
     dtype: Any,
@@ -220,7 +218,6 @@ def _storage_for(data: Any, device: str, item_bytes: int) -> tuple[Any, int]:
     return storage, offset
 
 
-@stored_as("cells.arrays")
 def fill_tensor(tensor: Any, state: _State) -> None:
     """Set the gradient, the attributes and the hooks of a rebuilt tensor."""
     torch = sys.modules["torch"]
@@ -236,7 +233,6 @@ def fill_tensor(tensor: Any, state: _State) -> None:
             records.note_parameter(tensor, records.to_send(tensor), address_of(tensor))
 
 
-@stored_as("cells.updates")
 def set_tensor(target: Any, new: Any) -> None:
     """Give a tensor the class, the memory, the gradient and the attributes of another."""
     with _without_overrides():

@@ -8,7 +8,6 @@ import weakref
 from typing import Any
 
 from lakeshore.base.integrations import libraries
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import CLASSES, REDUCERS, Usage
 
@@ -25,14 +24,12 @@ def _reduce_bar(bar: Any) -> Rebuild | None:
     return Rebuild(_blank_bar, (type(bar),), attributes, _fill_bar)
 
 
-@stored_as("cells.resume.iterators.bars")
 def _blank_bar(kind: Any) -> Any:
     bar = kind.__new__(kind)  # this adds it to the bars that share the screen
     bar.disable = True
     return bar
 
 
-@stored_as("cells.resume.iterators.bars")
 def _fill_bar(bar: Any, attributes: dict[str, Any]) -> None:
     vars(bar).update(attributes)
     bar.fp = importlib.import_module("tqdm.utils").DisableOnWriteError(bar.fp, tqdm_instance=bar)

@@ -7,7 +7,6 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.base.patching import report_once
 from lakeshore.cells.pickling.input_digests import NOISE, Noise
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
@@ -37,7 +36,6 @@ def _gpus_with(device: Any) -> int:
     return int(device.type != "cpu")
 
 
-@stored_as("cells.trained.accelerated")
 def arguments_attribute(name: str, use_cpu: bool) -> Any:
     """Return what new `TrainingArguments` would cache in this process."""
     states = importlib.import_module("accelerate.state")

@@ -19,7 +19,6 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from lakeshore.base.integrations.facts import Needs
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.base.patching import replaced
 from lakeshore.cells.resume.frameworks.aspect import add_training
 from lakeshore.cells.resume.frameworks.training import (
@@ -56,7 +55,6 @@ _UNIQUE_ARGUMENTS: Final = ("logging_dir", "run_name")
 """The training arguments that may contain the time or the name of the host."""
 
 
-@stored_as("cells.resume.frameworks.transformers")
 class Progress(NamedTuple):
     """The running epoch, the steps that it has made, and the seconds that all attempts have trained."""
 
@@ -72,7 +70,6 @@ class LocalProgress(NamedTuple):
     counters: dict[str, Any]
 
 
-@stored_as("cells.resume.frameworks.transformers")
 class Checkpoint(NamedTuple):
     """The `_COUNTERS` of a trainer, the state dicts of its parts, and the attributes of its callbacks."""
 

@@ -6,7 +6,6 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.resume.obstacles import Obstacle
@@ -23,7 +22,6 @@ def _reduce_matrix(matrix: Any, _: Pickler) -> Reduction:
         return load_matrix, (kind, path.read_bytes())
 
 
-@stored_as("cells.trained.boosting")
 def load_matrix(kind: type, data: bytes) -> Any:
     """Load the result of `_reduce_matrix`."""
     with tempfile.TemporaryDirectory() as folder:

@@ -3,8 +3,6 @@
 These modules patch the standard library and Jupyter. The patches of users' libraries are in `integrations`,
 and `install` decides which apply. No third-party library is imported here: each is patched once other code
 has loaded it, and only while a worker is running. Calls from outside a job reach the original.
-
-Stored pickles can refer to `OutputStream` and `_clear` in this module, so both must stay importable from it.
 """
 
 from lakeshore.worker.patches.install import (
@@ -14,13 +12,9 @@ from lakeshore.worker.patches.install import (
     install_permanently,
     renew,
 )
-from lakeshore.worker.patches.ipython import _clear
-from lakeshore.worker.patches.streams import OutputStream
 
 __all__ = [
     "Installed",
-    "OutputStream",
-    "_clear",
     "install_for_cells",
     "install_for_kernel",
     "install_permanently",

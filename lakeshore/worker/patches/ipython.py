@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from types import ModuleType
 from typing import Any, Final
 
-from lakeshore.base.patching import Patches, Wrapper, keep_pickle_name
+from lakeshore.base.patching import Patches, Wrapper
 from lakeshore.worker import display, output
 
 DISPLAY_MODULE: Final = "IPython.display"
@@ -93,7 +93,6 @@ def _publish(publish: Callable[..., Any], data: Any, metadata: Any = None, *args
     return sink.display(display.bounded(dict(data)), id or _area_id(), metadata)
 
 
-@keep_pickle_name
 def _clear(clear: Callable[..., Any], wait: bool = False, *args: Any, **kwargs: Any) -> Any:
     """Replace `clear_output`. That of another front end may have more parameters."""
     sink = output.sink()

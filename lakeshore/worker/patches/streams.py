@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from typing import Any, Self, TextIO
 
-from lakeshore.base.patching import Patches, keep_pickle_name
+from lakeshore.base.patching import Patches
 from lakeshore.worker import output
 
 
@@ -21,7 +21,6 @@ def patch(patches: Patches) -> None:
         patches.add(lambda: sys, name, functools.partial(OutputStream.replace, name))
 
 
-@keep_pickle_name
 class OutputStream(io.TextIOBase):
     """Replaces stdout or stderr. A job's text goes to its sink, and all other text to the original.
 

@@ -7,10 +7,7 @@ import warnings
 from typing import Any
 
 from lakeshore.base.integrations import libraries
-from lakeshore.base.integrations.stored_names import aliases
 from lakeshore.cells.resume.aspects import Rebuild
-
-__getattr__ = aliases(__name__)
 
 
 def _reduce_catch_warnings(manager: Any) -> Rebuild | None:

@@ -10,7 +10,6 @@ from typing import Any
 from blake3 import blake3
 
 from lakeshore.base.integrations import libraries
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.integrations.torch.devices import backends, cpu_copies, records
@@ -35,7 +34,6 @@ def reduce_storage(storage: Any, _: Pickler) -> Reduction | None:
     return make_storage, (memory, dtype)
 
 
-@stored_as("cells.devices.reducers")
 def make_storage(memory: Any, dtype: Any) -> Any:
     """Rebuild a storage from a tensor of its bytes."""
     storage = memory.untyped_storage()
@@ -84,7 +82,6 @@ class _Device:
         return make_device, (self._devices,)
 
 
-@stored_as("cells.devices.reducers")
 def make_device(devices: records.Devices) -> Any:
     """Return the device that this process uses for a record."""
     return importlib.import_module("torch").device(backends.choose(devices))
@@ -101,7 +98,6 @@ def reduce_generator(generator: Any, _pickler: Pickler) -> Reduction | None:
     return make_generator, (str(generator.device), None), state
 
 
-@stored_as("cells.devices.reducers")
 def make_generator(device: str, seed: int | None) -> Any:
     """Make a generator on a device, or its substitute if this process lacks the device."""
     torch = importlib.import_module("torch")

@@ -22,7 +22,6 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.base.integrations import libraries
 from lakeshore.base.integrations.facts import Needs
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.base.patching import Patches, tolerating
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.features import intercept
@@ -48,7 +47,6 @@ _UNSEEDED: Final = (
 )
 
 
-@stored_as("cells.resume.iterators.loaders")
 @dataclass(slots=True)
 class _Epoch:
     """The indices that were sent to the workers since the last `iter(loader)`, and the batches taken."""
@@ -57,7 +55,6 @@ class _Epoch:
     taken: int = 0
 
 
-@stored_as("cells.resume.iterators.loaders")
 @dataclass(slots=True)
 class _History:
     """What the workers of one iterator have done.
@@ -76,7 +73,6 @@ class _History:
     checksum: int = 0
 
 
-@stored_as("cells.resume.iterators.loaders")
 class _Saved(NamedTuple):
     """An iterator with workers. `attributes` has its state in the main process."""
 
@@ -195,7 +191,6 @@ def reduce_without_workers(iterator: Any) -> Rebuild | None:
     return Rebuild(object.__new__, (type(iterator),), dict(vars(iterator)), _fill_without_workers)
 
 
-@stored_as("cells.resume.iterators.loaders")
 def _fill_without_workers(iterator: Any, attributes: dict[str, Any]) -> None:
     vars(iterator).update(attributes)
     if iterator._pin_memory:  # this attempt may be on a machine without a GPU
@@ -226,14 +221,12 @@ def reduce_with_workers(iterator: Any) -> Rebuild | None:
     return Rebuild(_blank, (type(iterator),), _Saved(history, iterator._base_seed, attributes), _postpone)
 
 
-@stored_as("cells.resume.iterators.loaders")
 def _blank(kind: type) -> Any:
     iterator: Any = object.__new__(kind)
     iterator._shutdown = True  # for its ``__del__``
     return iterator
 
 
-@stored_as("cells.resume.iterators.loaders")
 def _postpone(iterator: Any, saved: _Saved) -> None:
     """Wait with starting the workers, since they get a copy of all variables."""
     _unstarted.append((iterator, saved))

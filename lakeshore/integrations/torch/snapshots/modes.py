@@ -10,7 +10,6 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.base.integrations.stored_names import stored_as
 from lakeshore.base.patching import Patches, tolerating
 from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.obstacles import Obstacle
@@ -20,14 +19,12 @@ _DEVICES: Final = ("cpu", "cuda", "hpu", "mps", "xla", "xpu")
 _KERNELS: Final = ("cudnn", "flash", "math", "mem_efficient", "overrideable")
 
 
-@stored_as("cells.resume.modes.pytorch")
 class _Autocast(NamedTuple):
     device: str
     is_enabled: bool
     dtype: Any
 
 
-@stored_as("cells.resume.modes.pytorch")
 class _Autograd(NamedTuple):
     """The modes that leaving `torch.inference_mode` puts back."""
 
@@ -35,7 +32,6 @@ class _Autograd(NamedTuple):
     autocasts: list[_Autocast]
 
 
-@stored_as("cells.resume.modes.pytorch")
 class _Inference(NamedTuple):
     """An open `torch.inference_mode` block. Its manager keeps the earlier modes in C++, out of reach."""
 
@@ -43,7 +39,6 @@ class _Inference(NamedTuple):
     before: _Autograd
 
 
-@stored_as("cells.resume.modes.pytorch")
 class Saved(NamedTuple):
     """The modes of the cell's thread. `nesting` is the number of open autocast blocks."""
 

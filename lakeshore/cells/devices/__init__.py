@@ -1,1 +1,0 @@
-"""Stored pickles refer to this package."""
