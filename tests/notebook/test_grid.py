@@ -159,6 +159,9 @@ def test_a_value_that_the_cell_does_not_assign_and_read_is_an_error_and_nothing_
     for values in ("range(10**9)", "range(1000000000)", "count()"):
         assert "at most 1,000" in kernel.run(f"%%lakeshore run --grid lr={values}\nlr = 1\nx = lr").text
     assert kernel.ok("rows = %lakeshore ls", "len(rows), lr") == "(0, 9.0)"
+    for reading in ("eval('lr')", "globals()['lr']", "uses_lr()"):
+        _, rows = sweep(kernel, "--grid lr=[1]", f"lr = 2\nprint('loss=', {reading}, sep='')", "loss")
+        assert rows == [[1]]
     text, _ = sweep(kernel, "--grid lr=[1]", "lr = 2\nx = optimizer['lr'] * lr")
     assert "do not repeat `optimizer, other = " in text
 

@@ -25,7 +25,11 @@ def test_its_jobs_run_and_load(tmp_path):
         old.close()
 
         new = start()
-        new.ok("import lakeshore\nlakeshore.SyncQueue('q').resume()", *EARLIER[:1])
+        new.ok(
+            "import lakeshore\nlakeshore.SyncQueue('q').resume()",
+            "%lakeshore worker start q --detach",
+            EARLIER[0],
+        )
         assert (
             new.ok("%lakeshore load repeating", "width, layer, result")
             == "(3, [49, 97, 53], (199, ['built-3']))"

@@ -13,7 +13,7 @@ from IPython.core.error import UsageError
 
 from lakeshore.analysis.bytecode import globals_read
 from lakeshore.analysis.cell_names import timed_body
-from lakeshore.analysis.parsing import parse_source
+from lakeshore.analysis.parsing import WORD, parse_source
 from lakeshore.analysis.scopes import as_module, bindings, loads
 from lakeshore.analysis.top_values import (
     Path,
@@ -129,9 +129,11 @@ class Grid:
 
     def check_read(self, inputs: Inputs) -> None:
         """Refuse a variable that neither the cell nor its functions name, since all jobs would be equal."""
-        if inputs.reads_any or inputs.job_inputs.groups or self._code.has_magics:  # other code may read it
-            return
-        names = loads(self._tree).union(self._code.texts, *map(globals_read, inputs.codes))
+        code = self._code
+        if code.reads_any or code.has_magics or inputs.reads_any or inputs.job_inputs.groups:
+            return  # other code may read it
+        formulas = (text for text in code.texts if not text.isidentifier())  # such as `"a > @limit"`
+        names = loads(self._tree).union(*map(WORD.findall, formulas), *map(globals_read, inputs.codes))
         for axis in self.axes:
             if axis.path[0] not in names:
                 raise UsageError(
