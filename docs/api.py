@@ -11,6 +11,8 @@ import textwrap
 from collections.abc import Iterator
 from typing import Any
 
+from members import INTERNAL, INTERNAL_PARAMETERS, PUBLIC
+
 _SECTION = re.compile(r"^([A-Z][A-Za-z ]+)\n-{3,}\n", re.MULTILINE)
 _LISTS = ("Parameters", "Other Parameters", "Attributes", "Returns", "Yields", "Raises", "Warns")
 _CODE = re.compile(r"(``.+?``|`[^`]+`)", re.DOTALL)
@@ -34,20 +36,29 @@ def api(*names: str) -> str:
         parts += _entry("###", f"lakeshore.{name}", value)
         # The methods of a class that the package does not export are no public names.
         if inspect.isclass(value) and "." not in name:
-            for member, method in _members(value):
-                parts += _entry("####", f"{name}.{member}", method)
+            for member in _public_members(name, value):
+                parts += _entry("####", f"{name}.{member}", getattr(value, member))
     return "\n\n".join(filter(None, parts))
 
 
-def _members(kind: type) -> Iterator[tuple[str, Any]]:
-    """Yield the documented members, also of the bases among which the HTTP client is split."""
+def _public_members(name: str, kind: type) -> list[str]:
+    """Return the public members of a class. Exit if nobody has decided about one of its members."""
+    public = PUBLIC.get(name, "").split()
+    known = {*public, *INTERNAL.get(name, "").split()}
+    if undecided := [f"{name}.{member}" for member in _members(kind) if member not in known]:
+        raise SystemExit(f"Add {', '.join(undecided)} to PUBLIC or INTERNAL in docs/members.py")
+    return public
+
+
+def _members(kind: type) -> Iterator[str]:
+    """Yield the members with a docstring, also of the bases among which the HTTP client is split."""
     is_client = kind.__name__ == "HttpDispatch"
     parts = [base for base in kind.__mro__ if is_client and base.__name__.startswith("Http")]
     for name in dict.fromkeys(name for owner in (kind, *parts) for name in vars(owner)):
         value = None if name.startswith("_") else getattr(kind, name)
         is_property = isinstance(value, (property, functools.cached_property))
         if (is_property or inspect.isroutine(value)) and inspect.getdoc(value):
-            yield name, value
+            yield name
 
 
 def _entry(level: str, title: str, value: Any) -> list[str]:
@@ -66,7 +77,8 @@ def _declaration(name: str, value: Any) -> str:
     if not (is_function or inspect.isclass(value)) or getattr(value, "_is_protocol", False):
         return ""
     signature = inspect.signature(value)
-    parameters = [_parameter(each) for each in signature.parameters.values() if each.name != "self"]
+    hidden = {"self", *INTERNAL_PARAMETERS.get(name, "").split()}
+    parameters = [_parameter(each) for each in signature.parameters.values() if each.name not in hidden]
     returned = signature.empty if inspect.isclass(value) else _annotation(signature.return_annotation)
     prefix = "await " if inspect.iscoroutinefunction(value) else ""
     text = f"{prefix}{name}{signature.replace(parameters=parameters, return_annotation=returned)}"

@@ -3,6 +3,8 @@
 import ast
 import inspect
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -20,6 +22,13 @@ def documented():
 
 def test_all_is_what_the_reference_documents():
     assert sorted(documented()) == sorted(set(lakeshore.__all__) - {"__version__"})
+
+
+def test_a_new_member_stops_the_reference_until_it_is_declared_public_or_internal():
+    code = "import api, lakeshore; lakeshore.Thunk.added = lakeshore.Thunk.after; api.api('Thunk')"
+    done = subprocess.run([sys.executable, "-c", code], cwd=REFERENCE.parent, capture_output=True, text=True)
+    assert done.returncode == 1
+    assert "Thunk.added" in done.stderr
 
 
 def test_dir_shows_all():
