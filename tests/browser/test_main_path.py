@@ -51,7 +51,6 @@ def test_buttons_act_once_while_another_cell_runs(front, tmp_path):
     assert front.execute("time.sleep(1); print(q.count('queued'))") == "2\n"
 
 
-@pytest.mark.long
 def test_a_panel_says_that_clicks_wait_in_a_kernel_without_a_thread_for_them(front, tmp_path):
     front.execute("from lakeshore.notebook.panels import busy_kernel as b\nreal = b._has_thread")
     waiting = front.cell("panel = show_jobs(plane, submit())").locator(".lakeshore-waiting")
@@ -66,7 +65,6 @@ def test_a_panel_says_that_clicks_wait_in_a_kernel_without_a_thread_for_them(fro
         front.execute("b._has_thread = real")
 
 
-@pytest.mark.long
 def test_the_names_of_columns_and_controls_stay_in_view(front):
     front.execute("values = [{**training(n, 50), 'accuracy': n / 50} for n in range(50)]")
     output = front.cell("panel = show_jobs(plane, submit()); begin(values, pause=0, hold=40)")

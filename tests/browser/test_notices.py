@@ -58,7 +58,6 @@ def test_the_browser_notifies_once_when_a_sweep_finishes(noticed: Front) -> None
     assert "javascript" not in saved and "LAKESHORE_NOTIFY" not in saved
 
 
-@pytest.mark.long
 def test_a_job_that_ends_at_once_is_notified_as_plain_text(noticed: Front) -> None:
     noticed.execute("worker = q.worker()\nworker.__enter__()")
     noticed.cell("%%lakeshore submit gpu --notify --name '</script><b>'\n1")
@@ -67,7 +66,6 @@ def test_a_job_that_ends_at_once_is_notified_as_plain_text(noticed: Front) -> No
     noticed.execute("worker.__exit__(None, None, None)")
 
 
-@pytest.mark.long
 def test_a_page_that_blocks_notifications_shows_a_message(noticed: Front) -> None:
     noticed.page.context.clear_permissions()
     noticed.page.evaluate("() => { window.Notification = undefined }")

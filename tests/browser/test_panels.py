@@ -137,7 +137,6 @@ def test_the_buttons_do_what_they_say_and_leave_a_record_alone(front: Front) -> 
 HINTS = ("%lakeshore requeue", "detached:")
 
 
-@pytest.mark.long
 def test_a_panel_moves_while_another_cell_runs_and_its_job_prints_nowhere_else(front: Front) -> None:
     front.execute(NOISY)
     shown = front.cell("panel = show_jobs(plane, id, name='noisy')")
@@ -170,7 +169,6 @@ worker = q.worker()
 """
 
 
-@pytest.mark.long
 @pytest.mark.timing
 def test_a_frame_is_seen_promptly(front: Front) -> None:
     output = front.cell(
@@ -217,7 +215,6 @@ def check_long_tasks(front: Front) -> None:
     assert not [duration for duration in long if duration > limit], long
 
 
-@pytest.mark.long
 @pytest.mark.timing
 def test_a_flood_leaves_the_page_and_the_next_cell_alone(front: Front) -> None:
     total = 100_000
@@ -233,7 +230,6 @@ def test_a_flood_leaves_the_page_and_the_next_cell_alone(front: Front) -> None:
     check_long_tasks(front)
 
 
-@pytest.mark.long
 @pytest.mark.timing
 def test_twenty_panels_at_once_end_right_and_leave_the_page_responsive(front: Front) -> None:
     frames = 150
@@ -326,7 +322,6 @@ WRONG = """area => {
     return wrong }"""
 
 
-@pytest.mark.long
 def test_the_tail_stays_pinned_and_keeps_the_readers_place(front: Front) -> None:
     front.page.set_viewport_size({"width": 700, "height": 900})
     front.execute("rows = [chr(10).join(f'value {k} row {n}' for n in range(6)) for k in range(200)]")
@@ -350,7 +345,6 @@ def test_the_tail_stays_pinned_and_keeps_the_readers_place(front: Front) -> None
     front.execute("plane.cancel(id)")
 
 
-@pytest.mark.long
 def test_a_panel_keeps_its_height_and_its_buttons_their_place(front: Front) -> None:
     front.execute(PLOTTING)
     output = front.cell("id = submit(); panel = show_jobs(plane, id, name='plotting')")
@@ -374,7 +368,6 @@ CUT_ROWS = """() => {
     return rows.filter(row => edges.some(edge => row.top + 1 < edge && edge < row.bottom - 1)).length }"""
 
 
-@pytest.mark.long
 def test_details_stay_open_and_selected_and_no_row_is_cut(front: Front) -> None:
     output = front.cell("id = train(60, hold=20)")
     reach(front, 20)
@@ -407,7 +400,6 @@ def plotting():
 """
 
 
-@pytest.mark.long
 def test_a_plot_can_be_chosen_while_the_job_runs_and_afterwards(front: Front) -> None:
     front.execute("values = [{key: n for key in ('loss', 'val_loss', 'a', 'b', '<i>c')} for n in range(9)]")
     output = front.cell("id = submit(); panel = show_jobs(plane, id); begin(values, 0, hold=5)")
@@ -423,7 +415,6 @@ def test_a_plot_can_be_chosen_while_the_job_runs_and_afterwards(front: Front) ->
     expect(legend).to_have_text("b 8")
 
 
-@pytest.mark.long
 def test_a_sweep_of_30_jobs_shows_its_whole_summary(front: Front) -> None:
     output = front.cell("ids = q.submit_many(list(range(30))); panel = show_jobs(plane, ids, name='sweep')")
     front.execute("for _ in range(9): job = plane.claim('gpu', 'w'); plane.ack(job.id, 'w')")
@@ -463,7 +454,6 @@ def test_a_failed_job_can_run_again_and_a_restarted_kernel_leaves_records(front:
         assert "%lakeshore" in output.inner_text(), "the record names the next command"
 
 
-@pytest.mark.long
 def test_a_job_that_waited_for_a_failed_one_runs_again_with_that_one(front: Front) -> None:
     front.execute(FAILING)
     output = front.cell("first = submit(); id = q.submit({}, after=first); panel = show_jobs(plane, id)")

@@ -93,7 +93,6 @@ def store(home: Path) -> Iterator[Path]:
     stop_workers(home)
 
 
-@pytest.mark.long
 def test_a_running_cell_keeps_the_choices_and_a_saved_one_offers_them(lab: Front, store: Path) -> None:
     faults: list[str] = []
     lab.page.on("pageerror", lambda error: faults.append(str(error)))
@@ -156,7 +155,6 @@ def fit(name: str) -> Iterator[dict[str, float]]:
         yield {"epoch": epoch, name: 9 - epoch}
 
 
-@pytest.mark.long
 def test_the_web_page_has_controls(browser: Any, home: Path, tmp_path: Path) -> None:
     name = "'><img src=x onerror=alert(1)>"
     with (

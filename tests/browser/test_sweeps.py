@@ -103,7 +103,6 @@ def test_a_click_on_a_heading_sorts_and_the_saved_table_has_that_order(front: Fr
     ended(output, "8 of 8 finished")
 
 
-@pytest.mark.long
 def test_a_metric_can_be_chosen_and_hover_gives_its_values(front: Front) -> None:
     front.execute(SWEEP)
     output = front.cell("ids = sweep([0.1, 0.25])")
@@ -115,7 +114,6 @@ def test_a_metric_can_be_chosen_and_hover_gives_its_values(front: Front) -> None
     wait_until(lambda: last.hover() or front.page.evaluate(HOVERED, "lr=0.25, depth=4: 0.2"))
 
 
-@pytest.mark.long
 def test_the_keyboard_alone_is_enough(front: Front) -> None:
     front.execute(SWEEP)
     output = front.cell("ids = sweep([n / 100 for n in range(1, 16)])")

@@ -113,7 +113,6 @@ def check_records(lab: Front) -> None:
         assert words.evaluate(CONTRAST) > 4.5
 
 
-@pytest.mark.long
 def test_the_first_notebooks_are_small_pictures_and_whole_words_where_not_trusted(lab: Front) -> None:
     for path in sorted(NOTEBOOKS.glob("0[01]*.ipynb")):
         name = f"foreign-{path.name}"

@@ -69,7 +69,6 @@ def notebook(tmp_path):
         yield started
 
 
-@pytest.mark.long
 def test_a_model_file_returns_to_the_version_of_the_snapshot(notebook):
     function = """
 import torch
@@ -85,7 +84,6 @@ def train():
     assert times_run(notebook, 1) == 1
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("call", ["trainer.train()", "[trainer.train()]"], ids=["statement", "expression"])
 def test_a_trainer_continues_and_repeats_no_earlier_value(notebook, call):
     pytest.importorskip("transformers")

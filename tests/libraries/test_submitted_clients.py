@@ -73,7 +73,6 @@ def test_a_session_of_an_editable_package_gets_its_key_without_storing_it(notebo
     assert_no_key_is_stored(notebook)
 
 
-@pytest.mark.long
 def test_a_job_completes_the_events_of_a_summary_writer(notebook):
     pytest.importorskip("tensorboard")
     set_up = """

@@ -61,7 +61,6 @@ def test_a_cancelled_cell_ends_its_programs_and_keeps_its_process(kernel, progra
     assert programs.running("kept") == ["kept-nohup", "kept-session"]
 
 
-@pytest.mark.long
 def test_the_ranks_of_a_killed_worker_do_not_run_beside_the_next_attempt(kernel, programs):
     kernel.send(
         RUN + "subprocess.run([sys.executable, 'launch.py', f'rank-{os.getpid()}'])", allow_stdin=True

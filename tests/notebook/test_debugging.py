@@ -99,7 +99,6 @@ def test_the_frame_of_a_whole_cell_has_the_variables_of_the_job(kernel, header):
     assert kernel.ok("ratio") == "'of the notebook'"
 
 
-@pytest.mark.long
 def test_a_job_with_ranks_has_the_frames_of_the_rank_that_failed(kernel):
     cell = "def train():\n    rank = int(__import__('os').environ['RANK'])\n    1 / (1 - rank)\njob = train()"
     kernel.run(f"%%lakeshore submit process --ranks 2 --retries 0 --wait\n{cell}")

@@ -88,7 +88,6 @@ def test_reattach_after_a_kernel_restart(
     assert "exists (succeeded" in reply.static_text
 
 
-@pytest.mark.long
 def test_worker_in_the_kernel_prints_into_no_cell(kernels: Callable[[], Kernel]) -> None:
     kernel = kernels()
     kernel.run("%lakeshore worker start gpu")
@@ -106,7 +105,6 @@ def test_worker_in_the_kernel_prints_into_no_cell(kernels: Callable[[], Kernel])
     wait_until(lambda: not alive(pid))
 
 
-@pytest.mark.long
 def test_interrupt_ends_the_wait_and_not_the_worker(kernels: Callable[[], Kernel], plane: Dispatch) -> None:
     kernel = kernels()
     kernel.run("%lakeshore worker start gpu --process")
@@ -134,7 +132,6 @@ def test_interrupt_ends_the_wait_and_not_the_worker(kernels: Callable[[], Kernel
     wait_until(lambda: kernel.run("%lakeshore worker status").static_text.startswith("no worker"))
 
 
-@pytest.mark.variants("kill")
 @pytest.mark.parametrize("end", ["shutdown", "kill"])
 def test_a_process_ends_with_its_kernel(kernels: Callable[[], Kernel], plane: Dispatch, end: str) -> None:
     kernel = kernels()

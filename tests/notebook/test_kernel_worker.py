@@ -51,7 +51,6 @@ def test_a_restart_in_mid_job_loses_no_frame(
     assert (plane.get(id) or {})["state"] == "succeeded"
 
 
-@pytest.mark.long
 @pytest.mark.timing
 @pytest.mark.parametrize("how", ["", "--process"])
 def test_a_restart_with_a_worker_and_three_panels_is_quick_and_gives_the_job_back(
@@ -120,7 +119,6 @@ def test_job_output_and_progress_bars_appear_in_no_cell(kernels: Callable[[], Ke
     assert len(progress) < 20 + 10 * (time.monotonic() - began), "progress reports are rate-limited"
 
 
-@pytest.mark.long
 def test_a_job_cannot_prompt_in_a_cell(kernels: Callable[[], Kernel]) -> None:
     kernel = kernels()
     kernel.run(
@@ -138,7 +136,6 @@ def test_a_job_cannot_prompt_in_a_cell(kernels: Callable[[], Kernel]) -> None:
     assert "raw_input" not in kernel.value("list(vars(get_ipython().kernel))")
 
 
-@pytest.mark.long
 def test_the_workers_line_is_kept_up_and_suggests_process(kernels: Callable[[], Kernel]) -> None:
     kernel = kernels()
     first = kernel.run("%lakeshore worker start gpu")
@@ -191,7 +188,6 @@ def test_unloading_leaves_nothing(kernels: Callable[[], Kernel]) -> None:
     wait_until(lambda: kernel.value(look) == before)
 
 
-@pytest.mark.long
 def test_two_kernels_share_the_work(kernels: Callable[[], Kernel]) -> None:
     client, server = kernels(), kernels()
     server.run("%lakeshore worker start gpu")

@@ -76,7 +76,7 @@ def test_a_change_to_a_large_array_of_a_module_reaches_the_job(nb):
     assert nb.ok("%%lakeshore submit q -w -r out\ntotal()", "out") == nb.ok("total()") == "200000.0"
 
 
-@pytest.mark.variants("detached-lab.")
+@pytest.mark.variants("detached-lab.", "detached-")
 @pytest.mark.parametrize("package", ["lab.", ""])
 def test_one_changed_item_in_any_kind_of_value_reaches_the_job(nb, package):
     nb.ok(enter(nb, MODULE, "m.read()", package=package))
@@ -105,7 +105,6 @@ sys.setprofile(count_readings); ids = q.submit_many(calls); sys.setprofile(None)
     assert stored_bytes(nb.kernel.home) - size_before < 8_000_000
 
 
-@pytest.mark.variants(every=2)
 @pytest.mark.parametrize("way", ["[q.submit(each) for each in calls()]", "q.submit_many(calls())"])
 def test_a_change_between_two_submits_of_one_statement_is_sent(nb, way):
     calls = """
@@ -133,7 +132,6 @@ def test_a_change_in_the_statement_that_imports_a_module_is_sent(nb):
     assert nb.call("read()") == (1, 1, 0)
 
 
-@pytest.mark.long
 def test_the_submitted_call_itself_casts_no_doubt_on_a_table(nb):
     statement = enter(nb, "import numpy as np\nTABLE = np.arange(2e6)", "float(m.TABLE[5])")
     size_before = stored_bytes(nb.kernel.home)

@@ -213,7 +213,6 @@ def test_an_idle_panel_sends_next_to_nothing(kernel: Recording) -> None:
     kernel.ok("panel.freeze(); plane.cancel(id)")
 
 
-@pytest.mark.long
 def test_twenty_panels_at_once_share_the_budget(kernel: Recording) -> None:
     kernel.ok(
         """
@@ -257,7 +256,6 @@ def test_updates_carry_the_request_that_is_current(kernel: Recording) -> None:
     assert update["parent_header"]["msg_id"] != shown["parent_header"]["msg_id"]
 
 
-@pytest.mark.long
 def test_views_of_ended_jobs_do_not_pile_up(kernel: Recording) -> None:
     kernel.ok(
         """
@@ -280,7 +278,6 @@ def test_a_fan_out_is_one_panel(kernel: Recording) -> None:
     assert "lk-record" in record["text/html"] and "grid · 1 succeeded" in record["text/plain"]
 
 
-@pytest.mark.variants("widget")
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["text=True", "widget"])
 def test_without_ipywidgets_the_display_is_replaced_once_a_second(how: str, tmp_path: Path) -> None:
@@ -304,7 +301,6 @@ def test_without_ipywidgets_the_display_is_replaced_once_a_second(how: str, tmp_
         assert ("text/html" in last) == (how == "widget")
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_a_kernel_with_live_panels_exits_by_itself(tmp_path: Path) -> None:
     with Kernel(tmp_path) as kernel:
@@ -362,14 +358,12 @@ def test_headless_execution_keeps_the_values(tmp_path: Path) -> None:
     assert "model_id" not in kept and "lk-s-" not in kept
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_a_job_that_ends_between_two_cells_keeps_its_record(tmp_path: Path) -> None:
     nb = executed(tmp_path, SUBMIT, JOB, "q.stream(inv)", "print(list(q.stream(inv))[-1])", "pass")
     assert "step-4" in nb.cells[2].outputs[0]["data"]["text/plain"]
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_the_last_cell_of_a_runner_keeps_the_record(tmp_path: Path) -> None:
     """`test_headless_execution_keeps_the_values` covers a last cell that waits for the result."""
@@ -429,7 +423,6 @@ def test_a_shell_without_a_front_end_reads_text(home: Path) -> None:
     assert threads == []
 
 
-@pytest.mark.long
 def test_a_flood_of_finished_frames_is_bounded_in_a_shell(home: Path) -> None:
     answer = in_shell(
         home,
@@ -446,7 +439,6 @@ def test_a_flood_of_finished_frames_is_bounded_in_a_shell(home: Path) -> None:
     assert len(answer["text"]) < 20_000
 
 
-@pytest.mark.long
 def test_after_many_submits_all_widgets_are_closed_and_the_ui_thread_is_gone(kernel: Recording) -> None:
     kernel.ok(
         """

@@ -51,7 +51,6 @@ def test_grids_whole_cells_and_errors_on_the_automatic_worker(kernel):
     assert '{"image": 0}["label"]' in seen.text
 
 
-@pytest.mark.long
 def test_mistakes_get_one_sentence_and_store_nothing(kernel):
     notebook = {"cells": [], "metadata": {}, "nbformat": 4, "nbformat_minor": 5}
     (kernel.folder / "whole.ipynb").write_text(json.dumps(notebook))
@@ -69,7 +68,6 @@ def test_mistakes_get_one_sentence_and_store_nothing(kernel):
     assert kernel.ok("SyncQueue('default').invocations()") == "[]"
 
 
-@pytest.mark.long
 def test_the_command_line_has_the_option(kernel):
     def submit(*words):
         command = [sys.executable, "-m", "lakeshore.cli", "submit", "--queue", "gpu", "--plane", kernel.home]
@@ -145,7 +143,6 @@ def test_ranks_start_from_the_generators_that_the_notebook_has_seeded(kernel):
     assert first_order != second_order
 
 
-@pytest.mark.long
 def test_every_way_to_start_ranks_has_the_seeded_state(kernel):
     kernel.ok(DRAW, "%lakeshore worker start default")
     assert "has set no seed" in kernel.run(f"{SUBMIT}\nnumbers()").text
@@ -162,7 +159,6 @@ def test_every_way_to_start_ranks_has_the_seeded_state(kernel):
         assert drawn(kernel, name) == [kernel.literal("numbers()")] * 2, name
 
 
-@pytest.mark.long
 def test_a_script_seeds_its_ranks_unless_their_module_does(kernel):
     def python(*words):
         env = {**os.environ, "LAKESHORE_HOME": str(kernel.home)}

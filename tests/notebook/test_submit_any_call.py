@@ -92,7 +92,6 @@ CELLS = {
 }
 
 
-@pytest.mark.variants("method", "command of this cell", "runpy", "%run")
 @pytest.mark.parametrize("name", CELLS)
 def test_any_call_is_found_under_its_variable(notebook, name):
     notebook.enter(FILES, TRAINER, COMMAND, "total = None")

@@ -148,7 +148,6 @@ def ingest(n):
     assert (n_crashes(notebook), times_run(notebook, 0)) == (1, 1)
 
 
-@pytest.mark.long
 def test_a_worker_without_the_notebooks_disk_gets_its_files_but_no_key(tmp_path, monkeypatch):
     set_up = f"""
 os.mkdir('project'), os.chdir('project')

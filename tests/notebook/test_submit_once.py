@@ -78,7 +78,6 @@ def test_an_edit_of_a_module_that_the_loader_uses_loads_again(nb, file, imports,
     assert loads(nb) == ["a", "a"]
 
 
-@pytest.mark.long
 def test_an_edit_of_a_module_that_a_library_imports_by_name_loads_again(nb):
     cell = "import pkgutil, zoo\nfrom lakeshore import run\n"
     cell += "def get(): return run.once(pkgutil.resolve_name, 'zoo:N')"
@@ -108,7 +107,6 @@ def test_a_value_that_cannot_get_the_classes_of_the_job_is_loaded_again_with_a_w
     assert "its value holds a member of your enum Mode" in nb.log()
 
 
-@pytest.mark.variants(first=2)
 @pytest.mark.parametrize(
     "value, change",
     [
@@ -134,7 +132,6 @@ def test_a_change_of_what_the_loader_looks_up_by_name_loads_again(nb, value, cha
     assert loads(nb) == ["a", "a"]
 
 
-@pytest.mark.variants(first=2)
 @pytest.mark.parametrize(
     "value, n_loads",
     [

@@ -110,10 +110,6 @@ def nb(tmp_path_factory):
         yield submitter
 
 
-@pytest.mark.variants(
-    *("a function that appends", "a reload", "a function in a loop", "a row of a long list"),
-    *("a call beside a finalizer", "a constant after a call", "a flag", "a set of flags"),
-)
 @pytest.mark.parametrize("change", CHANGES)
 def test_two_jobs_have_the_state_of_the_notebook(nb, change):
     cell, expression, expected = CHANGES[change]
@@ -177,7 +173,6 @@ def test_a_package_that_is_imported_again_gets_its_set_up_again(tmp_path):
     assert second == first
 
 
-@pytest.mark.long
 def test_a_job_below_set_up_calls_is_reused_after_a_restart(tmp_path, home):
     lab = Editable(tmp_path / "editable")
     lab.write("__init__.py", MODULE)

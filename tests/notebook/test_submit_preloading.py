@@ -68,7 +68,6 @@ def test_a_job_in_another_directory_gets_a_new_process(nb):
     assert nb.call("look()")[2] == str(nb.folder / "other")
 
 
-@pytest.mark.variants(first=3)
 @pytest.mark.parametrize(
     "files, body",
     [
@@ -169,7 +168,6 @@ def test_a_prepared_process_gives_the_result_of_a_direct_call(nb, name):
         pytest.param("import torch; torch.cuda._raw_device_count_nvml()", id="torch"),
     ],
 )
-@pytest.mark.variants(first=1)
 def test_an_import_that_fails_or_would_reach_a_gpu_is_left_to_the_job(tmp_path, line):
     if line.startswith("import"):
         pytest.importorskip(line.split()[1].rstrip(";"))

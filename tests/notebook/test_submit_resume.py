@@ -112,7 +112,6 @@ def train(n):
 }
 
 
-@pytest.mark.variants("function", "generator", "yield from", "class and globals")
 @pytest.mark.parametrize("kind", FUNCTIONS)
 def test_a_call_repeats_only_the_interrupted_step(notebook, kind):
     notebook.enter({}, "import random")

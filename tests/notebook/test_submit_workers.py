@@ -27,7 +27,6 @@ def test_without_a_queue_the_job_gets_a_worker_that_outlives_the_kernel(start):
     assert (kernel.folder / "runs").read_text() == "x"
 
 
-@pytest.mark.long
 def test_with_a_queue_every_message_advises_a_worker_that_outlives_the_kernel(start):
     kernel = start()
     cells = [
@@ -48,7 +47,6 @@ def test_with_a_queue_every_message_advises_a_worker_that_outlives_the_kernel(st
     assert (kernel.folder / "runs").read_text() == "x"
 
 
-@pytest.mark.long
 def test_a_worker_of_the_kernel_is_enough(start):
     kernel = start()
     kernel.ok("%lakeshore worker start default --process", "%%lakeshore submit --wait -r value\n1 + 1")

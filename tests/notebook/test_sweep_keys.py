@@ -38,7 +38,6 @@ return 'model.pt'"""
     assert "is gone" in kernel.run("[q.fetch(job, 'plain.pt') for job in jobs]").error_text
 
 
-@pytest.mark.long
 def test_the_panel_notices_torch_save(kernel):
     pytest.importorskip("torch")
     assert "the same path, weights.pt, so" in sweep(kernel, "import torch\ntorch.save(lr, 'weights.pt')")
@@ -79,7 +78,6 @@ def test_fetching_the_plain_file_of_a_cell_warns_only_after_another_write(kernel
     assert re.search("may (not )?be (that|another) job's version", kernel.run(fetching).text)
 
 
-@pytest.mark.variants("True")
 @pytest.mark.parametrize("is_held", [False, True])
 def test_a_resumed_cell_continues_its_own_file(tmp_path, is_held):
     with project(tmp_path) as start:

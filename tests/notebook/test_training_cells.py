@@ -40,7 +40,10 @@ def shown(cell):
     for output in cell.outputs:
         data = output.get("data", {})
         if "text/html" in data:
-            text = re.sub(r"<style.*?</style>", "", data["text/html"], flags=re.DOTALL)
+            text = data["text/html"]
+            for name in re.findall(r"div\.([\w-]+) \{\s*display: none;", text):  # hidden by its style sheet
+                text = re.sub(rf'<div class="{name}">.*?</div>', "", text, flags=re.DOTALL)
+            text = re.sub(r"<style.*?</style>", "", text, flags=re.DOTALL)
             text = re.sub(r"</(tr|div|pre|p)>|<br ?/?>", "\n", text)
             parts.append(html.unescape(re.sub(r"<[^>]+>", " ", text)))
         else:
@@ -83,7 +86,6 @@ def test_a_study_that_the_job_fills_is_not_lost_without_a_word(notebook):
     assert after.strip() == "20" or "`study`" in out, out
 
 
-@pytest.mark.long
 def test_a_library_function_takes_an_estimator(notebook):
     """`cross_val_score(model, X, y)` as the last line is a job like any other."""
     pytest.importorskip("sklearn")
@@ -102,7 +104,6 @@ def test_a_job_reads_a_file_beside_its_notebook(notebook, worker_in_a_terminal, 
     assert "forty-two" in out, out
 
 
-@pytest.mark.long
 def test_result_of_in_a_whole_cell_gives_the_result_or_says_what_to_do(notebook):
     """`loss, acc = result_of(job)` works, or the cell names the way, as it does for `f(result_of(job))`."""
     *_, out = notebook(
@@ -113,7 +114,6 @@ def test_result_of_in_a_whole_cell_gives_the_result_or_says_what_to_do(notebook)
     assert "sum 1.0" in out or "cannot unpack" not in out, out
 
 
-@pytest.mark.long
 def test_a_loop_over_epochs_is_not_advised_to_become_a_sweep(notebook):
     """Advice keeps the meaning of the cell: this list would measure an untrained model three times."""
     *_, out = notebook(
@@ -123,7 +123,6 @@ def test_a_loop_over_epochs_is_not_advised_to_become_a_sweep(notebook):
     assert "[accuracy(model) for epoch in range(3)]" not in out, out
 
 
-@pytest.mark.long
 def test_the_size_that_an_error_proposes_is_enough(notebook):
     """Who copies the proposed --max-size does not get the same error again."""
     *_, out = notebook("data = bytes(61 * 2**20)", "%%lakeshore submit q --max-size 10M\nprint(len(data))")
@@ -142,7 +141,6 @@ def test_a_sweep_stores_the_data_of_its_function_once(notebook, tmp_path):
     )
 
 
-@pytest.mark.long
 def test_a_series_keeps_its_rows(notebook):
     """The result of a groupby is shown with a line for each group, as in a cell."""
     pytest.importorskip("pandas")
@@ -155,7 +153,6 @@ def test_a_series_keeps_its_rows(notebook):
     assert not any("111" in line and "222" in line for line in out.splitlines()), out
 
 
-@pytest.mark.long
 def test_a_sweep_shows_all_numbers_of_a_returned_tuple(notebook):
     """After `return loss, perplexity, accuracy` the table has all three, not 16 digits of two of them."""
     *_, out = notebook(
@@ -165,7 +162,6 @@ def test_a_sweep_shows_all_numbers_of_a_returned_tuple(notebook):
     assert re.search(r"14\.[345]", out), out
 
 
-@pytest.mark.long
 def test_a_fitted_model_is_shown_without_a_call_to_rerun_the_cell(notebook):
     """The panel does not show the text that scikit-learn hides by its style sheet."""
     pytest.importorskip("sklearn")
@@ -173,11 +169,10 @@ def test_a_fitted_model_is_shown_without_a_call_to_rerun_the_cell(notebook):
         WORKER + "\nfrom sklearn.dummy import DummyClassifier",
         "%%lakeshore submit q --wait\nDummyClassifier().fit([[0], [1]], [0, 1])",
     )
-    assert "succeeded" in out, out
+    assert "succeeded" in out and "DummyClassifier()" in out, out
     assert "please rerun this cell" not in out, out
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("value", "text"),
     [("Markdown('**sum' + 'mary**')", "summary"), ("Fit((n for n in [1]), 'ke' + 'pt')", "kept")],
@@ -192,7 +187,6 @@ def test_a_displayed_result_is_not_repeated(notebook, value, text):
     assert out.count(text) == 1 and "Markdown object" not in out, out
 
 
-@pytest.mark.long
 def test_a_result_is_shown_once(notebook):
     """The value of the last line is the result, and not also a line of the log."""
     *_, out = notebook(

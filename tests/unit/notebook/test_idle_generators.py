@@ -54,7 +54,6 @@ def header(nb: Any, request: pytest.FixtureRequest) -> Any:
     gc.collect()  # while the warnings about coroutines are ignored
 
 
-@pytest.mark.variants(every=3)
 @pytest.mark.parametrize(
     "cell",
     [
@@ -98,7 +97,6 @@ def test_later_lines_get_the_ids_of_a_sweep(nb: Any, header: str, calls: str) ->
     assert [nb.result(job) for job in nb.names["jobs"]] == [2, 3]
 
 
-@pytest.mark.variants(every=3)
 @pytest.mark.parametrize(
     "cell",
     [
@@ -154,7 +152,6 @@ def test_the_job_fails_if_only_running_it_can_tell(nb: Any, header: str, cell: s
         nb.result(nb.names["_lakeshore"])
 
 
-@pytest.mark.variants(every=3)
 @pytest.mark.parametrize(
     "cell",
     [
