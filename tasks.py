@@ -1,7 +1,7 @@
 """The repository's commands. They require only Python 3.11+ and git, and use only the standard library.
 
     python3 tasks.py demo        run the tutorial's training job and watch it stream
-    python3 tasks.py test        run the basic tests; `test quick` and `test all` run more
+    python3 tasks.py test        run the basic tests; `test quick`, `test gate` and `test all` run more
     python3 tasks.py test SUITE  run the slower tests of one suite, such as cells, hosts or browser
     python3 tasks.py lint        run ruff and mypy --strict
     python3 tasks.py extension   check the types and the format of the JupyterLab extension; this needs npm
@@ -61,6 +61,7 @@ PROGRAMS = {  # each program that some tests use, with its Debian packages
     "promtool": ["prometheus"],
     "systemd-analyze": ["systemd"],
 }
+GATE_PROGRAMS = ("chromium", "chromium-headless-shell", "/usr/sbin/sshd", "ip")
 # See tests/suites.py.
 SUITES = (
     "cells",
@@ -73,11 +74,13 @@ SUITES = (
     "hub",
     "stores",
     "queue",
+    "main",
     "core",
 )
 MORE_TESTS = """\
   python3 tasks.py test quick   all quick tests; this installs PyTorch and PostgreSQL into .venv
   python3 tasks.py test cells   one suite of slower tests; CONTRIBUTING.md lists the suites
+  python3 tasks.py test gate    the tests that each change must pass
   bash .ci/run                  all checks that a change must pass"""
 NO_TESTS = 5  # the exit code of pytest if it has selected nothing
 TORCH = "2.13.0"
@@ -276,9 +279,13 @@ def demo(arguments):
         return run([PYTHON, "notebooks/demo.py", "--started", repr(STARTED), *arguments], env=env)
 
 
-def programs(_):
-    """Install the missing programs of the tests if that is possible, and name those that stay missing."""
-    missing = [name for name in PROGRAMS if shutil.which(name) is None]
+def programs(arguments):
+    """Install the missing programs of the tests if that is possible, and name those that stay missing.
+
+    With the argument `gate`, only the gate's tests count.
+    """
+    needed = GATE_PROGRAMS if arguments == ["gate"] else PROGRAMS
+    missing = [name for name in needed if shutil.which(name) is None]
     packages = [package for name in missing for package in PROGRAMS[name]]
     if packages and as_root() and not apt_install(*packages):
         return 1
@@ -352,11 +359,12 @@ def basic_tests():
 def test(arguments):
     """Run the basic tests, the `quick` ones, `all`, the `rest` that are not quick, or one suite of that rest.
 
+    `gate` runs the quick tests and the rest of the gate's files.
     Any other arguments are passed to pytest. A failed test is never rerun.
     """
     if not arguments:
         return basic_tests()
-    names = ("quick", "all", "rest", *SUITES)
+    names = ("quick", "gate", "all", "rest", *SUITES)
     first = arguments[0]
     if first.isalpha() and first not in names and not (ROOT / first).exists():
         raise TaskError(f"unknown suite {first!r}; expected a path or one of {', '.join(names)}")
@@ -367,17 +375,18 @@ def test(arguments):
             return run_in_parallel(env, "quick")
         if len(arguments) > 1 or first not in names:
             return run([PYTHON, "-m", "pytest", *arguments], env=env)
-        programs([])
+        programs(arguments)
         if has_torch:  # otherwise these libraries would install a CUDA build of several GB
             install("test-libraries")
         markers = "not timing" if arguments == ["all"] else "not timing and not quick"
-        suite = [f"--suite={name}" for name in arguments if name in SUITES]
+        suite = [f"--suite={name}" for name in arguments if name in ("gate", *SUITES)]
+        quick_code = run_in_parallel(env, "quick") if arguments == ["gate"] else 0
         code = run_in_parallel(env, markers, *suite)
         timing = [PYTHON, "-m", "pytest", "-q", "-m", "timing", "-p", "no:nbval", *suite, *timing_files()]
         timing_code = run(timing, env=env)
         if suite and timing_code == NO_TESTS:
-            return code
-        return code or timing_code
+            timing_code = 0
+        return quick_code or code or timing_code
 
 
 def lint(_):

@@ -1,12 +1,14 @@
 """Create an environment for each supported Python, with lakeshore and the packages of its tests.
 
     python3 .ci/environments.py FOLDER 3.11 3.15
+    python3 .ci/environments.py FOLDER --form long  with what that form needs; the default is `full`
     python3 .ci/environments.py FOLDER --prepare    once tasks.py has filled `.venv`
 
 The environment of the oldest Python is `.venv`, which tasks.py fills. The others are created in FOLDER.
 A missing interpreter is installed there from conda-forge, and it is an error if that is not possible.
 """
 
+import argparse
 import os
 import shutil
 import stat
@@ -15,7 +17,8 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-sys.path.insert(1, str(ROOT))  # before an installed checkout, whose tasks.py would run its own tests
+# These come before an installed checkout, whose tasks.py would run its own tests.
+sys.path[1:1] = [str(ROOT), str(ROOT / "tests")]
 import tasks  # noqa: E402 - it needs the path
 
 VERSIONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
@@ -25,14 +28,7 @@ WITH_HUB = "3.12"  # not the Python of the browser's tests, whose servers would 
 INSTALLERS = ("micromamba", "mamba", "conda")
 COMMON_MODULES = "ipykernel.kernelapp, ipywidgets, matplotlib.pyplot, nbconvert, pandas, sklearn.ensemble"
 LARGE_MODULES = "jax, lightning, torch._dynamo, transformers.trainer"
-IS_TUNED = not os.environ.get("LONG_TESTS")
-"""The Pythons of the ordinary run start faster. The long form tests them as users have them."""
-RARE_FULL_COLLECTIONS = "import gc; gc.set_threshold(*gc.get_threshold()[:2], 1000)\n"
-"""A line for a .pth file. Repeated full garbage collections add about a fifth to the import of PyTorch.
-
-Young objects are collected as usual. A test that memory is freed only gets stricter, since it cannot pass by
-the luck of a full collection.
-"""
+FORMS = ("gate", "full", "long")
 
 
 def python_of(folder: Path, version: str) -> Path:
@@ -66,18 +62,10 @@ def interpreter(folder: Path, version: str) -> Path:
         sys.exit(f"Python {version} is missing. Put {installed.name} or micromamba on the PATH.")
     options = ["--quiet", "--yes", "--prefix", prefix, "--override-channels", "--channel", "conda-forge"]
     subprocess.run([installer, "create", *options, f"python={version}"], check=True)
-    if IS_TUNED:
-        add_compiler_cache(prefix, version)
     return installed
 
 
-def add_compiler_cache(prefix: Path, version: str) -> None:
-    """Install compiler_cache.py in an interpreter that belongs to this run."""
-    shutil.copy(ROOT / ".ci" / "compiler_cache.py", prefix / "lib" / f"python{version}" / "sitecustomize.py")
-    (prefix / "lib" / "__pycache__").mkdir(mode=0o755, exist_ok=True)
-
-
-def create(folder: Path, version: str) -> None:
+def create(folder: Path, version: str, form: str) -> None:
     """Create a version's environment, or bring it up to date."""
     python = python_of(folder, version)
     if not python.exists():
@@ -86,10 +74,11 @@ def create(folder: Path, version: str) -> None:
         sys.exit(f"{python} is not Python {version}. Delete its environment, and try again.")
     if version == OLDEST:
         add_cpythons_tests(python, version)
-        add_compiler(python, version)
+        if form != "gate":
+            add_compiler(python, version)
         return
     pins = ["--requirement", "tests/oldest.txt"] if version == WITH_OLD_LIBRARIES else []
-    extras = ".[dev,test-hub]" if version == WITH_HUB else ".[dev]"
+    extras = ".[dev,test-hub]" if version == WITH_HUB and form == "long" else ".[dev]"
     uv_pip(python, "install", "--editable", extras, *pins)
     prepare(python, COMMON_MODULES)
 
@@ -122,22 +111,25 @@ def prepare(python: Path, modules: str) -> None:
     """Make the processes of an environment start quickly. Compiling all its packages would take minutes."""
     # jsonschema imports this optional package if it can, which adds two seconds to `import nbformat`.
     uv_pip(python, "uninstall", "rfc3987-syntax")
-    if IS_TUNED:
-        packages = next(python.parents[1].glob("lib/python*/site-packages"))
-        (packages / "rare_full_collections.pth").write_text(RARE_FULL_COLLECTIONS, "utf-8")
     subprocess.run([python, "-m", "compileall", "-q", "lakeshore"], cwd=ROOT, check=True)
     subprocess.run([python, "-E", "-c", f"import {modules}"], check=True)
 
 
-def main(folder: Path, arguments: list[str]) -> None:
+def main() -> None:
     """Do what the command line asks for."""
-    if arguments == ["--prepare"]:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("folder", type=lambda text: Path(text).resolve())
+    parser.add_argument("versions", nargs="*")
+    parser.add_argument("--form", choices=FORMS, default="full")
+    parser.add_argument("--prepare", action="store_true")
+    options = parser.parse_args()
+    if options.prepare:
         tasks.install("docs")  # the guide is built beside the tests, whose packages must not change
-        prepare(python_of(folder, OLDEST), f"{COMMON_MODULES}, {LARGE_MODULES}")
+        prepare(python_of(options.folder, OLDEST), f"{COMMON_MODULES}, {LARGE_MODULES}")
         return
-    for version in arguments or VERSIONS:
-        create(folder, version)
+    for version in options.versions or VERSIONS:
+        create(options.folder, version, options.form)
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]).resolve(), sys.argv[2:])
+    main()

@@ -1,8 +1,8 @@
 """Run the test suites side by side, each on its own Python, and print a table of the results.
 
-    python3 .ci/spread.py FOLDER            all suites
-    python3 .ci/spread.py FOLDER hosts      only these suites
-    python3 .ci/spread.py FOLDER --long     their long forms
+    python3 .ci/spread.py FOLDER               the suites of the full run
+    python3 .ci/spread.py FOLDER hosts         only these suites
+    python3 .ci/spread.py FOLDER --form gate   the suites of the gate, or with `long`, of the long form
 
 FOLDER keeps the environments, the logs and the outcomes, and in FOLDER/windows the result of .ci/wine.py.
 If .ci/run has recorded there which tests the README's command has passed, `quick` does not repeat them.
@@ -27,15 +27,16 @@ from pathlib import Path
 
 import environments
 import skips
+import suites
 import usage
 import wine
-from environments import NEWEST, OLDEST, VERSIONS, WITH_HUB, WITH_OLD_LIBRARIES, tasks
+from environments import FORMS, NEWEST, OLDEST, VERSIONS, WITH_HUB, WITH_OLD_LIBRARIES, tasks
 
 REST = "not timing and not quick"
 ALL = "not timing"
 HALF = min(os.cpu_count() or 1, 8)
 PROCESSES = 2 * HALF + 1
-"""The number of processes in all: two suites with one for each core, and a serial suite beside them.
+"""The number of processes in all: two suites with one for each core, and one more.
 
 There are more processes than cores, so that waiting overlaps computing.
 """
@@ -58,6 +59,7 @@ class Run:
     markers: str = REST
     processes: int = 1
     tests: tuple[str, ...] = ()
+    has_gate_files: bool = True
 
     @property
     def name(self) -> str:
@@ -86,25 +88,61 @@ class Outcome:
         return [*self.passed, *self.failed, *unchanged]
 
 
-PLAN = (  # the longest come first, so that the short ones fill the gaps at the end
-    Run("hosts", "3.14", processes=HALF),
-    Run("cells", "3.14", processes=HALF),
-    Run("libraries", OLDEST),
+def timing(files: list[str]) -> Run:
+    """Return the run of the timing tests in these files. No other suite runs beside it."""
+    return Run("timing", OLDEST, "timing", PROCESSES, tuple(files))
+
+
+def rest_of(suite: str, python: str, processes: int = 1) -> Run:
+    """Return the run of what the gate has left of a suite."""
+    return Run(suite, python, processes=processes, has_gate_files=False)
+
+
+# In each plan the longest runs come first, so that the short ones fill the gaps at the end.
+GATE = (
+    Run("main", OLDEST, processes=HALF + 1),
     Run("quick", OLDEST, "quick", HALF),
-    Run("stores", NEWEST, processes=HALF),
-    Run("browser", "3.13"),
-    Run("queue", NEWEST, processes=HALF),
-    Run("versions", NEWEST),
-    Run("tables", WITH_OLD_LIBRARIES, ALL),
-    Run("language", NEWEST, "quick"),
-    Run("windows", wine.VERSION, ALL),
-    Run("macos", "3.14", ALL),
-    Run("hub", WITH_HUB, ALL),
-    *(Run("bytecode", version, "quick") for version in VERSIONS[1:-1]),
-    *(Run("smoke", version, ALL) for version in reversed(VERSIONS)),
-    Run("timing", OLDEST, "timing", PROCESSES, tuple(tasks.timing_files())),  # it has the machine to itself
+    Run("core", OLDEST, processes=HALF),
 )
-FAST = (Run("quick", OLDEST, "quick", HALF), Run("core", OLDEST, processes=HALF), Run("smoke", NEWEST, ALL))
+PLANS = {
+    "gate": (
+        # These tests leave a core free, which .ci/run uses for lint and docs at the start.
+        timing([file for file in tasks.timing_files() if suites.includes("gate", file)]),
+        *GATE,
+        Run("smoke", NEWEST, ALL),
+    ),
+    "full": (
+        *GATE,
+        rest_of("libraries", OLDEST),
+        rest_of("hosts", OLDEST, HALF),
+        rest_of("stores", NEWEST, HALF),
+        rest_of("cells", OLDEST, HALF),
+        rest_of("queue", NEWEST, HALF),
+        rest_of("browser", OLDEST),
+        Run("versions", NEWEST),
+        Run("language", NEWEST, "quick"),
+        Run("macos", OLDEST, ALL),
+        *(Run("smoke", version, ALL) for version in reversed(VERSIONS[1:])),  # `quick` has it on the oldest
+        timing(tasks.timing_files()),
+    ),
+    "long": (
+        Run("hosts", "3.14", processes=HALF),
+        Run("cells", "3.14", processes=HALF),
+        Run("libraries", OLDEST),
+        Run("quick", OLDEST, "quick", HALF),
+        Run("stores", NEWEST, processes=HALF),
+        Run("browser", "3.13"),
+        Run("queue", NEWEST, processes=HALF),
+        Run("versions", NEWEST),
+        Run("tables", WITH_OLD_LIBRARIES, ALL),
+        Run("language", NEWEST, "quick"),
+        Run("windows", wine.VERSION, ALL),
+        Run("macos", "3.14", ALL),
+        Run("hub", WITH_HUB, ALL),
+        *(Run("bytecode", version, "quick") for version in VERSIONS[1:-1]),
+        timing(tasks.timing_files()),
+    ),
+}
 
 
 def file_of(test: str) -> str:
@@ -130,7 +168,11 @@ def readme_outcomes(folder: Path) -> list[Outcome]:
 def arguments_of(run: Run, folder: Path) -> list[str]:
     """Return the arguments of pytest for a run."""
     arguments = ["-q", "-rfE", "-p", "no:cacheprovider", *tasks.NBVAL, "-m", run.markers]
-    arguments += ["--durations=0", "--durations-min=8", "--long-only"]
+    arguments += ["--durations=0", "--durations-min=8"]
+    if run.python == OLDEST:  # on another Python, the long form is the first to run the ordinary tests
+        arguments.append("--long-only")
+    if not run.has_gate_files:
+        arguments.append("--without-suite=gate")
     if run.processes > 1 and run.markers != "timing":
         arguments += ["-n", str(run.processes), *tasks.BY_FILE]
     listing = folder / f"{run.name}.txt"
@@ -153,6 +195,8 @@ def execute(run: Run, folder: Path) -> Outcome:
     command = [environments.python_of(folder, run.python), "-m", "pytest", *arguments_of(run, folder)]
     print(f"--- {run.suite} starts on Python {run.python}", flush=True)
     with tasks.isolated() as env, log.open("wb") as output:
+        for name in ("UV_CONSTRAINT", "PIP_CONSTRAINT"):  # the tests install packages as a user does
+            env.pop(name, None)
         env["TEST_OUTCOMES"] = str(record)
         env["TEST_PYTHONS"] = os.pathsep.join(str(python) for python in pythons if python.exists())
         env["PATH"] += os.pathsep + str(folder / "programs" / "bin")
@@ -203,7 +247,7 @@ def never_run(outcomes: list[Outcome]) -> dict[str, str]:
     return {test: reason for test, reason in skipped if test not in ran}
 
 
-def problems_of(outcomes: list[Outcome], *, allows_skips: bool = False) -> list[str]:
+def problems_of(outcomes: list[Outcome]) -> list[str]:
     """Return the reasons why the whole run has failed."""
     problems = []
     for outcome in outcomes:
@@ -214,7 +258,7 @@ def problems_of(outcomes: list[Outcome], *, allows_skips: bool = False) -> list[
         elif not (outcome.covered or outcome.suite == "skipped"):
             problems.append(f"{run}: the whole suite was skipped")
     for test, reason in never_run(outcomes).items():
-        if reason not in skips.ACCEPTED and not allows_skips:
+        if reason not in skips.ACCEPTED:
             problems.append(f"{test} ran on no Python: {reason}")
     return problems
 
@@ -224,12 +268,13 @@ def report_files(outcomes: list[Outcome], started: dict[str, usage.Usage]) -> No
     seconds = Counter({file: each.cpu_seconds for file, each in started.items()})
     for outcome in outcomes:
         seconds.update(outcome.cpu_seconds)
-    print("| CPU seconds | Python processes | File |\n|---|---|---|")
+    print("| CPU seconds | Python processes | File | In the gate |\n|---|---|---|---|")
     for file, total in seconds.most_common():
         if total >= 1:
-            print(f"| {total:.0f} | {started.get(file, usage.Usage()).n_pythons} | {file} |")
+            share = "all tests" if suites.includes("gate", file) else "quick tests"
+            print(f"| {total:.0f} | {started.get(file, usage.Usage()).n_pythons} | {file} | {share} |")
     n_pythons = sum(each.n_pythons for each in started.values())
-    print(f"| {sum(seconds.values()):,.0f} | {n_pythons:,} | all files |\n")
+    print(f"| {sum(seconds.values()):,.0f} | {n_pythons:,} | all files | |\n")
 
 
 def report(outcomes: list[Outcome]) -> None:
@@ -247,20 +292,21 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("folder", type=lambda text: Path(text).resolve())
     parser.add_argument("suites", nargs="*")
-    parser.add_argument("--fast", action="store_true", help="run only a selection, and allow any skip")
-    parser.add_argument("--long", action="store_true", help="run the long forms")
+    parser.add_argument("--form", choices=FORMS, default="full")
     parser.add_argument("--list", action="store_true", help="only print the names of the suites")
     options = parser.parse_args()
-    plan = FAST if options.fast else PLAN
+    plan = PLANS[options.form]
     if unknown := set(options.suites) - {run.suite for run in plan}:
         parser.error(f"unknown suites: {', '.join(sorted(unknown))}")
     runs = [run for run in plan if run.suite in options.suites or not options.suites]
+    if options.suites:  # the gate does not run beside them
+        runs = [replace(run, has_gate_files=True) for run in runs]
     if options.list:
         print(*dict.fromkeys(run.suite for run in runs))
         return 0
-    if options.long:
+    if options.form == "long":
         os.environ["LONG_TESTS"] = "1"
-    for version in (OLDEST, NEWEST) if options.fast else VERSIONS:
+    for version in (OLDEST, NEWEST) if options.form == "gate" else VERSIONS:
         if not environments.python_of(options.folder, version).exists():
             parser.error(f"Python {version} is missing. Run .ci/environments.py first.")
     started = time.monotonic()
@@ -271,7 +317,7 @@ def main() -> int:
     report_files(outcomes, sampler.files)
     report(outcomes)
     print(f"The suites took {(time.monotonic() - started) / 60:.1f} minutes together.")
-    problems = problems_of(outcomes, allows_skips=options.fast)
+    problems = problems_of(outcomes)
     for problem in problems:
         print(f"error: {problem}")
     return 1 if problems else 0

@@ -122,13 +122,16 @@ def absent_url(absent_port: int) -> str:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", choices=suites.NAMES, help="run only the files of this suite")
+    parser.addoption("--without-suite", choices=suites.NAMES, help="leave out the files of this suite")
     parser.addoption("--only", type=Path, help="run only the tests and files whose ids this file lists")
     parser.addoption("--without", type=Path, help="leave out the tests whose ids this file lists")
     parser.addoption("--long-only", action="store_true", help="with LONG_TESTS=1, skip unchanged tests")
 
 
 def _is_in_suite(path: str, config: pytest.Config) -> bool:
-    suite = config.getoption("suite")
+    suite, other = config.getoption("suite"), config.getoption("without_suite")
+    if other is not None and suites.includes(other, path):
+        return False
     return suite is None or suites.includes(suite, path)
 
 

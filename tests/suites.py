@@ -1,6 +1,7 @@
 """The named suites of ``tasks.py test SUITE``. Each test belongs to exactly one.
 
 The tests that have the marker ``quick`` are a suite of their own. All others are assigned by their path.
+The gate, which each change must pass, consists of the quick tests and the selections ``main`` and ``core``.
 """
 
 PATHS = {  # the first match counts
@@ -26,7 +27,71 @@ PATHS = {  # the first match counts
     ),
     "queue": ("tests/", "notebooks/"),
 }
+MAIN_PATH = (
+    "tests/browser/",
+    "tests/notebook/",
+    "tests/unit/notebook/",
+    "tests/unit/cells/resume/",
+    "tests/unit/cli/test_submit.py",
+    "tests/differential/test_calls.py",
+    "tests/integration/notebooks/test_notebook_cells.py",
+    "tests/integration/worker/test_resumed_calls.py",
+    "tests/libraries/test_debug",
+    "tests/libraries/test_main_path.py",
+    "tests/libraries/test_submit",
+    "tests/team/test_resume.py",
+)
+"""The files of ``submit``, panels, debugging and ``--resume``, except those in `NOT_IN_GATE`."""
+CORE = (
+    # Crashes and leases.
+    "tests/integration/server/test_server_kills.py",
+    "tests/integration/server/test_server_outage.py",
+    "tests/integration/sqlite/test_sqlite_batches.py",
+    "tests/integration/sqlite/test_sqlite_crash.py",
+    "tests/integration/worker/test_killed_batches.py",
+    "tests/integration/worker/test_worker.py",
+    "tests/unit/worker/test_checkpoints.py",
+    "tests/unit/worker/test_heartbeat.py",
+    "tests/unit/worker/test_preemption.py",
+    # What members may do.
+    "tests/integration/server/test_server_token.py",
+    "tests/team/test_debugging.py",
+    "tests/team/test_own_jobs.py",
+    "tests/team/test_team.py",
+    "tests/unit/server/test_members.py",
+    "tests/unit/server/test_server_access.py",
+    # Stored samples, documented names and the repository's rules.
+    "tests/released/",
+    "tests/repository/",
+)
+"""The gate's other files. The quick tests have a path through ``run``, the kernel, ssh and PostgreSQL."""
+NOT_IN_GATE = (
+    # Costly runs of whole programs and pages.
+    "tests/released/test_program.py",
+    "tests/released/test_upgrade.py",
+    "tests/repository/test_docs.py",
+    # `run`, the durable kernel, hosts and the web page.
+    *(
+        f"tests/browser/test_{name}"
+        for name in ("background", "compare", "firefox", "grid", "kernel", "page")
+    ),
+    *(f"tests/browser/test_{name}" for name in ("reopen", "return", "run", "shell")),
+    *(
+        f"tests/notebook/test_{name}"
+        for name in (
+            *("background", "changed_data", "compare", "connect", "devices", "freeing", "gpu_process"),
+            *("grid", "held", "inspect.py", "integration_example", "large_containers", "last_sweep"),
+            *("library_set_up", "lookups", "moved_project", "new_host_name", "noise_and_edits", "observing"),
+            *("own_modules", "platforms", "plot_hint", "previous_jobs", "repeated_cells", "restarted_files"),
+            *("resume", "run", "stopping", "string_hashes", "unloadable", "verified_files"),
+        )
+    ),
+)
+"""The exceptions to `MAIN_PATH` and `CORE`. A new file there is in the gate until someone lists it here."""
 SELECTIONS = {
+    "main": MAIN_PATH,
+    "core": CORE,
+    "gate": (*MAIN_PATH, *CORE),
     # What the README's command runs: the quick tests of the contract, the three ways of use and a tutorial.
     "basic": (
         "tests/versions/test_main_paths.py",
@@ -39,17 +104,6 @@ SELECTIONS = {
     ),
     # Any file may have quick tests.
     "quick": ("tests/", "notebooks/"),
-    # What `.ci/run fast` adds to the quick tests.
-    "core": (
-        "tests/released/",
-        "tests/repository/",
-        "tests/conformance/",
-        "tests/browser/test_main_path.py",
-        "tests/libraries/test_main_path.py",
-        "tests/integration/connect/test_uploads.py",
-        "tests/kernel/test_recovery.py",
-        "tests/kernel/test_far_files.py",
-    ),
     # What runs on every Python.
     "smoke": ("tests/versions/test_main_paths.py",),
     # The code that reads bytecode, syntax and frames. Its quick tests also run on the newest Python.
@@ -85,6 +139,8 @@ NAMES = (*PATHS, *SELECTIONS)
 
 def includes(suite, path):
     """Return whether a suite or a selection has the tests of a file."""
+    if suite in ("main", "core", "gate") and path.startswith(NOT_IN_GATE):
+        return False
     if suite in SELECTIONS:
         return path.startswith(SELECTIONS[suite])
     return suite == next(name for name, starts in PATHS.items() if path.startswith(starts))

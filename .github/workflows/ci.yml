@@ -53,7 +53,7 @@ jobs:
       - run: python tasks.py demo
       - run: python -m pip install -e . pytest pytest-timeout hypothesis numpy
       - run: python -m pytest tests/platforms/windows
-  # All checks. The tests of ssh and SLURM need root and namespaces.
+  # The gate, or for a release the full run. The tests of ssh and SLURM need root and namespaces.
   all:
     runs-on: ubuntu-latest
     container:

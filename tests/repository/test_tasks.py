@@ -144,6 +144,24 @@ def test_a_failed_stage_fails_the_task_and_is_not_rerun(tasks, stages, codes):
     assert ["-n" in command for command in stages.runs] == [True, False]
 
 
+@pytest.mark.parametrize("codes", [[1], [0, 1], [0, 0, 1]])
+def test_the_gate_has_all_quick_tests_and_fails_with_any_stage(tasks, stages, codes):
+    stages.codes += codes
+    assert tasks.test(["gate"]) == 1
+    assert ["--suite=gate" in command for command in stages.runs] == [False, True, True]
+
+
+def test_the_gate_installs_only_its_own_programs(tasks, monkeypatch):
+    packages = []
+    monkeypatch.setattr(tasks.shutil, "which", lambda name: None)
+    monkeypatch.setattr(tasks, "as_root", lambda: True)
+    monkeypatch.setattr(tasks, "apt_install", lambda *names: packages.append(set(names)) or True)
+    assert [tasks.programs(["gate"]), tasks.programs([])] == [0, 0]
+    gate, everything = packages
+    assert gate >= {"chromium", "openssh-server"}
+    assert "slurm-wlm" in everything - gate
+
+
 def test_a_suite_needs_no_timing_tests(tasks, stages):
     stages.codes += [0, pytest.ExitCode.NO_TESTS_COLLECTED]
     assert tasks.test(["hosts"]) == 0
@@ -168,7 +186,7 @@ def test_the_basic_tests_say_how_to_run_more(tasks, stages, capsys, code, word):
     assert "tasks.py test quick" in printed
 
 
-@pytest.mark.parametrize("forms", [[["quick"], ["rest"]], [["all"]], [["quick"], ["hosts"]]])
+@pytest.mark.parametrize("forms", [[["quick"], ["rest"]], [["all"]], [["quick"], ["hosts"]], [["gate"]]])
 @pytest.mark.parametrize("marker", ["quick", "timing", "slow"])
 def test_each_test_runs_once(tasks, stages, forms, marker):
     for arguments in forms:
