@@ -25,7 +25,7 @@ def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
         The cell's code, its environment and the parcel's records.
     result : str, optional
         Under ``%%lakeshore submit``, the job returns the value of these variables, such as ``"x, y"``, or the
-        cell's last value if the string is empty. Earlier releases reject this argument.
+        cell's last value if the string is empty.
     """
     sink = output.sink()
     if cell.get("format") not in FORMATS or sink is None:

@@ -23,7 +23,7 @@ from lakeshore.functions import registries
 from lakeshore.functions.finalizers import disarm
 
 Update = tuple[Any, ...]
-"""``(function, target, *arguments)``. It is pickled, and earlier releases know no class for it."""
+"""``(function, target, *arguments)``. Stored pickles have it as a plain tuple."""
 CONTAINERS = (collections.OrderedDict, dict, list, set, collections.deque, bytearray)
 """The built-in types that hold items, the most specific first."""
 MANY_UPDATES: Final = 1000

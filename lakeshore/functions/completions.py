@@ -26,8 +26,7 @@ Completion = Callable[[Any, Sender], Any]
 COMPLETIONS: Final = Feature[Completion]("functions")
 """The reducers that apply to every pickle: calls, results, variables and saves. They cover subclasses too.
 
-Each returns the same as ``__reduce__``, or None to use the object's own pickle. Workers and clients of
-earlier releases load these pickles too, so a completion must not refer to a new function of lakeshore.
+Each returns the same as ``__reduce__``, or None to use the object's own pickle.
 """
 
 left_parts: Final[ContextVar[set[str] | None]] = ContextVar("lakeshore_left_parts", default=None)

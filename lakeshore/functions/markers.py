@@ -5,7 +5,7 @@ Code compares it with ``is``, so a copy gives wrong results without any error.
 
 A marker cannot be told from a small object with settings, which the user may have changed. So the pickle has
 both the name and a copy, and the loading process takes its own object only if that equals the copy. This also
-covers a library version without the marker. The pickle names nothing of ours, so all releases load it.
+covers a library version without the marker.
 """
 
 from __future__ import annotations

@@ -70,7 +70,7 @@ class NamedTypes:
             make = functools.partial(_ALIAS, type_params=alias.__type_params__)
             return make, (alias.__name__, alias.__value__)
         value = self._portable(alias, "__value__", evaluators[0])
-        return self._intrinsic("TYPEALIAS"), ((alias.__name__, alias.__type_params__ or None, value),)
+        return _intrinsic("TYPEALIAS"), ((alias.__name__, alias.__type_params__ or None, value),)
 
     def _reduce_parameter(self, parameter: Any) -> Any:
         kind: Any = type(parameter)
@@ -81,13 +81,13 @@ class NamedTypes:
             default = self._portable(parameter, "__default__", evaluators.pop())
         if evaluators:
             part = "constraints" if _has_constraints(parameter) else "bound"
-            make = self._intrinsic(f"TYPEVAR_WITH_{part.upper()}")
+            make = _intrinsic(f"TYPEVAR_WITH_{part.upper()}")
             arguments: tuple[Any, ...] = (
                 parameter.__name__,
                 self._portable(parameter, f"__{part}__", evaluators[0]),
             )
         elif default is not None:  # a constructor would set a default, which would take precedence
-            make = self._intrinsic(kind.__name__.upper())
+            make = _intrinsic(kind.__name__.upper())
             arguments = (parameter.__name__,)
         else:
             options: dict[str, Any] = {
@@ -101,7 +101,7 @@ class NamedTypes:
             arguments = parameter.__name__, *getattr(parameter, "__constraints__", ())
         if default is None:
             return make, arguments, _module_as_state(parameter)
-        return make, arguments, default, None, None, self._intrinsic("SET_TYPEPARAM_DEFAULT")
+        return make, arguments, default, None, None, _intrinsic("SET_TYPEPARAM_DEFAULT")
 
     def _portable(self, owner: object, attribute: str, evaluator: FunctionType) -> Callable[..., object]:
         """Return the evaluator to pickle for an attribute."""
@@ -113,9 +113,10 @@ class NamedTypes:
                 self._fixed[evaluator] = deferred.returning(result, like=evaluator)
         return self._fixed.get(evaluator, evaluator)
 
-    def _intrinsic(self, name: str) -> Callable[..., Any]:
-        function = intrinsics.function_for(name)  # it is pickled by value
-        return functools.partial(intrinsics.call, name) if self._is_for_variables else function
+
+def _intrinsic(name: str) -> Callable[..., Any]:
+    intrinsics.function_for(name)  # if this Python has none, fail while pickling instead of while loading
+    return functools.partial(intrinsics.call, name)
 
 
 def _is_exported(obj: Any) -> bool:

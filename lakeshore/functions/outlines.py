@@ -25,7 +25,7 @@ _WRAPPERS: Final[dict[str, Any]] = {"classmethod": classmethod, "staticmethod": 
 
 
 class Outline(TypedDict):
-    """The outline of a class. It is a dict, so that earlier releases can load and ignore it.
+    """The outline of a class. Stored pickles have it as a plain dict.
 
     Attributes
     ----------

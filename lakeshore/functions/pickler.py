@@ -156,7 +156,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     is_for_any_release = False
     """Whether earlier releases must be able to load the pickle."""
     is_for_variables = False
-    """Whether the pickle may name the user's modules, and `intrinsics.call`, which earlier releases lack."""
+    """Whether the pickle may name the user's modules."""
     evaluates_annotations = False
     """Whether deferred annotations are replaced with their values, as in the stored digests of calls."""
     has_outlines = True

@@ -1,6 +1,6 @@
 """Runs an `Executor` or joblib call on a worker, and stores the extra data that its future needs.
 
-Such a job has a ``pooled`` entry in the envelope's `fn`. Workers of earlier releases ignore the entry.
+Such a job has a ``pooled`` entry in the envelope's `fn`.
 """
 
 from __future__ import annotations

@@ -70,7 +70,7 @@ __all__ = ["capture_report", "describe", "resolve"]
 
 WARN_BYTES = 1 << 20
 _IN_PARTS = "pickle in parts"
-"""The `kind` of a pickle that workers of earlier releases cannot load, so they ask for an upgrade."""
+"""The `kind` of a pickle that has separate containers, or the recipes of clients."""
 WHOLE_CELL = "_lakeshore_cell"
 """An attribute that marks a function as the wrapper of a whole cell, so that messages say "the cell"."""
 
@@ -211,7 +211,7 @@ def _warn_of_environment(pickler: Pickler) -> None:
 
 
 def with_needs(reference: dict[str, Any], strings: frozenset[str]) -> dict[str, Any]:
-    """Add the `Needs` to a reference. It stays one, for earlier releases and workers that refuse pickles."""
+    """Add the `Needs` to a reference. It stays one, for workers that refuse pickles."""
     if not strings and not is_editable(reference["module"]) and not is_users_module(reference["module"]):
         return reference
     from lakeshore.functions.project.call_pickler import needs_of_module  # a worker does not need it

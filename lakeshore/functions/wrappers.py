@@ -1,7 +1,4 @@
-"""Pickles what decorators leave around a function, where its own pickle fails or loses its effect.
-
-The pickles name nothing of ours, so all releases load them.
-"""
+"""Pickles what decorators leave around a function, where its own pickle fails or loses its effect."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ PICKLED = {
     "analysis.intrinsics": "call",
     "analysis.lazy_imports": "create",
     "analysis.suspended": "Position fill",
-    "cells.arrays": "fill_tensor make_array make_mapped make_tensor make_view",
+    "cells.arrays": "fill_tensor make_array make_mapped make_object_view make_tensor make_view",
     "cells.bulks.slices": "load load_array",
     "cells.bulks.transfer": "Loaded load_bulk",
     "cells.call_values": "load",

@@ -136,7 +136,7 @@ def is_value_name(name: str) -> bool:
 
 
 def without_residency() -> Residency:
-    """Return the request for a kernel of an earlier release, which expects all variables back."""
+    """Return the request for a cell that has none. Its job returns all variables."""
     return Residency(
         groups=[],
         after=None,

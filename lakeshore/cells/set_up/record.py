@@ -66,7 +66,7 @@ class Call(NamedTuple):
         return dict(self.values.get(_INPUTS, {}))
 
     def with_inputs(self, inputs: Inputs) -> Call:
-        """Return the call with `inputs`. They count as a variable, so that earlier releases can load it."""
+        """Return the call with `inputs`. Stored calls have them among their variables."""
         return self._replace(values={**self.values, _INPUTS: inputs})
 
 

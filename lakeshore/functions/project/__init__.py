@@ -10,8 +10,7 @@ Five rules make a job act like the same call in the notebook:
 3. A child process serves one kernel. It is replaced rather than run a module's top level twice.
 4. On a thread, the process's modules forward their attributes to the job's, within the job's context only.
    A module of rule 2 that the process has in the submitted state stays shared.
-5. All of this is in ``fn["project"]``, and the pickle names nothing new. Earlier releases, and workers that
-   refuse pickles, ignore it.
+5. All of this is in ``fn["project"]``, and not in the pickle. Workers that refuse pickles ignore it.
 
 The submitter starts in `call_pickler` and `sending`, and the worker in `loader`. `record` has the format.
 """

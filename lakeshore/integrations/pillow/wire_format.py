@@ -5,7 +5,7 @@ uppercase ("PNG"), and the image is unpacked as an image of that file format. Fo
 lowercase ("png", "tiff"), and it is unpacked as a plain `PIL.Image.Image`. The pixels, mode, size and palette
 are preserved.
 
-An image's `info`, `format` and `filename` follow the file's own bytes, where earlier releases ignore them:
+An image's `info`, `format` and `filename` follow the file's own bytes, unless it was stored without them:
 the packed values, their length in 4 bytes, and `_TRAILER_MARK`.
 """
 

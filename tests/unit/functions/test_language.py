@@ -124,12 +124,6 @@ def test_resolving_a_lazy_import_changes_no_object(notebook, tmp_path, monkeypat
 
 
 @since(12)
-def test_an_alias_by_value_names_no_function_that_earlier_releases_lack(notebook):
-    data = pickler.dumps(notebook("type A[T: int] = list[T]")["A"])
-    assert b"call" not in data
-
-
-@since(12)
 def test_without_internals_only_a_recursive_alias_is_refused(notebook, monkeypatch):
     monkeypatch.setenv("LAKESHORE_NO_INTERNALS", "1")
     names = notebook("type Pair[T: int] = tuple[T, T]")

@@ -21,7 +21,7 @@ def test_those_of_the_standard_library_are_the_same_in_another_process():
     assert n_checked > 1000
 
 
-def test_plain_pickle_loads_them_as_earlier_releases_do():
+def test_plain_pickle_loads_them():
     markers = [dataclasses.MISSING, dataclasses.KW_ONLY, dataclasses._FIELD]
     assert pickle.loads(pickler.dumps(markers)) == markers
 
